@@ -34,7 +34,7 @@ use shoal_protocol::address::{Address, KeyspaceName};
 use shoal_protocol::client::Written;
 use shoal_protocol::time::WallTime;
 
-pub use batch::{Batch, BatchAnswer};
+pub use batch::{Batch, BatchResponse};
 pub use builder::Builder;
 pub use collections::CollectionList;
 pub use entry::{Entry, Snapshot};

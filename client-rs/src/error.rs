@@ -261,9 +261,9 @@ mod tests {
     #[test]
     fn an_unknown_outcome_has_the_same_code_from_node_and_client() {
         let found = Error::Unknown { operation: None, reason: String::new() };
-        let answered = Error::from(RequestError::Unknown { acked: 1, needed: 2 });
-        assert_eq!(Error::unknown(None, &answered).to_string(), answered.to_string());
+        let refused = Error::from(RequestError::Unknown { acked: 1, needed: 2 });
+        assert_eq!(Error::unknown(None, &refused).to_string(), refused.to_string());
         assert_eq!((found.code(), found.exit_code()), ("unknown", 6));
-        assert_eq!(answered.code(), found.code());
+        assert_eq!(refused.code(), found.code());
     }
 }

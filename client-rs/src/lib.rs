@@ -44,7 +44,7 @@ pub use shoal_protocol::client::{
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 pub use shoal_protocol::error::RequestError;
-pub use shoal_protocol::id::Class;
+pub use shoal_protocol::id::ReplicationClass;
 pub use shoal_protocol::member::Liveness;
 pub use shoal_protocol::object::{Conflict, ContentType, Element, LeaseTerms, Operation, Value, View};
 
@@ -52,8 +52,8 @@ pub use shoal_protocol::object::{Conflict, ContentType, Element, LeaseTerms, Ope
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Batch, BatchAnswer, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor, Entry, Flag, Key,
-    Keyspace, Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchCursor,
+    Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor, Entry, Flag,
+    Key, Keyspace, Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchCursor,
     WatchFrom,
 };
 pub use error::Error;

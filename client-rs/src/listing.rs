@@ -52,7 +52,7 @@ impl CollectionListing {
     }
 
     /// Handles the page of that scan. Returns the collections that have ended, at most `count_max` (1 or more).
-    pub fn answered(&mut self, page: Page, count_max: usize) -> Vec<CollectionSize> {
+    pub fn on_response(&mut self, page: Page, count_max: usize) -> Vec<CollectionSize> {
         let mut ended = Vec::new();
         self.cursor = page.cursor;
         for row in page.rows {
@@ -109,18 +109,18 @@ mod tests {
     #[test]
     fn a_collection_that_spans_pages_is_returned_once_with_all_its_keys() {
         let mut listing = CollectionListing::new(Bytes::new());
-        assert_eq!(listing.answered(page(&["a", "b", "b"], Some("more")), 9), [size("a", 1)]);
+        assert_eq!(listing.on_response(page(&["a", "b", "b"], Some("more")), 9), [size("a", 1)]);
         assert_eq!(listing.next_scan(), Some((0, "more".into())));
-        assert_eq!(listing.answered(page(&["b", "c"], None), 9), [size("b", 3), size("c", 1)]);
+        assert_eq!(listing.on_response(page(&["b", "c"], None), 9), [size("b", 3), size("c", 1)]);
         assert_eq!(listing.next_scan().unwrap().0, 1);
     }
 
     #[test]
     fn a_listing_stops_before_the_collection_beyond_its_limit_and_leaves_a_partition_beyond_its_prefix() {
         let mut listing = CollectionListing::new("a".into());
-        assert_eq!(listing.answered(page(&["a1", "a2"], None), 1), [size("a1", 1)]);
+        assert_eq!(listing.on_response(page(&["a1", "a2"], None), 1), [size("a1", 1)]);
         assert_eq!(listing.next_scan(), Some((0, Scan::cursor_before(&"a2".into()))));
-        assert_eq!(listing.answered(page(&["a2", "b"], Some("more")), 1), [size("a2", 1)]);
+        assert_eq!(listing.on_response(page(&["a2", "b"], Some("more")), 1), [size("a2", 1)]);
         assert_eq!(listing.next_scan(), Some((1, Scan::cursor_before(&"a".into()))));
     }
 }

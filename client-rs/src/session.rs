@@ -278,7 +278,7 @@ impl Session {
 
     /// Returns the running totals of a counter after adding `by`.
     fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
-        if !self.totals.has_room(place, path) {
+        if !self.totals.has_capacity(place, path) {
             return Err(BindError::SessionOver);
         }
         let total = self.totals.of(place, path).plus(by);

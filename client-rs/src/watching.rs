@@ -95,7 +95,7 @@ impl Watching {
 
     /// Handles the response to `request`. Returns `None` if the response is not usable (for example because rows
     /// may be missing); then repeat the request after a pause.
-    pub fn answered(&mut self, response: ClientResponse) -> Option<Vec<WatchEvent>> {
+    pub fn on_response(&mut self, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut events = Vec::new();
         let stage = match (&self.stage, response) {
             (Stage::Beginning { wants_rows }, ClientResponse::Changes(changes)) => match changes.cursor? {
@@ -171,12 +171,15 @@ mod tests {
     fn existing_content_comes_first_and_no_change_in_between_is_missed() {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: Bytes::new() };
         let mut watching = Watching::new(place, true);
-        assert_eq!(watching.answered(changes(vec![], Some("before"))), Some(vec![]));
-        assert_eq!(watching.answered(page(vec![row("a")], None, false)), None, "rows may be missing");
-        assert_eq!(watching.answered(page(vec![row("a")], Some("a"), true)), Some(vec![WatchEvent::Changed(row("a"))]));
+        assert_eq!(watching.on_response(changes(vec![], Some("before"))), Some(vec![]));
+        assert_eq!(watching.on_response(page(vec![row("a")], None, false)), None, "rows may be missing");
+        assert_eq!(
+            watching.on_response(page(vec![row("a")], Some("a"), true)),
+            Some(vec![WatchEvent::Changed(row("a"))])
+        );
         assert!(matches!(watching.request(), DataRequest::Scan(scan) if scan.cursor == Some("a".into())));
         let last = vec![WatchEvent::Changed(row("b")), WatchEvent::CaughtUp];
-        assert_eq!(watching.answered(page(vec![row("b")], None, true)), Some(last));
+        assert_eq!(watching.on_response(page(vec![row("b")], None, true)), Some(last));
         assert!(matches!(watching.request(), DataRequest::Watch(watch) if watch.cursor == Some("before".into())));
         assert!(watching.is_waiting());
     }
@@ -185,10 +188,10 @@ mod tests {
     fn an_outdated_cursor_restarts_the_watch_with_all_content() {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: Bytes::new() };
         let mut watching = Watching::new(place, false);
-        assert_eq!(watching.answered(changes(vec![], Some("1"))), Some(vec![]));
-        assert_eq!(watching.answered(changes(vec![], None)), Some(vec![WatchEvent::Restarted]));
+        assert_eq!(watching.on_response(changes(vec![], Some("1"))), Some(vec![]));
+        assert_eq!(watching.on_response(changes(vec![], None)), Some(vec![WatchEvent::Restarted]));
         assert!(matches!(watching.request(), DataRequest::Watch(watch) if watch.cursor.is_none()));
-        assert_eq!(watching.answered(changes(vec![], Some("2"))), Some(vec![]));
-        assert_eq!(watching.answered(page(vec![], None, true)), Some(vec![WatchEvent::CaughtUp]));
+        assert_eq!(watching.on_response(changes(vec![], Some("2"))), Some(vec![]));
+        assert_eq!(watching.on_response(page(vec![], None, true)), Some(vec![WatchEvent::CaughtUp]));
     }
 }

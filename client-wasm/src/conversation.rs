@@ -9,7 +9,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientHello, ClientResponse, DataRequest, PROTOCOL_VERSIONS};
 use shoal_protocol::client::{Got, KeyspaceInfo, Page, SessionGrant, Welcome, Written};
 use shoal_protocol::codec;
-use shoal_protocol::error::{RequestError, decode_answer};
+use shoal_protocol::error::{RequestError, decode_response};
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::RequestId;
@@ -21,7 +21,7 @@ pub enum Heard {
     /// The node accepts the connection. It may carry requests of this session.
     Welcome(Welcome),
     /// A request got its response.
-    Answer { request: RequestId, answer: Result<ClientResponse, RequestError> },
+    Response { request: RequestId, response: Result<ClientResponse, RequestError> },
     /// The node ends the connection for this reason.
     Goodbye(RequestError),
 }
@@ -75,8 +75,8 @@ impl Conversation {
                     Heard::Welcome(codec::decode(&frame.body).map_err(|_| ConversationError)?)
                 }
                 FrameKind::Response if self.is_welcome => {
-                    let answer = decode_answer::<Reply>(&frame.body).map_err(|_| ConversationError)?;
-                    Heard::Answer { request: frame.request, answer: answer.map(ClientResponse::from) }
+                    let response = decode_response::<Reply>(&frame.body).map_err(|_| ConversationError)?;
+                    Heard::Response { request: frame.request, response: response.map(ClientResponse::from) }
                 }
                 FrameKind::Goodbye => Heard::Goodbye(codec::decode(&frame.body).map_err(|_| ConversationError)?),
                 FrameKind::Hello
@@ -91,7 +91,7 @@ impl Conversation {
     }
 }
 
-/// A `ClientCall` whose request is a `Question`.
+/// A `ClientCall` whose request is a `BrowserRequest`.
 #[derive(Serialize)]
 struct Call {
     deadline_ms: u32,
@@ -174,18 +174,18 @@ mod tests {
     fn messages_that_arrive_in_pieces_are_read_completely_and_in_order() {
         let refusal = Err(RequestError::DiskFull);
         let mut bytes = frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out)).to_vec();
-        let answer: &Result<ClientResponse, RequestError> = &refusal;
-        bytes.extend(frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(answer, out)));
+        let response: &Result<ClientResponse, RequestError> = &refusal;
+        bytes.extend(frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(response, out)));
         let mut conversation = Conversation::default();
         let heard: Vec<Heard> = bytes.iter().flat_map(|byte| conversation.received(&[*byte]).unwrap()).collect();
-        assert_eq!(heard, [Heard::Welcome(welcome()), Heard::Answer { request: RequestId(7), answer: refusal }]);
+        assert_eq!(heard, [Heard::Welcome(welcome()), Heard::Response { request: RequestId(7), response: refusal }]);
     }
 
     #[test]
-    fn an_answer_before_the_welcome_and_a_second_welcome_end_the_conversation() {
-        let answer: &Result<ClientResponse, RequestError> = &Err(RequestError::DiskFull);
-        let answer = frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(answer, out));
-        assert!(Conversation::default().received(&answer).is_err());
+    fn a_response_before_the_welcome_and_a_second_welcome_end_the_conversation() {
+        let response: &Result<ClientResponse, RequestError> = &Err(RequestError::DiskFull);
+        let response = frame(FrameKind::Response, RequestId(7), |out| codec::encode_to(response, out));
+        assert!(Conversation::default().received(&response).is_err());
         let welcome = frame(FrameKind::Welcome, RequestId(0), |out| codec::encode_to(&welcome(), out));
         let mut conversation = Conversation::default();
         assert!(conversation.received(&welcome).is_ok());

@@ -32,7 +32,7 @@ use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceInfo, SessionGrant};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, RequestId};
-use shoal_protocol::object::{AdmitError, Object, Operation};
+use shoal_protocol::object::{Object, Operation, ValidationError};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
@@ -100,10 +100,10 @@ pub enum Input {
     /// The connection ended.
     Disconnected,
     /// A node responded to a request.
-    Answered {
+    Response {
         /// The id in `Effect::Send`.
         request: RequestId,
-        answer: Result<ClientResponse, RequestError>,
+        response: Result<ClientResponse, RequestError>,
     },
     /// A subscription sent the state of one key.
     Told(Told),
@@ -130,7 +130,7 @@ pub enum Effect {
     /// Store the witness outside of the database, in place of the last one, before the next effect. Response:
     /// `NotKept` if that fails.
     Keep(Witness),
-    /// Send a request to the node. Response: `Answered` or `Disconnected`.
+    /// Send a request to the node. Response: `Response` or `Disconnected`.
     Send {
         /// The response comes with the same id.
         request: RequestId,
@@ -227,7 +227,7 @@ pub enum WriteError {
     },
     /// A node would refuse the write, judging by the state that is held here.
     #[error(transparent)]
-    Refused(AdmitError),
+    Refused(ValidationError),
     /// The operation is invalid and cannot be bound.
     #[error("{reason}")]
     Invalid {
@@ -263,7 +263,7 @@ impl Replica {
             Input::Connected(grant) => self.connected(grant, out),
             Input::SessionRefused => self.lose_session(EntryId(0), out),
             Input::Disconnected => self.disconnected(),
-            Input::Answered { request, answer } => self.answered(now, request, answer, out),
+            Input::Response { request, response } => self.on_response(now, request, response, out),
             Input::Told(told) => self.told(told, out),
             Input::CaughtUp { collection, cursor, gone } => self.caught_up(collection, cursor, gone, out),
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),

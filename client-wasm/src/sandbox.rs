@@ -23,8 +23,8 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::{Actor, Class, ClusterId, KeyspaceId, NodeId, RequestId};
-use shoal_protocol::object::{Conflict, Limits, Object, admit, floors_known};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
+use shoal_protocol::object::{Conflict, Limits, Object, floors_known, validate};
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 
@@ -107,7 +107,7 @@ impl Sandbox {
                 }
                 FrameKind::Request => {
                     let Ok(call) = codec::decode::<ClientCall>(&frame.body) else { return false };
-                    self.asked(connection, frame.request, call.request, wall);
+                    self.on_request(connection, frame.request, call.request, wall);
                 }
                 FrameKind::Welcome
                 | FrameKind::Response
@@ -129,7 +129,7 @@ impl Sandbox {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
                 let changes = Changes { rows: Vec::new(), cursor: watch.cursor, horizon: Day::NONE };
-                self.answer(connection, request, Ok(ClientResponse::Changes(changes)));
+                self.respond(connection, request, Ok(ClientResponse::Changes(changes)));
             }
         }
     }
@@ -139,8 +139,8 @@ impl Sandbox {
         SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16] }
     }
 
-    fn asked(&mut self, connection: u32, id: RequestId, request: ClientRequest, wall: WallTime) {
-        let answer = match request {
+    fn on_request(&mut self, connection: u32, id: RequestId, request: ClientRequest, wall: WallTime) {
+        let response = match request {
             ClientRequest::Data(DataRequest::Propose(_)) => {
                 Err(RequestError::BadRequest { reason: "the sandbox has no consistent keyspaces".into() })
             }
@@ -191,12 +191,12 @@ impl Sandbox {
             | ClientRequest::Access(_) => Err(RequestError::BadRequest { reason: "the sandbox lacks this".into() }),
         };
 
-        self.answer(connection, id, answer);
+        self.respond(connection, id, response);
     }
 
-    fn answer(&mut self, connection: u32, request: RequestId, answer: Result<ClientResponse, RequestError>) {
+    fn respond(&mut self, connection: u32, request: RequestId, response: Result<ClientResponse, RequestError>) {
         if let Some(open) = self.connections.get_mut(&connection) {
-            write_frame(&mut open.out, FrameKind::Response, request, |out| codec::encode_to(&answer, out));
+            write_frame(&mut open.out, FrameKind::Response, request, |out| codec::encode_to(&response, out));
         }
     }
 
@@ -204,7 +204,7 @@ impl Sandbox {
         let id = KeyspaceId(self.keyspaces.len() as u64 + 1);
         let conflict = if self.lww.contains(name.as_str()) { Conflict::Lww } else { Conflict::Siblings };
         let spec = KeyspaceSpec {
-            class: Class { n: 1, r: 0, w: 0 },
+            class: ReplicationClass { n: 1, r: 0, w: 0 },
             layout: KeyspaceLayout::Collection,
             conflict,
             quorum: QuorumMode::Strict,
@@ -228,10 +228,10 @@ impl Sandbox {
         if !floors_known(held, &delta, Day::NONE) {
             return Err(wrong("the delta resets additions that this node has never seen".into()));
         }
-        admit(held, &delta, &Limits::default(), wall).map_err(RequestError::from)?;
+        validate(held, &delta, &Limits::default(), wall).map_err(RequestError::from)?;
         held.merge_into(&delta);
         self.feed.push(write.place.clone());
-        self.answer_watches();
+        self.respond_to_watches();
         let context = EncodedContext::seal(&self.keys, &write.place, delta.context());
         Ok(Written {
             acks: 1,
@@ -245,12 +245,12 @@ impl Sandbox {
     }
 
     /// Responds to the watches that wait for a change that has now come.
-    fn answer_watches(&mut self) {
+    fn respond_to_watches(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
                 match self.changes(&watch) {
-                    Some(changes) => self.answer(connection, request, Ok(ClientResponse::Changes(changes))),
+                    Some(changes) => self.respond(connection, request, Ok(ClientResponse::Changes(changes))),
                     None => {
                         if let Some(open) = self.connections.get_mut(&connection) {
                             open.watches.push((request, watch));
@@ -329,7 +329,7 @@ mod tests {
                     | Action::CollectionChanged(_)
                     | Action::Refused(..)
                     | Action::Resolved { .. }
-                    | Action::Answered { .. } => {}
+                    | Action::Responded { .. } => {}
                 }
             }
         }

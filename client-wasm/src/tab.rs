@@ -32,8 +32,8 @@ pub struct Tab {
     /// The browser's clocks when the node told its time.
     welcomed_at: Now,
     subscriptions: Vec<Subscription>,
-    asked: Vec<(RequestId, Asked)>,
-    questions_count: u64,
+    in_flight: Vec<(RequestId, RequestPurpose)>,
+    queries_count: u64,
 }
 
 /// One task for the host. Actions must be performed in order.
@@ -64,19 +64,19 @@ pub enum Action {
         outcome: Outcome,
     },
     /// A query of the host was served, or failed.
-    Answered {
+    Responded {
         /// The id that the host gave.
-        question: Question,
-        answer: Result<Answer, QuestionError>,
+        query: QueryId,
+        response: Result<QueryResult, QueryError>,
     },
 }
 
 /// Id of a query, unique among those of all tabs.
-pub type Question = u64;
+pub type QueryId = u64;
 
 /// The result of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum QueryResult {
     /// The keyspace is known from now on, also without a connection.
     Keyspace,
     /// An object with its place.
@@ -85,7 +85,7 @@ pub enum Answer {
 
 /// Why a query failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum QuestionError {
+pub enum QueryError {
     /// There was no connection, or it ended. Ask again.
     #[error("no node is connected")]
     ConnectionLost,
@@ -97,7 +97,7 @@ pub enum QuestionError {
     Senseless,
 }
 
-impl QuestionError {
+impl QueryError {
     /// Returns the error's stable code, for programs.
     #[must_use]
     pub const fn code(&self) -> &'static str {
@@ -110,11 +110,11 @@ impl QuestionError {
 }
 
 #[derive(Debug)]
-enum Asked {
+enum RequestPurpose {
     Subscription(Collection),
     Ping,
-    Keyspace(Question),
-    Object(Question, Place),
+    Keyspace(QueryId),
+    Object(QueryId, Place),
     /// The id of a keyspace that the node does not know any more. The request looks up the keyspace that now
     /// has its name.
     Successor(KeyspaceId),
@@ -146,8 +146,8 @@ impl Tab {
             is_welcome: false,
             welcomed_at: Now::default(),
             subscriptions: Vec::new(),
-            asked: Vec::new(),
-            questions_count: 0,
+            in_flight: Vec::new(),
+            queries_count: 0,
         })
     }
 
@@ -179,7 +179,7 @@ impl Tab {
     /// Ends the conversation, because the connection ended or could not be opened.
     pub fn closed(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.conversation.take().is_some() {
-            self.forget_questions(out);
+            self.fail_queries(out);
             self.handle(now, Input::Disconnected, out);
         }
     }
@@ -198,24 +198,24 @@ impl Tab {
                     out.push(Action::Welcomed(welcome.node));
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
-                Heard::Answer { request, answer } => {
-                    if let Err(RequestError::KeyspaceGone { id }) = answer {
+                Heard::Response { request, response } => {
+                    if let Err(RequestError::KeyspaceGone { id }) = response {
                         self.look_for_successor(id, out);
                     }
-                    let asked = self.asked.iter().position(|(open, _)| *open == request);
+                    let purpose = self.in_flight.iter().position(|(open, _)| *open == request);
                     // The access token has expired. The next connection uses a new one and sends the request
                     // again.
-                    if let (Some(_), Err(RequestError::Unauthenticated { .. })) = (asked, &answer) {
-                        return self.hang_up(now, answer.err(), out);
+                    if let (Some(_), Err(RequestError::Unauthenticated { .. })) = (purpose, &response) {
+                        return self.hang_up(now, response.err(), out);
                     }
-                    match asked.map(|at| self.asked.swap_remove(at).1) {
-                        Some(Asked::Subscription(collection)) => {
+                    match purpose.map(|at| self.in_flight.swap_remove(at).1) {
+                        Some(RequestPurpose::Subscription(collection)) => {
                             if self.subscription(&collection).is_some_and(|open| open.request == Some(request)) {
-                                self.subscription_answered(now, &collection, answer, out);
+                                self.on_subscription_response(now, &collection, response, out);
                             }
                         }
-                        Some(asked) => self.answered(now, asked, answer, out),
-                        None => self.handle(now, Input::Answered { request, answer }, out),
+                        Some(purpose) => self.on_response(now, purpose, response, out),
+                        None => self.handle(now, Input::Response { request, response }, out),
                     }
                 }
                 Heard::Goodbye(error) => {
@@ -240,28 +240,33 @@ impl Tab {
 
     /// Sends an empty request, to see whether the node still responds.
     pub fn ping(&mut self, out: &mut Vec<Action>) {
-        self.ask(Asked::Ping, BrowserRequest::Batch([]), out);
+        self.send_request(RequestPurpose::Ping, BrowserRequest::Batch([]), out);
     }
 
     /// Looks up a keyspace. Afterwards it can be used without a connection, too.
-    pub fn look_up(&mut self, question: Question, name: KeyspaceName, out: &mut Vec<Action>) {
-        self.ask(Asked::Keyspace(question), BrowserRequest::Keyspace(KeyspaceQuery::Show { name }), out);
+    pub fn look_up(&mut self, query: QueryId, name: KeyspaceName, out: &mut Vec<Action>) {
+        self.send_request(RequestPurpose::Keyspace(query), BrowserRequest::Keyspace(KeyspaceQuery::Show { name }), out);
     }
 
     /// Looks up the name of a keyspace that the node does not know: the keyspace was dropped, or the node has
     /// not heard of it yet. Does nothing while such a request is open.
     fn look_for_successor(&mut self, id: KeyspaceId, out: &mut Vec<Action>) {
-        let is_asked = self.asked.iter().any(|(_, asked)| matches!(asked, Asked::Successor(open) if *open == id));
+        let is_requested =
+            self.in_flight.iter().any(|(_, purpose)| matches!(purpose, RequestPurpose::Successor(open) if *open == id));
         let known = self.replica.keyspaces().find(|info| info.id == id);
-        if let Some(name) = known.map(|info| info.name.clone()).filter(|_| !is_asked) {
-            self.ask(Asked::Successor(id), BrowserRequest::Keyspace(KeyspaceQuery::Show { name }), out);
+        if let Some(name) = known.map(|info| info.name.clone()).filter(|_| !is_requested) {
+            self.send_request(
+                RequestPurpose::Successor(id),
+                BrowserRequest::Keyspace(KeyspaceQuery::Show { name }),
+                out,
+            );
         }
     }
 
     /// Reads an object from the node. A later write to it replaces the state that was read.
-    pub fn fetch(&mut self, question: Question, place: Place, out: &mut Vec<Action>) {
+    pub fn fetch(&mut self, query: QueryId, place: Place, out: &mut Vec<Action>) {
         let get = Get { place: place.clone(), r: None, min_ctx: None };
-        self.ask(Asked::Object(question, place), BrowserRequest::Data(DataRequest::Get(get)), out);
+        self.send_request(RequestPurpose::Object(query, place), BrowserRequest::Data(DataRequest::Get(get)), out);
     }
 
     /// Gives one input to the replica, and turns its effects into actions.
@@ -292,28 +297,33 @@ impl Tab {
         }
     }
 
-    fn forget_questions(&mut self, out: &mut Vec<Action>) {
+    fn fail_queries(&mut self, out: &mut Vec<Action>) {
         self.is_welcome = false;
         self.subscriptions.clear();
-        for (_, asked) in std::mem::take(&mut self.asked) {
-            if let Asked::Keyspace(question) | Asked::Object(question, _) = asked {
-                out.push(Action::Answered { question, answer: Err(QuestionError::ConnectionLost) });
+        for (_, purpose) in std::mem::take(&mut self.in_flight) {
+            if let RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _) = purpose {
+                out.push(Action::Responded { query, response: Err(QueryError::ConnectionLost) });
             }
         }
     }
 
-    fn ask(&mut self, asked: Asked, body: BrowserRequest, out: &mut Vec<Action>) -> Option<RequestId> {
+    fn send_request(
+        &mut self,
+        purpose: RequestPurpose,
+        body: BrowserRequest,
+        out: &mut Vec<Action>,
+    ) -> Option<RequestId> {
         if !self.is_welcome {
-            if let Asked::Keyspace(question) | Asked::Object(question, _) = asked {
-                out.push(Action::Answered { question, answer: Err(QuestionError::ConnectionLost) });
+            if let RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _) = purpose {
+                out.push(Action::Responded { query, response: Err(QueryError::ConnectionLost) });
             }
             return None;
         }
-        self.questions_count += 1;
+        self.queries_count += 1;
         // The replica numbers its own requests from 1, without this bit.
-        let request = RequestId(QUESTION_BIT | self.questions_count);
+        let request = RequestId(QUERY_BIT | self.queries_count);
         let waits = matches!(&body, BrowserRequest::Data(DataRequest::Watch(watch)) if watch.cursor.is_some());
-        self.asked.push((request, asked));
+        self.in_flight.push((request, purpose));
         self.send(request, body, if waits { WAIT_MS } else { DEADLINE_MS }, out);
         Some(request)
     }
@@ -324,42 +334,42 @@ impl Tab {
         }
     }
 
-    fn answered(
+    fn on_response(
         &mut self,
         now: Now,
-        asked: Asked,
-        answer: Result<ClientResponse, RequestError>,
+        purpose: RequestPurpose,
+        response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
-        let (question, answer) = match (asked, answer) {
-            (Asked::Keyspace(question), Ok(ClientResponse::Keyspace(info))) => {
+        let (query, response) = match (purpose, response) {
+            (RequestPurpose::Keyspace(query), Ok(ClientResponse::Keyspace(info))) => {
                 self.handle(now, Input::Keyspace(info), out);
-                (question, Ok(Answer::Keyspace))
+                (query, Ok(QueryResult::Keyspace))
             }
-            (Asked::Object(question, place), Ok(ClientResponse::Got(got))) => {
+            (RequestPurpose::Object(query, place), Ok(ClientResponse::Got(got))) => {
                 let Ok(object) = Object::decode_shared(&got.object) else {
-                    return out.push(Action::Answered { question, answer: Err(QuestionError::Senseless) });
+                    return out.push(Action::Responded { query, response: Err(QueryError::Senseless) });
                 };
                 let told =
                     Told { place: place.clone(), object, context: got.context, horizon: got.horizon, cursor: None };
                 self.handle(now, Input::Told(told), out);
                 let reading = self.replica.fetched(&place);
-                (question, Ok(Answer::Object(place, Box::new(reading))))
+                (query, Ok(QueryResult::Object(place, Box::new(reading))))
             }
-            (Asked::Keyspace(question) | Asked::Object(question, _), answer) => {
-                (question, Err(answer.map_or_else(QuestionError::Refused, |_| QuestionError::Senseless)))
+            (RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _), response) => {
+                (query, Err(response.map_or_else(QueryError::Refused, |_| QueryError::Senseless)))
             }
-            (Asked::Successor(_), Ok(ClientResponse::Keyspace(info))) => {
+            (RequestPurpose::Successor(_), Ok(ClientResponse::Keyspace(info))) => {
                 return self.handle(now, Input::Keyspace(info), out);
             }
-            (Asked::Successor(id), Err(RequestError::UnknownKeyspace { .. })) => {
+            (RequestPurpose::Successor(id), Err(RequestError::UnknownKeyspace { .. })) => {
                 return self.handle(now, Input::Dropped(id), out);
             }
             // Any response will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
-            (Asked::Subscription(_) | Asked::Successor(_) | Asked::Ping, _) => return,
+            (RequestPurpose::Subscription(_) | RequestPurpose::Successor(_) | RequestPurpose::Ping, _) => return,
         };
 
-        out.push(Action::Answered { question, answer });
+        out.push(Action::Responded { query, response });
     }
 
     fn subscribe(&mut self, collection: Collection, cursor: Option<Bytes>, out: &mut Vec<Action>) {
@@ -372,7 +382,7 @@ impl Tab {
         let watching = kept.unwrap_or_else(|| Watching::new(place, true));
         self.unsubscribe(&collection);
         self.subscriptions.push(Subscription { collection: collection.clone(), watching, request: None, unnamed });
-        self.ask_on(collection, out);
+        self.continue_subscription(collection, out);
     }
 
     fn subscription(&mut self, collection: &Collection) -> Option<&mut Subscription> {
@@ -384,31 +394,31 @@ impl Tab {
     }
 
     /// Sends the next request of a subscription.
-    fn ask_on(&mut self, collection: Collection, out: &mut Vec<Action>) {
+    fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
         let Some(subscription) = self.subscription(&collection) else { return };
         let body = BrowserRequest::Data(subscription.watching.request());
-        let request = self.ask(Asked::Subscription(collection.clone()), body, out);
+        let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
         if let Some(subscription) = self.subscription(&collection) {
             subscription.request = request;
         }
     }
 
     /// Handles the response to the open request of a subscription.
-    fn subscription_answered(
+    fn on_subscription_response(
         &mut self,
         now: Now,
         collection: &Collection,
-        answer: Result<ClientResponse, RequestError>,
+        response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
         let Some(subscription) = self.subscription(collection) else { return };
 
-        if let Err(error @ RequestError::Forbidden { .. }) = answer {
+        if let Err(error @ RequestError::Forbidden { .. }) = response {
             self.unsubscribe(collection);
             return out.push(Action::Refused(collection.clone(), error));
         }
-        let horizon = answer.as_ref().map_or(Day::NONE, ClientResponse::horizon);
-        let Some(events) = answer.ok().and_then(|response| subscription.watching.answered(response)) else {
+        let horizon = response.as_ref().map_or(Day::NONE, ClientResponse::horizon);
+        let Some(events) = response.ok().and_then(|response| subscription.watching.on_response(response)) else {
             self.unsubscribe(collection);
             return self.handle(now, Input::WatchEnded(collection.clone()), out);
         };
@@ -434,7 +444,7 @@ impl Tab {
             }
         }
 
-        self.ask_on(collection.clone(), out);
+        self.continue_subscription(collection.clone(), out);
     }
 
     /// Notes that a row of a subscription has arrived, and decodes it.
@@ -456,7 +466,7 @@ impl Tab {
 }
 
 /// Set in the ids of requests that do not come from the replica.
-const QUESTION_BIT: u64 = 1 << 63;
+const QUERY_BIT: u64 = 1 << 63;
 /// How long a node may take to respond to a request. Guess.
 const DEADLINE_MS: u32 = 5_000;
 /// How long a node waits for a change before it responds that there was none.

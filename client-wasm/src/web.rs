@@ -23,7 +23,7 @@ use crate::plain::{self, Plain, unhex};
 use crate::replica::{
     Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table, WriteId,
 };
-use crate::tab::{Action, Answer, Tab};
+use crate::tab::{Action, QueryResult, Tab};
 
 #[wasm_bindgen]
 extern "C" {
@@ -113,19 +113,19 @@ impl Engine {
     /// # Errors
     /// The name is invalid.
     #[wasm_bindgen(js_name = lookUp)]
-    pub fn look_up(&mut self, question: f64, place: Array) -> Result<Array, JsValue> {
+    pub fn look_up(&mut self, query: f64, place: Array) -> Result<Array, JsValue> {
         let [name] = texts(&place);
         let name = KeyspaceName::new(&name).map_err(|error| failed("bad_request", &error.to_string()))?;
-        Ok(self.act(|tab, _, out| tab.look_up(question as u64, name, out)))
+        Ok(self.act(|tab, _, out| tab.look_up(query as u64, name, out)))
     }
 
     /// Reads an object from the node.
     ///
     /// # Errors
     /// The keyspace was never looked up.
-    pub fn fetch(&mut self, question: f64, place: Array) -> Result<Array, JsValue> {
+    pub fn fetch(&mut self, query: f64, place: Array) -> Result<Array, JsValue> {
         let place = self.place(&place)?;
-        Ok(self.act(|tab, _, out| tab.fetch(question as u64, place, out)))
+        Ok(self.act(|tab, _, out| tab.fetch(query as u64, place, out)))
     }
 
     /// Starts to hold a collection offline, or stops that.
@@ -301,13 +301,13 @@ impl Engine {
                 let id = JsValue::from(write.0 as f64);
                 array(&[text("resolved"), id, text(outcome), text(code), text(&message)])
             }
-            Action::Answered { question, answer } => {
-                let (code, answer) = match answer {
-                    Ok(Answer::Keyspace) => ("", JsValue::UNDEFINED),
-                    Ok(Answer::Object(place, reading)) => ("", self.shown(place.keyspace, &reading).into()),
+            Action::Responded { query, response } => {
+                let (code, response) = match response {
+                    Ok(QueryResult::Keyspace) => ("", JsValue::UNDEFINED),
+                    Ok(QueryResult::Object(place, reading)) => ("", self.shown(place.keyspace, &reading).into()),
                     Err(error) => (error.code(), text(&error.to_string())),
                 };
-                array(&[text("responded"), (question as f64).into(), text(code), answer])
+                array(&[text("responded"), (query as f64).into(), text(code), response])
             }
         })
     }

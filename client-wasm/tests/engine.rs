@@ -18,7 +18,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::{Actor, Class, ClusterId, KeyspaceId, NodeId, RequestId};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use wasm_bindgen::{JsCast, JsValue};
@@ -113,11 +113,11 @@ fn page() -> Page {
     assert_eq!(page.connect(), None);
     let actions = page.engine.look_up(7.0, texts(&["app"])).unwrap();
     page.perform(actions);
-    let (request, asked) = page.request();
+    let (request, body) = page.request();
     let name = KeyspaceName::new("app").unwrap();
-    assert_eq!(asked, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
+    assert_eq!(body, ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }));
     let spec = KeyspaceSpec {
-        class: Class { n: 3, r: 0, w: 0 },
+        class: ReplicationClass { n: 3, r: 0, w: 0 },
         layout: KeyspaceLayout::Collection,
         conflict: Conflict::Siblings,
         quorum: QuorumMode::Strict,
@@ -125,8 +125,8 @@ fn page() -> Page {
         ttl_max_s: None,
     };
     let info = KeyspaceInfo { id: KeyspaceId(1), name, spec };
-    let answer: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
-    page.hear(FrameKind::Response, request, |out| codec::encode_to(&answer, out));
+    let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));
+    page.hear(FrameKind::Response, request, |out| codec::encode_to(&response, out));
     page
 }
 

@@ -13,20 +13,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::NodeId;
 
-/// The queue. `turns` has the entries in the order in which they are sent, `by_node` finds the entry of a member.
+/// The queue. `queue` has the entries in the order in which they are sent, `by_node` finds the entry of a member.
 #[derive(Debug, Default)]
 pub(crate) struct Broadcasts {
-    turns: BTreeSet<Turn>,
-    by_node: BTreeMap<NodeId, Turn>,
+    queue: BTreeSet<QueueEntry>,
+    by_node: BTreeMap<NodeId, QueueEntry>,
     /// Number of the entry, in the order in which entries were added.
-    next_ticket: u64,
+    next_sequence: u64,
 }
 
 /// An entry. The fields are in the order by which entries are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct QueueEntry {
     sent_count: u32,
-    ticket: u64,
+    sequence: u64,
     news: News,
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum Fit {
 impl Broadcasts {
     /// Returns whether there is news worth a packet of its own.
     pub(crate) fn is_urgent(&self, limit: u32) -> bool {
-        self.turns.first().is_some_and(|turn| turn.sent_count < limit)
+        self.queue.first().is_some_and(|entry| entry.sent_count < limit)
     }
 
     /// Queues news of `node`; `is_described` says that its description is new too.
@@ -61,15 +61,15 @@ impl Broadcasts {
         let old = self.by_node.get(&node).copied();
         self.remove(node);
         // If an older entry still had a description to deliver, the new entry delivers it.
-        let is_described = is_described || old.is_some_and(|turn| turn.news.is_described);
-        self.insert(Turn { sent_count: 0, ticket: self.next_ticket, news: News { node, is_described } });
-        self.next_ticket += 1;
+        let is_described = is_described || old.is_some_and(|entry| entry.news.is_described);
+        self.insert(QueueEntry { sent_count: 0, sequence: self.next_sequence, news: News { node, is_described } });
+        self.next_sequence += 1;
     }
 
     /// Drops the news of `node`.
     pub(crate) fn remove(&mut self, node: NodeId) {
-        if let Some(turn) = self.by_node.remove(&node) {
-            self.turns.remove(&turn);
+        if let Some(entry) = self.by_node.remove(&node) {
+            self.queue.remove(&entry);
         }
     }
 
@@ -77,26 +77,26 @@ impl Broadcasts {
     /// dropped.
     pub(crate) fn offer(&mut self, limit: u32, mut put: impl FnMut(News) -> Fit) {
         let mut sent = Vec::new();
-        for turn in &self.turns {
-            match put(turn.news) {
-                Fit::Sent => sent.push(*turn),
+        for entry in &self.queue {
+            match put(entry.news) {
+                Fit::Sent => sent.push(*entry),
                 Fit::Skipped => {}
                 Fit::Full => break,
             }
         }
-        for mut turn in sent {
-            self.remove(turn.news.node);
-            turn.sent_count += 1;
-            turn.news.is_described &= turn.sent_count < DESCRIBED_COUNT;
-            if turn.sent_count < 2 * limit {
-                self.insert(turn);
+        for mut entry in sent {
+            self.remove(entry.news.node);
+            entry.sent_count += 1;
+            entry.news.is_described &= entry.sent_count < DESCRIBED_COUNT;
+            if entry.sent_count < 2 * limit {
+                self.insert(entry);
             }
         }
     }
 
-    fn insert(&mut self, turn: Turn) {
-        self.turns.insert(turn);
-        self.by_node.insert(turn.news.node, turn);
+    fn insert(&mut self, entry: QueueEntry) {
+        self.queue.insert(entry);
+        self.by_node.insert(entry.news.node, entry);
     }
 }
 
@@ -108,10 +108,10 @@ const DESCRIBED_COUNT: u32 = 2;
 mod tests {
     use super::*;
 
-    fn take(queue: &mut Broadcasts, limit: u32, room: usize) -> Vec<u64> {
+    fn take(queue: &mut Broadcasts, limit: u32, capacity: usize) -> Vec<u64> {
         let mut taken = Vec::new();
         queue.offer(limit, |news| {
-            if taken.len() == room {
+            if taken.len() == capacity {
                 return Fit::Full;
             }
             taken.push(news.node.0);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_entry_keeps_its_turn() {
+    fn a_skipped_entry_keeps_its_position() {
         let mut queue = Broadcasts::default();
         queue.add(NodeId(1), false);
         queue.add(NodeId(2), false);

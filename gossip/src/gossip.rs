@@ -59,7 +59,7 @@ pub struct Gossip {
 #[derive(Debug)]
 struct Timers {
     probe: Instant,
-    compare: Instant,
+    push_pull: Instant,
     down_retry: Instant,
     /// When to send urgent news next; `None` while there is none, or when ticks are off.
     news: Option<Instant>,
@@ -86,7 +86,7 @@ impl Gossip {
         let mut rng = ChaCha8Rng::from_seed(seed);
         let timers = Timers {
             probe: now + random::time_below(&mut rng, config.probe_period),
-            compare: now + random::time_below(&mut rng, config.push_pull_period),
+            push_pull: now + random::time_below(&mut rng, config.push_pull_period),
             down_retry: now + random::time_below(&mut rng, config.down_retry_period),
             news: None,
             leaving: None,
@@ -132,7 +132,7 @@ impl Gossip {
         let always = [self.probes.next_deadline(), timers.news];
         let later = match &timers.leaving {
             Some(leaving) => [leaving.next_round(), None, None],
-            None => [Some(timers.probe), Some(timers.compare), Some(timers.down_retry)],
+            None => [Some(timers.probe), Some(timers.push_pull), Some(timers.down_retry)],
         };
         let suspicions = self.suspicions.values().map(Suspicion::deadline);
         always.into_iter().chain(later).flatten().chain(suspicions).min()
@@ -192,7 +192,7 @@ impl Gossip {
             self.go_on_leaving(now, out);
         } else {
             self.probe_next(now, out);
-            self.compare_next(now, out);
+            self.push_pull_next(now, out);
         }
         self.spread_news(now, out);
     }
@@ -209,7 +209,7 @@ impl Gossip {
         self.roster.spoke(from);
         self.hear(now, message.sender.into(), Way::Direct, out);
         let theirs: Vec<_> = message.told.iter().map(|told| told.claim).chain([message.sender]).collect();
-        let way = if matches!(message.body, Body::Claims | Body::Answer) { Way::Exchange } else { Way::Rumour };
+        let way = if matches!(message.body, Body::Claims | Body::NewerClaims) { Way::PushPull } else { Way::Rumour };
         for told in message.told {
             self.hear(now, told, way, out);
         }
@@ -221,10 +221,10 @@ impl Gossip {
             Body::PingRequest { sequence, target } => {
                 self.probe_for(now, ProbeRequest { origin: from, origin_sequence: sequence, target }, out)
             }
-            Body::Compare { summary } => self.compared(from, summary, out),
-            Body::Claims => self.answer(from, &theirs, out),
+            Body::PushPull { summary } => self.on_push_pull(from, summary, out),
+            Body::Claims => self.respond(from, &theirs, out),
             Body::Want { nodes } => self.describe_to(from, &nodes, out),
-            Body::News | Body::Answer | Body::Described => {}
+            Body::News | Body::NewerClaims | Body::Described => {}
         }
         self.want(from, out);
     }
@@ -233,7 +233,7 @@ impl Gossip {
         let dropped = &mut self.dropped;
         match why {
             Malformed::ForeignVersion { .. } => dropped.foreign_version += 1,
-            Malformed::Truncated | Malformed::TooLong { .. } | Malformed::BadValue { .. } | Malformed::BadText => {
+            Malformed::Truncated | Malformed::TooLarge { .. } | Malformed::BadValue { .. } | Malformed::BadText => {
                 dropped.malformed += 1
             }
         }

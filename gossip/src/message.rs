@@ -42,11 +42,11 @@ pub(crate) enum Body {
     /// Carries only news.
     News,
     /// Summary of the sender's list. A receiver with another summary sends `Claims`.
-    Compare { summary: u64 },
-    /// All claims of the sender. The receiver sends an `Answer` with its own claims that win over them.
+    PushPull { summary: u64 },
+    /// All claims of the sender. The receiver sends an `NewerClaims` with its own claims that win over them.
     Claims,
     /// Claims that win over those in the received `Claims`.
-    Answer,
+    NewerClaims,
     /// The receiver sends `Described` with the descriptions it knows of these members.
     Want { nodes: Vec<NodeId> },
     /// Claims with descriptions.
@@ -70,7 +70,7 @@ pub(crate) enum Malformed {
     #[error("message ends in the middle of a field")]
     Truncated,
     #[error("message has {bytes} bytes; the limit is {BYTES_MAX}")]
-    TooLong { bytes: usize },
+    TooLarge { bytes: usize },
     #[error("invalid field value {value}")]
     BadValue { value: u64 },
     #[error("a text is not UTF-8, is too long, or has control characters")]
@@ -80,7 +80,7 @@ pub(crate) enum Malformed {
 impl Message {
     pub(crate) fn decode(from: NodeId, bytes: &Bytes) -> Result<Self, Malformed> {
         if bytes.len() > BYTES_MAX {
-            return Err(Malformed::TooLong { bytes: bytes.len() });
+            return Err(Malformed::TooLarge { bytes: bytes.len() });
         }
 
         let mut reader = Reader::new(bytes);
@@ -125,8 +125,8 @@ impl Draft {
                 bytes.put_u32(*sequence);
                 bytes.put_u64(target.0);
             }
-            Body::News | Body::Claims | Body::Answer | Body::Described => {}
-            Body::Compare { summary } => bytes.put_u64(*summary),
+            Body::News | Body::Claims | Body::NewerClaims | Body::Described => {}
+            Body::PushPull { summary } => bytes.put_u64(*summary),
             Body::Want { nodes } => {
                 debug_assert!(nodes.len() <= WANT_COUNT_MAX);
                 bytes.put_u16(nodes.len() as u16);
@@ -173,9 +173,9 @@ fn kind(body: &Body) -> u8 {
         Body::Nack { .. } => 3,
         Body::PingRequest { .. } => 4,
         Body::News => 5,
-        Body::Compare { .. } => 16,
+        Body::PushPull { .. } => 16,
         Body::Claims => 17,
-        Body::Answer => 18,
+        Body::NewerClaims => 18,
         Body::Want { .. } => 19,
         Body::Described => 20,
     }
@@ -188,9 +188,9 @@ fn read_body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, Malformed> {
         3 => Body::Nack { sequence: reader.u32()? },
         4 => Body::PingRequest { sequence: reader.u32()?, target: NodeId(reader.u64()?) },
         5 => Body::News,
-        16 => Body::Compare { summary: reader.u64()? },
+        16 => Body::PushPull { summary: reader.u64()? },
         17 => Body::Claims,
-        18 => Body::Answer,
+        18 => Body::NewerClaims,
         19 => {
             let count = usize::from(reader.u16()?);
             if count > WANT_COUNT_MAX {

@@ -28,7 +28,7 @@ pub(crate) struct Own {
 #[derive(Debug)]
 struct Life {
     boot_nonce: u64,
-    answered_with: u64,
+    refuted_with: u64,
     is_cloned: bool,
 }
 
@@ -109,32 +109,32 @@ impl Own {
         if *claim == self.claim() {
             return Echo::Known;
         }
-        self.answer(heard.incarnation, 1);
+        self.refute(heard.incarnation, 1);
         if claim.state == Liveness::Alive { Echo::Refuted } else { Echo::Doubted }
     }
 
     fn hear_other_life(&mut self, claim: &Claim) -> Echo {
         let Version { incarnation, boot_nonce, .. } = claim.version;
-        self.answer(incarnation, LIFE);
-        let answered_with = self.incarnation;
+        self.refute(incarnation, LIFE);
+        let refuted_with = self.incarnation;
         let Some(life) = self.lives.iter_mut().find(|life| life.boot_nonce == boot_nonce) else {
             // Drop the oldest entry: other members are least likely to mention it again.
             if self.lives.len() == LIVES_COUNT_MAX {
                 self.lives.remove(0);
             }
-            self.lives.push(Life { boot_nonce, answered_with, is_cloned: false });
+            self.lives.push(Life { boot_nonce, refuted_with, is_cloned: false });
             return Echo::Refuted;
         };
-        let speaks_again = claim.state == Liveness::Alive && incarnation > life.answered_with;
+        let speaks_again = claim.state == Liveness::Alive && incarnation > life.refuted_with;
         let is_first_sign = speaks_again && !life.is_cloned;
         life.is_cloned |= speaks_again;
-        life.answered_with = answered_with;
+        life.refuted_with = refuted_with;
         if is_first_sign { Echo::Cloned { boot_nonce } } else { Echo::Refuted }
     }
 
     /// Raises the incarnation above one that was heard. At the highest incarnation of the format this is
     /// impossible, and the claim stands.
-    fn answer(&mut self, heard: u64, step: u64) {
+    fn refute(&mut self, heard: u64, step: u64) {
         self.incarnation = self.incarnation.max(heard.saturating_add(step).min(INCARNATION_MAX));
     }
 }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_process_is_answered_once_and_its_later_claims_are_ignored() {
+    fn an_earlier_process_is_refuted_once_and_its_later_claims_are_ignored() {
         let mut own = Own::new(member(1));
         let before = said(&own, Liveness::Down, 5, 99);
         assert_eq!((own.hear(&before), own.claim().version.incarnation), (Echo::Refuted, 5 + LIFE));

@@ -19,11 +19,11 @@ pub(crate) struct Probe {
     pub(crate) target: NodeId,
     begun: Instant,
     /// When to ask other members to probe too; `None` once they were asked.
-    pub(crate) ask_at: Option<Instant>,
+    pub(crate) indirect_at: Option<Instant>,
     /// Without an ack by this time the probe has failed.
     pub(crate) end: Instant,
     /// Members asked to probe too, and whether each sent a nack, which proves that it is reachable.
-    pub(crate) asked: BTreeMap<NodeId, bool>,
+    pub(crate) helpers: BTreeMap<NodeId, bool>,
 }
 
 /// One probe on behalf of another node.
@@ -134,9 +134,10 @@ impl Probes {
     }
 
     /// Begins a probe; returns its sequence number.
-    pub(crate) fn begin(&mut self, target: NodeId, begun: Instant, ask_at: Instant, end: Instant) -> u32 {
+    pub(crate) fn begin(&mut self, target: NodeId, begun: Instant, indirect_at: Instant, end: Instant) -> u32 {
         let sequence = self.next_sequence();
-        self.own.insert(sequence, Probe { target, begun, ask_at: Some(ask_at), end, asked: BTreeMap::new() });
+        self.own
+            .insert(sequence, Probe { target, begun, indirect_at: Some(indirect_at), end, helpers: BTreeMap::new() });
         sequence
     }
 
@@ -152,9 +153,9 @@ impl Probes {
 
     /// Ends the probe that an ack from this member belongs to.
     pub(crate) fn ack(&mut self, from: NodeId, sequence: u32) -> Acked {
-        let is_asked = |probe: &Probe| probe.target == from || probe.asked.contains_key(&from);
-        if let Some(probe) = self.own.get(&sequence).filter(|probe| is_asked(probe)) {
-            let begun = probe.ask_at.map(|_| probe.begun);
+        let is_requested = |probe: &Probe| probe.target == from || probe.helpers.contains_key(&from);
+        if let Some(probe) = self.own.get(&sequence).filter(|probe| is_requested(probe)) {
+            let begun = probe.indirect_at.map(|_| probe.begun);
             self.own.remove(&sequence);
             return Acked::Own(begun);
         }
@@ -169,17 +170,17 @@ impl Probes {
 
     /// Notes that a member that was asked to help is reachable.
     pub(crate) fn nack(&mut self, from: NodeId, sequence: u32) {
-        if let Some(is_there) = self.own.get_mut(&sequence).and_then(|probe| probe.asked.get_mut(&from)) {
+        if let Some(is_there) = self.own.get_mut(&sequence).and_then(|probe| probe.helpers.get_mut(&from)) {
             *is_there = true;
         }
     }
 
     /// Returns the probes for which other members must be asked now, each once.
-    pub(crate) fn due_to_ask(&mut self, now: Instant) -> Vec<(u32, NodeId)> {
+    pub(crate) fn due_for_indirect(&mut self, now: Instant) -> Vec<(u32, NodeId)> {
         let mut due = Vec::new();
         for (sequence, probe) in &mut self.own {
-            if probe.ask_at.is_some_and(|at| at <= now) {
-                probe.ask_at = None;
+            if probe.indirect_at.is_some_and(|at| at <= now) {
+                probe.indirect_at = None;
                 due.push((*sequence, probe.target));
             }
         }
@@ -187,9 +188,9 @@ impl Probes {
     }
 
     /// Records which members were asked to probe too.
-    pub(crate) fn asked(&mut self, sequence: u32, others: &[NodeId]) {
+    pub(crate) fn note_indirect(&mut self, sequence: u32, others: &[NodeId]) {
         if let Some(probe) = self.own.get_mut(&sequence) {
-            probe.asked = others.iter().map(|other| (*other, false)).collect();
+            probe.helpers = others.iter().map(|other| (*other, false)).collect();
         }
     }
 
@@ -210,7 +211,7 @@ impl Probes {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let own = self.own.values().map(|probe| probe.ask_at.unwrap_or(probe.end));
+        let own = self.own.values().map(|probe| probe.indirect_at.unwrap_or(probe.end));
         let relays = self.relays.values().map(|relay| relay.nack_at.unwrap_or(relay.end));
         own.chain(relays).min()
     }
@@ -275,15 +276,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_target_and_the_members_asked_to_help_can_ack() {
+    fn only_the_target_and_the_indirect_probers_can_ack() {
         let (mut probes, _) = probes(0);
         let mut begin = || probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
-        let (answered, sequence) = (begin(), begin());
-        assert!(matches!(probes.ack(NodeId(1), answered), Acked::Own(Some(Instant(7)))));
+        let (responded, sequence) = (begin(), begin());
+        assert!(matches!(probes.ack(NodeId(1), responded), Acked::Own(Some(Instant(7)))));
         assert!(matches!(probes.ack(NodeId(2), sequence), Acked::Nothing));
-        assert_eq!(probes.due_to_ask(Instant(500_000)), [(sequence, NodeId(1))]);
-        assert_eq!(probes.due_to_ask(Instant(500_000)), []);
-        probes.asked(sequence, &[NodeId(2)]);
+        assert_eq!(probes.due_for_indirect(Instant(500_000)), [(sequence, NodeId(1))]);
+        assert_eq!(probes.due_for_indirect(Instant(500_000)), []);
+        probes.note_indirect(sequence, &[NodeId(2)]);
         assert!(matches!(probes.ack(NodeId(2), sequence), Acked::Own(None)));
         assert!(matches!(probes.ack(NodeId(1), sequence), Acked::Nothing));
     }
@@ -292,13 +293,13 @@ mod tests {
     fn a_failed_probe_lists_which_helpers_sent_a_nack() {
         let (mut probes, _) = probes(0);
         let sequence = probes.begin(NodeId(1), Instant(0), Instant(0), Instant(0) + SECOND);
-        probes.due_to_ask(Instant(0));
-        probes.asked(sequence, &[NodeId(2), NodeId(3)]);
+        probes.due_for_indirect(Instant(0));
+        probes.note_indirect(sequence, &[NodeId(2), NodeId(3)]);
         probes.nack(NodeId(3), sequence);
         probes.nack(NodeId(4), sequence);
         assert!(probes.failed(Instant(999_999)).is_empty());
         let failed = probes.failed(Instant(1_000_000));
-        assert_eq!(failed[0].asked, BTreeMap::from([(NodeId(2), false), (NodeId(3), true)]));
+        assert_eq!(failed[0].helpers, BTreeMap::from([(NodeId(2), false), (NodeId(3), true)]));
     }
 
     #[test]

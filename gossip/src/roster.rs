@@ -146,7 +146,7 @@ impl Roster {
     }
 
     /// Records the time that a member took to respond to a probe, smoothed as in RFC 6298 §2.
-    pub(crate) fn answered(&mut self, node: NodeId, after: Duration) {
+    pub(crate) fn on_response(&mut self, node: NodeId, after: Duration) {
         let Some(record) = self.records.get_mut(&node) else { return };
         record.round_trip = Some(record.round_trip.map_or(after, |known| (known * 7 + after) / 8));
         let shortest = record.shortest_trip.map_or(after, |known| after.min(known * 5 / 4 + SHORTEST_TRIP_RISE));

@@ -152,11 +152,11 @@ impl Dev {
                     self.nodes.restart_due()?;
                     self.announce()?;
                 }
-                Some((order, answer)) = self.control.next() => {
+                Some((order, response)) = self.control.next() => {
                     let done = self.nodes.obey(&order).await;
                     let info = if order == control::NodeOrder::List { self.info() } else { self.announce() };
                     // The caller may have gone.
-                    let _ = answer.send(done.and(info.map(|info| info.nodes)));
+                    let _ = response.send(done.and(info.map(|info| info.nodes)));
                 }
             }
         }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Class, KeyspaceId, PARTITIONS_COUNT, Partition};
+use crate::id::{KeyspaceId, PARTITIONS_COUNT, Partition, ReplicationClass};
 
 /// Longest keyspace name, bytes.
 pub const KEYSPACE_BYTES_MAX: usize = 64;
@@ -228,7 +228,7 @@ impl Place {
 
     /// Returns the partition of `class` that contains this place.
     #[must_use]
-    pub fn partition(&self, class: Class) -> Partition {
+    pub fn partition(&self, class: ReplicationClass) -> Partition {
         let hash = self.placement_hash();
         let top = u16::from_be_bytes([hash[0], hash[1]]);
         Partition { class, index: top >> (16 - PARTITIONS_COUNT.trailing_zeros()) }
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_collection_is_one_partition_and_keys_of_a_key_layout_are_spread() {
-        let class = Class { n: 3, r: 0, w: 0 };
+        let class = ReplicationClass { n: 3, r: 0, w: 0 };
         let place = |collection: &str, key: String| Place {
             keyspace: KeyspaceId(7),
             collection: Bytes::copy_from_slice(collection.as_bytes()),
@@ -308,7 +308,7 @@ mod tests {
         };
         // A fixed value: if it changed, replicas of two versions would differ in every bucket.
         assert_eq!(place("chat", "42".into()).row_hash(), 0xe486_da3a_4366_21a6);
-        let class = Class { n: 3, r: 0, w: 0 };
+        let class = ReplicationClass { n: 3, r: 0, w: 0 };
         for collection in ["chat", ""] {
             let partition = place(collection, "0".into()).partition(class);
             let places = (0..100_000).map(|i| place(collection, format!("{i}")));

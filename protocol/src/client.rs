@@ -21,8 +21,8 @@ use crate::cluster::Layouts;
 use crate::conditional::Outcome;
 use crate::error::RequestError;
 use crate::feature::Features;
-use crate::healing::{Explanation, ForgettingReport, RepairView};
-use crate::id::{Actor, Class, ClusterId, KeyspaceId, LayoutId, NodeId, ViewId};
+use crate::healing::{Explanation, GcReport, RepairView};
+use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ReplicationClass, ViewId};
 use crate::member::{Liveness, Presence};
 use crate::object::{Conflict, Operation};
 use crate::time::{Day, Hlc, WallTime};
@@ -245,7 +245,7 @@ pub struct Got {
     pub replies: u8,
     /// Whether fewer replies were requested than the keyspace's `r`.
     pub weak: bool,
-    /// The object has all that is left of the actors that ended by this day; see `Object::drop_forgotten`.
+    /// The object has all that is left of the actors that ended by this day; see `Object::drop_purged`.
     #[serde(default, skip_serializing_if = "Day::is_none")]
     pub horizon: Day,
 }
@@ -326,7 +326,7 @@ pub enum QuorumMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceSpec {
     /// Replicas and quorums; cannot be changed.
-    pub class: Class,
+    pub class: ReplicationClass,
     /// Placement of keys; cannot be changed.
     pub layout: KeyspaceLayout,
     /// Treatment of concurrent register writes; cannot be changed.
@@ -439,9 +439,9 @@ pub struct Status {
     /// Warnings: names of resources near their limit, or without one.
     pub warnings: Vec<String>,
     /// Named values: queue lengths, rows in memory, bytes, counts.
-    pub figures: Vec<(String, u64)>,
+    pub metrics: Vec<(String, u64)>,
     /// How far deleted data is purged.
-    pub forgetting: ForgettingReport,
+    pub tombstone_gc: GcReport,
 }
 
 /// One node's view of a member.

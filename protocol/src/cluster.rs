@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Class, LayoutId, NodeId};
+use crate::id::{LayoutId, NodeId, ReplicationClass};
 use crate::layout::NodeRole;
 
 /// A change of the layout.
@@ -86,7 +86,7 @@ pub struct LayoutNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassMoves {
     /// The replication class.
-    pub class: Class,
+    pub class: ReplicationClass,
     /// Copies of partitions that move to another node.
     pub partitions: u32,
     /// Size of these copies in bytes, if requested.

@@ -86,7 +86,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 ///
 /// # Errors
 /// The bytes are not such a message, or have more than `ITEMS_COUNT_MAX` values.
-pub fn decode_from_stranger<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decoder::decode(bytes, ITEMS_COUNT_MAX)
 }
 
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_fields_without_a_default_and_surplus_items_of_tuples_are_refused() {
+    fn missing_fields_without_a_default_and_extra_items_of_tuples_are_refused() {
         assert!(decode::<OldItem>(&[0x90]).is_err());
         assert!(decode::<(u8,)>(&encode(&(1_u8, 2_u8))).is_err());
         assert!(decode::<[u8; 1]>(&encode(&[1_u8, 2_u8])).is_err());
@@ -284,10 +284,10 @@ mod tests {
         assert!(decode::<OldItem>(&item(deep(DEPTH_MAX - 1))).is_ok());
         assert!(decode::<OldItem>(&item(deep(DEPTH_MAX))).is_err());
 
-        let long = |count| encode(&(7_u8, vec![0_u8; count]));
+        let large = |count| encode(&(7_u8, vec![0_u8; count]));
         // Besides the items of the list, the number and the list itself count.
-        assert!(decode_from_stranger::<OldItem>(&long(ITEMS_COUNT_MAX - 2)).is_ok());
-        assert!(decode_from_stranger::<OldItem>(&long(ITEMS_COUNT_MAX - 1)).is_err());
+        assert!(decode_untrusted::<OldItem>(&large(ITEMS_COUNT_MAX - 2)).is_ok());
+        assert!(decode_untrusted::<OldItem>(&large(ITEMS_COUNT_MAX - 1)).is_err());
         // The list claims to be longer than the message.
         assert!(decode::<OldItem>(&[0x92, 7, 0xdd, 0xff, 0xff, 0xff, 0xff]).is_err());
     }
@@ -302,8 +302,8 @@ mod tests {
     #[test]
     fn a_message_from_a_client_has_a_limited_number_of_values() {
         let list = |count| encode(&vec![0_u8; count]);
-        assert!(decode_from_stranger::<Vec<u8>>(&list(ITEMS_COUNT_MAX)).is_ok());
-        assert!(decode_from_stranger::<Vec<u8>>(&list(ITEMS_COUNT_MAX + 1)).is_err());
+        assert!(decode_untrusted::<Vec<u8>>(&list(ITEMS_COUNT_MAX)).is_ok());
+        assert!(decode_untrusted::<Vec<u8>>(&list(ITEMS_COUNT_MAX + 1)).is_err());
         assert!(decode::<Vec<u8>>(&list(ITEMS_COUNT_MAX + 1)).is_ok());
     }
 

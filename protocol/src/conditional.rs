@@ -1,9 +1,9 @@
 //! Conditional writes: the requests for the keys of a *consistent* keyspace, and the votes that decide them.
 //!
 //! Shape: a client sends a `Proposal` to any node, which passes it to the key's *proposer*. The proposer asks the replicas to
-//! vote (`VoteAsk`), and responds with an `Outcome`. What a replica stores is `object::Versioned`.
+//! vote (`VoteRequest`), and responds with an `Outcome`. What a replica stores is `object::Versioned`.
 //! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines without logs".
-//! Invariant: a `Ticket` gets one outcome, however often and through whichever nodes its write is sent.
+//! Invariant: a `IdempotencyKey` gets one outcome, however often and through whichever nodes its write is sent.
 
 use std::fmt;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub struct ConditionalWrite {
     /// A fencing token. A key that was written with a greater one refuses the change.
     pub fence: Option<Version>,
     /// The same in all attempts of this write.
-    pub ticket: Ticket,
+    pub idempotency_key: IdempotencyKey,
 }
 
 /// A change of one key.
@@ -177,9 +177,9 @@ pub struct Version(pub u64);
 /// A wrong clock costs a round trip, never correctness. Source: Liskov, Shrira and Wroclawski (1991), "Efficient
 /// at-most-once messages based on synchronized clocks".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct IdempotencyKey {
     /// A random number. A slot has one open write for each key at most.
-    pub lane: u64,
+    pub slot: u64,
     /// Greater than that of the slot's earlier writes to the key.
     pub stamp: Stamp,
 }
@@ -191,7 +191,7 @@ pub struct Stamp(pub u64);
 
 /// A request to one replica of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VoteAsk {
+pub enum VoteRequest {
     /// Change nothing, and show the object if it is newer than `have`.
     Read {
         /// The ballot of the state that the requester has.
@@ -211,7 +211,7 @@ pub enum VoteAsk {
     },
 }
 
-/// A replica's response to a `VoteAsk`. Everything in it is synced.
+/// A replica's response to a `VoteRequest`. Everything in it is synced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// Whether the replica has done what was asked.

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
-use crate::conditional::Ticket;
+use crate::conditional::IdempotencyKey;
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{AdmitError, CROWDED_GAPS_MAX, TypeTag};
+use crate::object::{CROWDED_GAPS_MAX, TypeTag, ValidationError};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -118,10 +118,10 @@ pub enum RequestError {
         id: CredentialId,
     },
     /// The request needs more replicas than the layout has nodes. Nothing changed.
-    #[error("{asked} replicas were requested, but the layout has only {nodes} nodes")]
+    #[error("{requested} replicas were requested, but the layout has only {nodes} nodes")]
     TooFewNodes {
         /// Requested replicas.
-        asked: u8,
+        requested: u8,
         /// Nodes in the layout.
         nodes: u8,
     },
@@ -189,7 +189,7 @@ pub enum RequestError {
     /// Another process already runs as this node, and the other nodes use that one. The connection ends. Stop
     /// one of the two.
     #[error("another process runs as node `{name}`")]
-    Doubled {
+    DuplicateNode {
         /// The node's name.
         name: String,
     },
@@ -201,9 +201,9 @@ pub enum RequestError {
     /// This attempt changed nothing. If there was no other attempt, send the write again with the given idempotency
     /// key.
     #[error("the idempotency key is refused, because its stamp is too old or too far ahead")]
-    TicketRefused {
+    IdempotencyKeyRefused {
         /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have had this stamp.
-        ticket: Ticket,
+        idempotency_key: IdempotencyKey,
     },
 }
 
@@ -212,31 +212,31 @@ pub enum RequestError {
 ///
 /// # Errors
 /// The bytes are not a response.
-pub fn decode_answer<T: DeserializeOwned>(body: &[u8]) -> Result<Result<T, RequestError>, CodecError> {
+pub fn decode_response<T: DeserializeOwned>(body: &[u8]) -> Result<Result<T, RequestError>, CodecError> {
     match codec::decode(body) {
         Err(error) if error.is_unknown_variant() => Ok(Err(RequestError::Unknown { acked: 0, needed: 1 })),
-        answer => answer,
+        response => response,
     }
 }
 
 /// Converts the refusal of an operation to the client's error.
-impl From<AdmitError> for RequestError {
-    fn from(error: AdmitError) -> Self {
+impl From<ValidationError> for RequestError {
+    fn from(error: ValidationError) -> Self {
         let limit = |limit: &str, actual: usize, max: usize| Self::Limit {
             limit: limit.into(),
             actual: actual as u64,
             max: max as u64,
         };
         match error {
-            AdmitError::WrongType { live, wanted } => Self::WrongType { found: live, wanted },
-            AdmitError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
-            AdmitError::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
-            AdmitError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
-            AdmitError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
-            AdmitError::TooManySessions { count, count_max } => limit("actors", count, count_max),
-            AdmitError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
-            AdmitError::TooManyRemovals { bytes, bytes_max } => limit("removals", bytes, bytes_max),
-            AdmitError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
+            ValidationError::WrongType { live, wanted } => Self::WrongType { found: live, wanted },
+            ValidationError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
+            ValidationError::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
+            ValidationError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
+            ValidationError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
+            ValidationError::TooManySessions { count, count_max } => limit("actors", count, count_max),
+            ValidationError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
+            ValidationError::TooManyRemovals { bytes, bytes_max } => limit("removals", bytes, bytes_max),
+            ValidationError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
     }
 }
@@ -287,9 +287,9 @@ impl RequestError {
             Self::LayoutRefused { .. } => "layout_refused",
             Self::Unsupported => "unsupported",
             Self::Incompatible { .. } => "incompatible",
-            Self::Doubled { .. } => "doubled",
+            Self::DuplicateNode { .. } => "doubled",
             Self::Crowded => "crowded",
-            Self::TicketRefused { .. } => "idempotency_key_refused",
+            Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
         }
     }
 
@@ -355,13 +355,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_outcome_is_unknown_if_only_a_newer_version_knows_the_answer() {
+    fn the_outcome_is_unknown_if_only_a_newer_version_knows_the_response() {
         #[derive(Serialize)]
         enum Newer {
             OutOfQuota { limit: u64 },
         }
         let body = codec::encode(&Err::<(), _>(Newer::OutOfQuota { limit: 5 }));
-        assert!(decode_answer::<()>(&body).unwrap().unwrap_err().may_have_happened());
-        assert!(decode_answer::<()>(&body[1..]).is_err());
+        assert!(decode_response::<()>(&body).unwrap().unwrap_err().may_have_happened());
+        assert!(decode_response::<()>(&body[1..]).is_err());
     }
 }

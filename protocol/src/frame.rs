@@ -61,7 +61,7 @@ pub struct Frame {
 pub enum FrameError {
     /// The frame is larger than the reader allows.
     #[error("the frame has {bytes} bytes; the limit is {bytes_max}")]
-    TooLong {
+    TooLarge {
         /// Its length.
         bytes: u32,
         /// The limit.
@@ -69,7 +69,7 @@ pub enum FrameError {
     },
     /// The frame is too small for kind and request id.
     #[error("the frame has {bytes} bytes, less than its header")]
-    TooShort {
+    TooSmall {
         /// Its length.
         bytes: u32,
     },
@@ -118,10 +118,10 @@ impl FrameReader {
             return Ok(None);
         };
         if bytes > self.bytes_max {
-            return Err(FrameError::TooLong { bytes, bytes_max: self.bytes_max });
+            return Err(FrameError::TooLarge { bytes, bytes_max: self.bytes_max });
         }
         if bytes < HEADER_BYTES {
-            return Err(FrameError::TooShort { bytes });
+            return Err(FrameError::TooSmall { bytes });
         }
 
         let whole = 4 + bytes as usize;
@@ -208,27 +208,27 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_are_too_long_too_short_or_unknown_have_different_errors() {
+    fn frames_that_are_too_large_too_small_or_unknown_have_different_errors() {
         let read = |bytes: &[u8]| {
             let mut reader = FrameReader::new(100);
             reader.buffer().extend_from_slice(bytes);
             reader.next_frame()
         };
-        assert_eq!(read(&[0, 0, 0, 101]), Err(FrameError::TooLong { bytes: 101, bytes_max: 100 }));
-        assert_eq!(read(&[0, 0, 0, 8]), Err(FrameError::TooShort { bytes: 8 }));
+        assert_eq!(read(&[0, 0, 0, 101]), Err(FrameError::TooLarge { bytes: 101, bytes_max: 100 }));
+        assert_eq!(read(&[0, 0, 0, 8]), Err(FrameError::TooSmall { bytes: 8 }));
         assert_eq!(read(&[0, 0, 0, 9, 77, 0, 0, 0, 0, 0, 0, 0, 0]), Err(FrameError::UnknownKind { kind: 77 }));
         assert_eq!(read(&[0, 0]), Ok(None));
     }
 
     #[test]
-    fn a_waiting_reader_does_not_keep_the_memory_of_a_long_frame() {
+    fn a_waiting_reader_does_not_keep_the_memory_of_a_large_frame() {
         for begun in [0, 6] {
             let mut reader = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
             reader.buffer().extend_from_slice(&frame(&vec![0; 1 << 20]));
             reader.buffer().extend_from_slice(&frame(b"next")[..begun]);
-            let long = reader.next_frame().unwrap().unwrap();
+            let large = reader.next_frame().unwrap().unwrap();
             assert_eq!(reader.next_frame(), Ok(None));
-            assert!(long.body.is_unique());
+            assert!(large.body.is_unique());
             assert_eq!(reader.buffer().len(), begun);
         }
     }

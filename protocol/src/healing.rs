@@ -23,7 +23,7 @@ pub struct Amount {
 
 /// The progress of tombstone GC, as one node sees it (docs/design/tombstone-gc.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForgettingReport {
+pub struct GcReport {
     /// The cluster's day; `Day::NONE` until all members have run a version with tombstone GC for a day.
     pub today: Day,
     /// The actors that ended by this day are purged.
@@ -62,9 +62,9 @@ pub struct RepairView {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairReport {
     /// Anti-entropy exchanges of its partitions, one for each other holder.
-    pub compared: Vec<Compared>,
+    pub anti_entropy: Vec<ExchangeStatus>,
     /// Writes that it will deliver to other nodes, one entry for each of them.
-    pub owed: Vec<Owed>,
+    pub pending_handoffs: Vec<HandoffBacklog>,
     /// Writes that some replica may have missed: the replica has not acknowledged them, or the node that
     /// should deliver them has not confirmed that yet.
     pub unsettled_count: u64,
@@ -78,7 +78,7 @@ pub struct RepairReport {
 
 /// The anti-entropy exchange of a partition with another holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Compared {
+pub struct ExchangeStatus {
     /// The partition.
     pub partition: Partition,
     /// The other holder.
@@ -92,7 +92,7 @@ pub struct Compared {
 
 /// Writes that a node will deliver to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owed {
+pub struct HandoffBacklog {
     /// The other node.
     pub target: NodeId,
     /// Writes kept as hints.
@@ -112,7 +112,7 @@ pub enum RepairCause {
     /// The write was missed and delivered later, from the sender's data or from a hint.
     Handoff,
     /// A Merkle diff found that the data was missing.
-    Exchange,
+    AntiEntropy,
     /// All or almost all of the partition was missing and was transferred as a whole.
     Transfer,
     /// An unreadable row was rebuilt.

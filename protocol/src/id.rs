@@ -63,7 +63,7 @@ hex_u64! {
 }
 hex_u64! {
     /// Fingerprint of a node's whole cluster metadata, including keyspaces. Equal states have equal ids.
-    SystemId
+    MetadataId
 }
 
 /// A source of events: a store (bit 63 clear) or a client session (bit 63 set). Every actor ends on a day.
@@ -200,7 +200,7 @@ pub struct RefillCount(pub u32);
 ///
 /// `r` and `w` are 0 if the keyspace uses a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Class {
+pub struct ReplicationClass {
     /// Replicas of each key.
     pub n: u8,
     /// Replies that a read waits for; 0 for a majority of the replicas.
@@ -210,7 +210,7 @@ pub struct Class {
 }
 
 /// Formats as `n=3 r=majority w=1`.
-impl fmt::Display for Class {
+impl fmt::Display for ReplicationClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { n, r, w } = self;
         write!(f, "n={n}")?;
@@ -225,7 +225,7 @@ impl fmt::Display for Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition {
     /// The replication class.
-    pub class: Class,
+    pub class: ReplicationClass,
     /// Number of the part.
     pub index: u16,
 }

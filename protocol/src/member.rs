@@ -150,13 +150,13 @@ mod tests {
 
     #[test]
     fn texts_that_are_too_long_are_cut_between_characters() {
-        let mut long = member();
-        long.name = format!("{}é", "a".repeat(63));
-        long.zone = "a\nb".into();
-        long.advertise_peer = vec!["x".repeat(400); 20];
-        long.layouts = vec![LayoutId(1); 20];
-        long.stores = vec![long.stores[0]; 20];
-        let cut = long.within_limits();
+        let mut large = member();
+        large.name = format!("{}é", "a".repeat(63));
+        large.zone = "a\nb".into();
+        large.advertise_peer = vec!["x".repeat(400); 20];
+        large.layouts = vec![LayoutId(1); 20];
+        large.stores = vec![large.stores[0]; 20];
+        let cut = large.within_limits();
         assert_eq!((cut.name.len(), cut.zone.as_str()), (63, "ab"));
         assert_eq!((cut.advertise_peer.len(), cut.advertise_peer[0].len()), (16, 261));
         assert_eq!((cut.layouts.len(), cut.stores.len()), (8, 16));

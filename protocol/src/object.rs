@@ -11,7 +11,7 @@
 //! in `Body` (`body.rs`). The compiler and the tests then name the other places, except docs/formats/object.md.
 //! A type with dots for its entries can use `DotMap`; one that is merged by a maximum resembles `counter.rs`.
 //! Invariants: `merge` is commutative, associative and idempotent, and never refuses. The context covers every
-//! live dot, and each live dot is at one place only. Equal objects have equal bytes. Only `admit` checks
+//! live dot, and each live dot is at one place only. Equal objects have equal bytes. Only `validate` checks
 //! limits.
 
 mod author;
@@ -47,16 +47,16 @@ pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;
 pub use expiry::Expiring;
-pub use gc::Forgotten;
+pub use gc::Purged;
 pub use live::{Content, Live, Writer};
 pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};
 pub use projection::{Conflict, View};
 pub(crate) use validate::CROWDED_GAPS_MAX;
-pub use validate::{AdmitError, Limits, admit};
+pub use validate::{Limits, ValidationError, validate};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError, json_depth};
-pub use versioned::{LeaseTerms, Ledger, Receipt, Versioned};
+pub use versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
 
 pub use crate::msgpack::DecodeError;
 

@@ -14,18 +14,19 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::causality::Context;
 use crate::client::{MemberStatus, brings_content};
-use crate::conditional::{Outcome, Proposal, VoteAsk, Voted};
+use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::error::RequestError;
 use crate::healing::RepairReport;
 use crate::id::{
-    Actor, Class, ClusterId, KeyspaceId, LayoutId, Lsn, NodeId, Partition, PrincipalId, RefillCount, SystemId, ViewId,
+    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, PrincipalId, RefillCount,
+    ReplicationClass, ViewId,
 };
 use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
 use crate::object::{Digest, Operation};
-use crate::repair::{RepairAnswer, RepairAsk};
+use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
-use crate::watch::{WatchAnswer, WatchAsk};
+use crate::watch::{WatchRequest, WatchResponse};
 
 /// The first frame in each direction between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +82,7 @@ pub enum PeerRequest {
     #[serde(rename = "R")]
     Replica(ReplicaRequest),
     /// An anti-entropy request. Response: `Repair`.
-    Repair(RepairAsk),
+    Repair(RepairRequest),
     /// A request that the receiver serves without its replicas.
     Node(NodeRequest),
 }
@@ -100,7 +101,7 @@ pub enum ReplicaRequest {
         /// Reason for the request.
         cause: ApplyCause,
     },
-    /// Read one object. Response: `Same` if its digest is `have`, otherwise `State` or `TooLong`. Only synced data is
+    /// Read one object. Response: `Same` if its digest is `have`, otherwise `State` or `TooLarge`. Only synced data is
     /// returned.
     #[serde(rename = "G")]
     Get {
@@ -114,9 +115,9 @@ pub enum ReplicaRequest {
     /// Read rows of one partition in order. Response: `Rows`. Only synced data is returned, including vacant
     /// objects.
     Scan(PeerScan),
-    /// Check a session's delta (type and limits), then apply it. Response: `Admitted` as soon as the check has
+    /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as the check has
     /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
-    Admit {
+    Validate {
         /// The object.
         place: Place,
         /// Canonical bytes of the delta.
@@ -154,10 +155,10 @@ pub enum ReplicaRequest {
         dated_after: Hlc,
     },
     /// A request for a watch. Response: `Watch`.
-    Watch(WatchAsk),
+    Watch(WatchRequest),
     /// Keep a write for a primary that cannot be reached, and deliver it later. Response: `Applied`, once it is
     /// synced. The receiver does not need to hold the partition.
-    Hold {
+    StoreHint {
         /// The primary.
         target: NodeId,
         /// The object.
@@ -165,7 +166,7 @@ pub enum ReplicaRequest {
         /// Canonical bytes.
         delta: Bytes,
     },
-    /// Return the writes that the receiver keeps for a primary and one object, as stored by `Hold`. Response:
+    /// Return the writes that the receiver keeps for a primary and one object, as stored by `StoreHint`. Response:
     /// `State`, with a vacant object without context if there are none.
     Held {
         /// The primary.
@@ -183,7 +184,7 @@ pub enum ReplicaRequest {
         /// The key.
         place: Place,
         /// The request.
-        ask: VoteAsk,
+        request: VoteRequest,
     },
 }
 
@@ -194,14 +195,14 @@ impl ReplicaRequest {
         match self {
             Self::Apply { place, .. }
             | Self::Get { place, .. }
-            | Self::Admit { place, .. }
+            | Self::Validate { place, .. }
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
-            | Self::Hold { place, .. }
+            | Self::StoreHint { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => place.keyspace,
-            Self::Watch(ask) => ask.place().keyspace,
+            Self::Watch(request) => request.place().keyspace,
             Self::Scan(scan) => scan.keyspace,
         }
     }
@@ -212,10 +213,10 @@ impl ReplicaRequest {
         match self {
             Self::Apply { place, .. }
             | Self::Get { place, .. }
-            | Self::Admit { place, .. }
+            | Self::Validate { place, .. }
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
-            | Self::Hold { place, .. }
+            | Self::StoreHint { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
@@ -227,11 +228,13 @@ impl ReplicaRequest {
     #[must_use]
     pub fn written_bytes(&self) -> Option<usize> {
         match self {
-            Self::Apply { delta, .. } | Self::Admit { delta, .. } | Self::Hold { delta, .. } => Some(delta.len()),
+            Self::Apply { delta, .. } | Self::Validate { delta, .. } | Self::StoreHint { delta, .. } => {
+                Some(delta.len())
+            }
             Self::Mint { operation, observed, .. } | Self::Bind { operation, observed, .. } => {
                 Some(operation.bytes_count() + observed.as_ref().map_or(0, Context::weight))
             }
-            Self::Vote { ask: VoteAsk::Accept { object }, .. } => Some(object.len()),
+            Self::Vote { request: VoteRequest::Accept { object }, .. } => Some(object.len()),
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),
             Self::Get { .. }
             | Self::Held { .. }
@@ -246,11 +249,11 @@ impl ReplicaRequest {
     #[must_use]
     pub fn brings_new_content(&self) -> bool {
         match self {
-            Self::Admit { delta, .. } => brings_content(delta),
+            Self::Validate { delta, .. } => brings_content(delta),
             Self::Mint { operation, .. } | Self::Bind { operation, .. } => operation.brings_content(),
             Self::Propose(proposal) => proposal.brings_content(),
             Self::Apply { .. }
-            | Self::Hold { .. }
+            | Self::StoreHint { .. }
             | Self::Get { .. }
             | Self::Held { .. }
             | Self::Watch(_)
@@ -261,18 +264,18 @@ impl ReplicaRequest {
 
     /// Returns the partition, if the keyspace has this replication class. A scan names its partition itself.
     #[must_use]
-    pub fn partition(&self, class: Class) -> Partition {
+    pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
             Self::Apply { place, .. }
             | Self::Get { place, .. }
-            | Self::Admit { place, .. }
+            | Self::Validate { place, .. }
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
-            | Self::Hold { place, .. }
+            | Self::StoreHint { place, .. }
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => place.partition(class),
-            Self::Watch(ask) => ask.partition(class),
+            Self::Watch(request) => request.partition(class),
             Self::Scan(scan) => scan.partition,
         }
     }
@@ -281,10 +284,10 @@ impl ReplicaRequest {
 /// A request for what a node knows or does, beside its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRequest {
-    /// Compare the sender's durable cluster metadata with the receiver's. Response: `Same` or `System`.
-    CompareSystem {
+    /// Compare the sender's durable cluster metadata with the receiver's. Response: `Same` or `Metadata`.
+    CompareMetadata {
         /// Fingerprint of the sender's durable cluster metadata.
-        fingerprint: SystemId,
+        fingerprint: MetadataId,
         /// Time of the sender's clock.
         wall: WallTime,
         /// As in `PeerHello`.
@@ -292,8 +295,8 @@ pub enum NodeRequest {
         /// How far the sender's stores are synced.
         synced: Option<SyncedStores>,
     },
-    /// Join this cluster metadata (canonical bytes). Response: `System`, with the result once it is durable.
-    JoinSystem {
+    /// Join this cluster metadata (canonical bytes). Response: `Metadata`, with the result once it is durable.
+    JoinMetadata {
         /// The sender's cluster metadata.
         state: Bytes,
     },
@@ -314,8 +317,8 @@ pub enum NodeRequest {
         /// acknowledgement with a higher lsn, the directory is an older copy.
         held: Vec<Lsn>,
     },
-    /// Deliver pending handoffs to a primary. Response: `Owed`, before anything is durable.
-    Owe {
+    /// Deliver pending handoffs to a primary. Response: `HandoffNoted`, before anything is durable.
+    NoteHandoff {
         /// The primary.
         target: NodeId,
         /// The partition.
@@ -352,7 +355,7 @@ pub enum ApplyCause {
     /// The replica missed the write, and another node delivers it.
     Handoff,
     /// A Merkle diff found that this replica was behind.
-    Exchange,
+    AntiEntropy,
     /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
     /// nothing.
     Unused,
@@ -401,7 +404,7 @@ pub enum PeerResponse {
         finished: bool,
     },
     /// The delta was accepted and will be synced; `Applied` follows. It is not durable yet.
-    Admitted,
+    Validated,
     /// The operation was minted and stored durably.
     Minted {
         /// Canonical bytes of the delta, for the other replicas.
@@ -419,7 +422,7 @@ pub enum PeerResponse {
         author: Actor,
     },
     /// The joined, durable cluster metadata of the receiver.
-    System {
+    Metadata {
         /// Canonical bytes.
         state: Bytes,
     },
@@ -431,18 +434,18 @@ pub enum PeerResponse {
     /// The receiver's view of all members, itself included.
     Members(Vec<MemberStatus>),
     /// The receiver will deliver the pending handoffs.
-    Owed,
+    HandoffNoted,
     /// The receiver's report on repair.
     Report(Box<RepairReport>),
     /// Response to an anti-entropy request.
-    Repair(RepairAnswer),
+    Repair(RepairResponse),
     /// Response to a request for a watch.
-    Watch(WatchAnswer),
+    Watch(WatchResponse),
     /// The request was refused, and nothing was done.
     Refused(Refusal),
     /// The object is larger than the request's `bytes_max`, or the next row of a scan is too large for a page. No other
     /// request gets this response.
-    TooLong {
+    TooLarge {
         /// The object's key.
         key: Bytes,
         /// The object's length.
@@ -465,14 +468,15 @@ impl PeerResponse {
     /// Returns whether the response tells the content of stored objects.
     #[must_use]
     pub const fn shows_objects(&self) -> bool {
-        matches!(self, Self::State { .. } | Self::Same | Self::Rows { .. } | Self::Watch(WatchAnswer::Shown { .. }))
+        matches!(self, Self::State { .. } | Self::Same | Self::Rows { .. } | Self::Watch(WatchResponse::Shown { .. }))
     }
 
     /// Returns the bytes of the stored objects that the response shows.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
-        if let Self::State { object, .. } | Self::Current { object } | Self::Watch(WatchAnswer::Shown { object, .. }) =
-            self
+        if let Self::State { object, .. }
+        | Self::Current { object }
+        | Self::Watch(WatchResponse::Shown { object, .. }) = self
         {
             object.len()
         } else if let Self::Voted(voted) = self {

@@ -16,7 +16,7 @@ use crate::object::Digest;
 
 /// A request that compares the rows of two replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RepairAsk {
+pub enum RepairRequest {
     /// Return the roots of these partitions' trees, over everything synced when the request arrived. Response:
     /// `Roots`.
     Roots {
@@ -58,7 +58,7 @@ pub enum KeyPaging {
     After(Box<Place>),
 }
 
-impl RepairAsk {
+impl RepairRequest {
     /// Returns the partitions that the request names.
     #[must_use]
     pub fn partitions(&self) -> &[Partition] {
@@ -70,9 +70,9 @@ impl RepairAsk {
     }
 }
 
-/// The response to a `RepairAsk`, unless it is refused.
+/// The response to a `RepairRequest`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RepairAnswer {
+pub enum RepairResponse {
     /// Roots in the order of the request; `None` if the receiver does not hold the partition, or is still
     /// catching up on it.
     Roots(Vec<Option<Root>>),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
 use crate::client::Row;
-use crate::id::{Actor, Class, Lsn, Partition};
+use crate::id::{Actor, Lsn, Partition, ReplicationClass};
 use crate::time::Day;
 
 /// Returns the changes of a place after a cursor. Response: `Changes`.
@@ -42,7 +42,7 @@ pub struct Changes {
 
 /// A request of a node to a replica, for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WatchAsk {
+pub enum WatchRequest {
     /// Return the keys of a place that changed after a mark. Response: `Changed`, as soon as there are any, or
     /// without keys after a while.
     Changes {
@@ -54,7 +54,7 @@ pub enum WatchAsk {
         /// Milliseconds to wait for a change.
         wait_ms: u32,
         /// The number by which `Cancel` names this request. Nodes number their requests from a random start.
-        ticket: u64,
+        watch_number: u64,
     },
     /// Like `Changes`, for all keys of a keyspace in one partition.
     PartitionChanges {
@@ -67,19 +67,19 @@ pub enum WatchAsk {
         /// As in `Changes`.
         wait_ms: u32,
         /// As in `Changes`.
-        ticket: u64,
+        watch_number: u64,
     },
     /// Stop waiting for changes. Neither this request nor the cancelled one gets a response.
     Cancel {
         /// The watched place.
         place: Place,
         /// The id of the `Changes` request.
-        ticket: u64,
+        watch_number: u64,
         /// The partition, if the request was `PartitionChanges`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         partition: Option<u16>,
     },
-    /// Return an object and the position of its last change. Response: `Shown`, or `PeerResponse::TooLong`.
+    /// Return an object and the position of its last change. Response: `Shown`, or `PeerResponse::TooLarge`.
     Show {
         /// The object.
         place: Place,
@@ -88,7 +88,7 @@ pub enum WatchAsk {
     },
 }
 
-impl WatchAsk {
+impl WatchRequest {
     /// Returns the watched place.
     #[must_use]
     pub const fn place(&self) -> &Place {
@@ -102,7 +102,7 @@ impl WatchAsk {
 
     /// Returns the partition, if the keyspace has this replication class.
     #[must_use]
-    pub fn partition(&self, class: Class) -> Partition {
+    pub fn partition(&self, class: ReplicationClass) -> Partition {
         match self {
             Self::PartitionChanges { partition: index, .. } | Self::Cancel { partition: Some(index), .. } => {
                 Partition { class, index: *index }
@@ -120,9 +120,9 @@ impl WatchAsk {
     }
 }
 
-/// The response to a `WatchAsk`, unless it is refused.
+/// The response to a `WatchRequest`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WatchAnswer {
+pub enum WatchResponse {
     /// All changes between two marks, synced at the replica.
     Changed {
         /// The keys with their last changes.

@@ -10,11 +10,11 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::cluster::{LayoutChange, Layouts};
 use shoal_protocol::healing::{Explanation, RepairView};
-use shoal_protocol::id::{Class, CredentialId, KeyspaceId, NodeId};
+use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::time::WallTime;
 
 use super::Client;
-use super::engine::{Ask, Engine};
+use super::engine::{Call, Engine};
 use super::operate::not_a;
 use crate::error::Error;
 use crate::retry::Repeat;
@@ -44,8 +44,13 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn list_keyspaces(&self) -> Result<Vec<KeyspaceInfo>, Error> {
-        let answer = self.engine.question(ClientRequest::Keyspace(KeyspaceRequest::List), Repeat::Reads).await?;
-        if let ClientResponse::Keyspaces(keyspaces) = answer { Ok(keyspaces) } else { Err(not_a("list of keyspaces")) }
+        let response =
+            self.engine.cluster_request(ClientRequest::Keyspace(KeyspaceRequest::List), Repeat::Reads).await?;
+        if let ClientResponse::Keyspaces(keyspaces) = response {
+            Ok(keyspaces)
+        } else {
+            Err(not_a("list of keyspaces"))
+        }
     }
 
     /// Changes the settings of a keyspace that can be changed.
@@ -71,7 +76,7 @@ impl Client {
     ///
     /// # Errors
     /// No node responded.
-    pub async fn routes(&self, class: Class) -> Result<Arc<Routes>, Error> {
+    pub async fn routes(&self, class: ReplicationClass) -> Result<Arc<Routes>, Error> {
         self.engine.fetch_routes(class).await
     }
 
@@ -80,8 +85,9 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn status(&self) -> Result<Status, Error> {
-        let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::Status), Repeat::Reads).await?;
-        if let ClientResponse::Status(status) = answer { Ok(*status) } else { Err(not_a("status")) }
+        let response =
+            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Status), Repeat::Reads).await?;
+        if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
     }
 
     /// Returns each node's view of all members. A node that cannot be reached is listed without a view.
@@ -89,8 +95,9 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn member_views(&self) -> Result<Vec<MemberView>, Error> {
-        let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::MemberViews), Repeat::Reads).await?;
-        if let ClientResponse::MemberViews(views) = answer { Ok(views) } else { Err(not_a("list of member views")) }
+        let response =
+            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::MemberViews), Repeat::Reads).await?;
+        if let ClientResponse::MemberViews(views) = response { Ok(views) } else { Err(not_a("list of member views")) }
     }
 
     /// Returns the layouts, the staged changes and the progress of rebalancing, as one node knows them.
@@ -98,7 +105,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn layouts(&self) -> Result<Layouts, Error> {
-        layouts(self.engine.question(ClientRequest::Cluster(ClusterRequest::Layouts), Repeat::Reads).await?)
+        layouts(self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Layouts), Repeat::Reads).await?)
     }
 
     /// Like `layouts`, with the amount of data in bytes. Every node first updates the sizes of its
@@ -107,7 +114,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn layouts_weighed(&self) -> Result<Layouts, Error> {
-        layouts(self.engine.question(ClientRequest::Cluster(ClusterRequest::WeighLayouts), Repeat::Reads).await?)
+        layouts(self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::WeighLayouts), Repeat::Reads).await?)
     }
 
     /// Returns the state of repair on every node. A node that cannot be reached is listed without a report.
@@ -115,8 +122,9 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn repair(&self) -> Result<Vec<RepairView>, Error> {
-        let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::Repair), Repeat::Reads).await?;
-        if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(not_a("report on repair")) }
+        let response =
+            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Repair), Repeat::Reads).await?;
+        if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(not_a("report on repair")) }
     }
 
     /// Returns the state of a key on every replica, and the hints kept for replicas.
@@ -125,9 +133,11 @@ impl Client {
     /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no node responded.
     pub async fn explain(&self, address: &Address) -> Result<Explanation, Error> {
         let place = self.key(address).await?.place;
-        let answer =
-            self.engine.question(ClientRequest::Cluster(ClusterRequest::Explain { place }), Repeat::Reads).await?;
-        if let ClientResponse::Explained(explanation) = answer { Ok(explanation) } else { Err(not_a("explanation")) }
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Cluster(ClusterRequest::Explain { place }), Repeat::Reads)
+            .await?;
+        if let ClientResponse::Explained(explanation) = response { Ok(explanation) } else { Err(not_a("explanation")) }
     }
 
     /// Changes the layout. Returns once a majority has stored the change; data moves afterwards, see
@@ -138,7 +148,7 @@ impl Client {
     pub async fn change_layout(&self, change: LayoutChange) -> Result<Layouts, Error> {
         layouts(
             self.engine
-                .question(ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Repeat::CountsAgain)
+                .cluster_request(ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Repeat::CountsAgain)
                 .await?,
         )
     }
@@ -150,9 +160,9 @@ impl Client {
     /// # Errors
     /// No node responded that can reach the drained node.
     pub async fn drain(&self, node: NodeId) -> Result<Status, Error> {
-        let answer =
-            self.engine.question(ClientRequest::Cluster(ClusterRequest::Drain { node }), Repeat::Reads).await?;
-        if let ClientResponse::Status(status) = answer { Ok(*status) } else { Err(not_a("status")) }
+        let response =
+            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Drain { node }), Repeat::Reads).await?;
+        if let ClientResponse::Status(status) = response { Ok(*status) } else { Err(not_a("status")) }
     }
 
     /// Registers a new access token and returns its text. The cluster keeps only a hash, so the text cannot
@@ -181,9 +191,11 @@ impl Client {
     /// # Errors
     /// `bad_request`, `limit`, `unknown`, or no node responded.
     pub async fn register(&self, credential: Credential) -> Result<(), Error> {
-        let answer =
-            self.engine.question(ClientRequest::Access(AccessRequest::Add(credential)), Repeat::CountsOnce).await?;
-        credentials(answer).map(drop)
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Access(AccessRequest::Add(credential)), Repeat::CountsOnce)
+            .await?;
+        credentials(response).map(drop)
     }
 
     /// Returns all valid credentials with their grants.
@@ -191,7 +203,7 @@ impl Client {
     /// # Errors
     /// No node responded.
     pub async fn credentials(&self) -> Result<Vec<Credential>, Error> {
-        credentials(self.engine.question(ClientRequest::Access(AccessRequest::List), Repeat::Reads).await?)
+        credentials(self.engine.cluster_request(ClientRequest::Access(AccessRequest::List), Repeat::Reads).await?)
     }
 
     /// Revokes a credential. Returns once a majority has stored that; nodes that are not reachable now learn
@@ -200,13 +212,15 @@ impl Client {
     /// # Errors
     /// `unknown_credential`, `unknown`, or no node responded.
     pub async fn revoke(&self, id: CredentialId) -> Result<(), Error> {
-        let answer =
-            self.engine.question(ClientRequest::Access(AccessRequest::Revoke { id }), Repeat::CountsOnce).await?;
-        credentials(answer).map(drop)
+        let response = self
+            .engine
+            .cluster_request(ClientRequest::Access(AccessRequest::Revoke { id }), Repeat::CountsOnce)
+            .await?;
+        credentials(response).map(drop)
     }
 
     async fn administer(&self, request: ClientRequest, repeat: Repeat) -> Result<KeyspaceInfo, Error> {
-        let info = keyspace(self.engine.question(request, repeat).await?)?;
+        let info = keyspace(self.engine.cluster_request(request, repeat).await?)?;
         self.engine.forget_keyspace(&info.name);
         Ok(info)
     }
@@ -219,7 +233,7 @@ impl Engine {
             return Ok(Arc::clone(known));
         }
         let request = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
-        let info = Arc::new(keyspace(self.question(request, Repeat::Reads).await?)?);
+        let info = Arc::new(keyspace(self.cluster_request(request, Repeat::Reads).await?)?);
         locked(&self.keyspaces).insert(name.clone(), Arc::clone(&info));
         Ok(info)
     }
@@ -229,13 +243,14 @@ impl Engine {
     }
 
     /// Returns the replication class of a keyspace that was looked up before.
-    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<Class> {
+    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<ReplicationClass> {
         locked(&self.keyspaces).values().find(|info| info.id == keyspace).map(|info| info.spec.class)
     }
 
-    pub(super) async fn fetch_routes(&self, class: Class) -> Result<Arc<Routes>, Error> {
-        let answer = self.question(ClientRequest::Cluster(ClusterRequest::Routes { class }), Repeat::Reads).await?;
-        let ClientResponse::Routes(routes) = answer else { return Err(not_a("table of routes")) };
+    pub(super) async fn fetch_routes(&self, class: ReplicationClass) -> Result<Arc<Routes>, Error> {
+        let response =
+            self.cluster_request(ClientRequest::Cluster(ClusterRequest::Routes { class }), Repeat::Reads).await?;
+        let ClientResponse::Routes(routes) = response else { return Err(not_a("table of routes")) };
         let routes = Arc::new(routes);
         if !self.settings.unrouted {
             self.routes.learn(class, Arc::clone(&routes), &self.pool, self.clock.instant());
@@ -244,11 +259,11 @@ impl Engine {
     }
 
     /// Sends a request that does not concern a key.
-    async fn question(&self, request: ClientRequest, repeat: Repeat) -> Result<ClientResponse, Error> {
+    async fn cluster_request(&self, request: ClientRequest, repeat: Repeat) -> Result<ClientResponse, Error> {
         let deadline = self.deadline(None);
         let session = self.session(deadline).await?;
-        let ask = Ask { request, repeat, partition: None, deadline, again: false };
-        self.ask(session.grant(), ask).await.map_err(|failure| failure.into_error(None))
+        let call = Call { request, repeat, partition: None, deadline, again: false };
+        self.send_request(session.grant(), call).await.map_err(|failure| failure.into_error(None))
     }
 }
 

@@ -12,7 +12,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::Instant;
 
-use super::engine::{Ask, Reply};
+use super::engine::{Call, Reply};
 use super::operate::{fallback, minted, not_a, operate, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
@@ -31,7 +31,7 @@ pub struct Batch {
 
 /// The result of one operation.
 #[derive(Clone, Debug)]
-pub enum BatchAnswer {
+pub enum BatchResponse {
     /// A read.
     Read(Box<Snapshot>),
     /// A write.
@@ -46,7 +46,7 @@ struct Item {
     observed: Option<Arc<Observed>>,
 }
 
-type Verdicts = Vec<Option<Result<BatchAnswer, Error>>>;
+type Verdicts = Vec<Option<Result<BatchResponse, Error>>>;
 
 impl Batch {
     pub(super) const fn new(client: Client) -> Self {
@@ -93,7 +93,7 @@ impl Batch {
     ///
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
-    pub async fn send(mut self) -> Result<Vec<Result<BatchAnswer, Error>>, Error> {
+    pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
         let to_read: Vec<usize> = (0..self.items.len()).filter(|at| self.items[*at].observed.is_none()).collect();
         for some in to_read.chunks(BATCH_COUNT_MAX) {
@@ -119,26 +119,26 @@ impl Batch {
             BatchItem::Get(Get { place: place.clone(), r: options.r, min_ctx: options.min_ctx.clone() })
         });
         let gets = gets.collect();
-        let answers = self.ask(&session, gets, Repeat::Reads, deadline).await.answer;
+        let responses = self.send_request(&session, gets, Repeat::Reads, deadline).await.response;
 
         let mut left = Vec::new();
-        let has_read = answers.iter().any(Result::is_ok);
-        for (at, answer) in some.iter().zip(answers) {
-            if has_read && answer.as_ref().is_err_and(is_for_another_answer) {
+        let has_read = responses.iter().any(Result::is_ok);
+        for (at, response) in some.iter().zip(responses) {
+            if has_read && response.as_ref().is_err_and(is_for_another_response) {
                 left.push(*at);
                 continue;
             }
 
             let item = &mut self.items[*at];
             let clock = &self.client.engine.clock;
-            let snapshot = answer.and_then(|response| {
+            let snapshot = response.and_then(|response| {
                 let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
                 let read = read(&session, clock, &item.key, got)?;
                 Ok(Snapshot::new(item.key.clone(), read, clock.now().wall))
             });
             match snapshot {
                 Ok(snapshot) if item.operation.is_some() => item.observed = Some(Arc::clone(snapshot.observed())),
-                Ok(snapshot) => verdicts[*at] = Some(Ok(BatchAnswer::Read(Box::new(snapshot)))),
+                Ok(snapshot) => verdicts[*at] = Some(Ok(BatchResponse::Read(Box::new(snapshot)))),
                 Err(error) => verdicts[*at] = Some(Err(error)),
             }
         }
@@ -192,13 +192,14 @@ impl Batch {
 
         open.iter_mut().for_each(OpenGuard::sending);
         let requests = open.iter().map(|open| BatchItem::Write(open.operation.request_with_fallback())).collect();
-        let Reply { answer: answers, has_rival } = self.ask(&session, requests, Repeat::CountsOnce, deadline).await;
+        let Reply { response: responses, has_rival } =
+            self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
         let mut crowded = Vec::new();
-        for ((at, mut open), answer) in sent.into_iter().zip(open).zip(answers) {
-            if matches!(answer, Err(Error::Request(RequestError::Crowded))) {
+        for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
+            if matches!(response, Err(Error::Request(RequestError::Crowded))) {
                 crowded.push(at);
             }
-            verdicts[at] = Some(close(&mut open, answer, has_rival));
+            verdicts[at] = Some(close(&mut open, response, has_rival));
         }
         while !crowded.is_empty() {
             crowded = self.let_nodes_mint(&crowded, fallback, &session, verdicts).await?;
@@ -210,7 +211,7 @@ impl Batch {
     async fn write_one(&self, at: usize, verdicts: &mut Verdicts) -> Result<(), Error> {
         let item = &self.items[at];
         let (Some(operation), Some(observed)) = (item.operation.clone(), &item.observed) else { return Ok(()) };
-        verdicts[at] = Some(item.key.apply(operation, observed).await.map(BatchAnswer::Written));
+        verdicts[at] = Some(item.key.apply(operation, observed).await.map(BatchResponse::Written));
         Ok(())
     }
 
@@ -232,20 +233,20 @@ impl Batch {
         let (now, later) = left.split_at(count.max(1));
         let intents = now.iter().filter_map(|at| self.items[*at].intent());
         let requests = intents.map(|intent| BatchItem::Operate(request(&intent))).collect();
-        let answers = self.ask(session, requests, Repeat::CountsAgain, deadline).await.answer;
-        for (at, answer) in now.iter().zip(answers) {
+        let responses = self.send_request(session, requests, Repeat::CountsAgain, deadline).await.response;
+        for (at, response) in now.iter().zip(responses) {
             // A refusal says nothing about an earlier attempt of the bound form.
-            let is_refused = answer.as_ref().is_err_and(|error| !error.may_have_happened());
+            let is_refused = response.as_ref().is_err_and(|error| !error.may_have_happened());
             let is_unknown = matches!(&verdicts[*at], Some(Err(error)) if error.may_have_happened());
             if !(is_refused && is_unknown) {
-                verdicts[*at] = Some(answer.and_then(minted).map(BatchAnswer::Written));
+                verdicts[*at] = Some(response.and_then(minted).map(BatchResponse::Written));
             }
         }
         Ok(later.to_vec())
     }
 
     /// Sends a batch and returns one response for each request, also after an error.
-    async fn ask(
+    async fn send_request(
         &self,
         session: &Arc<SharedSession>,
         items: Vec<BatchItem>,
@@ -254,15 +255,15 @@ impl Batch {
     ) -> Reply<Vec<Result<ClientResponse, Error>>> {
         let count = items.len();
         let request = ClientRequest::Batch(items);
-        let ask = Ask { request, repeat, partition: None, deadline, again: false };
-        let error = match self.client.engine.reply_to(session.grant(), ask).await {
-            Ok(Reply { answer, has_rival }) => match answers(answer, count) {
-                Ok(answer) => return Reply { answer, has_rival },
+        let call = Call { request, repeat, partition: None, deadline, again: false };
+        let error = match self.client.engine.reply_to(session.grant(), call).await {
+            Ok(Reply { response, has_rival }) => match responses(response, count) {
+                Ok(response) => return Reply { response, has_rival },
                 Err(error) => error,
             },
             Err(failure) => failure.into_error(None),
         };
-        Reply { answer: vec![Err(error); count], has_rival: false }
+        Reply { response: vec![Err(error); count], has_rival: false }
     }
 }
 
@@ -286,26 +287,30 @@ impl Item {
 }
 
 /// Returns whether a read was refused only because the response to its batch was full.
-fn is_for_another_answer(error: &Error) -> bool {
+fn is_for_another_response(error: &Error) -> bool {
     matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_response")
 }
 
 /// Returns the results in the response to a batch.
-fn answers(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
-    let ClientResponse::Batch(answers) = response else { return Err(not_a("batch")) };
-    if answers.len() != count {
+fn responses(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
+    let ClientResponse::Batch(responses) = response else { return Err(not_a("batch")) };
+    if responses.len() != count {
         return Err(not_a("batch with one response for each request"));
     }
-    Ok(answers.into_iter().map(|answer| answer.map_err(Error::Request)).collect())
+    Ok(responses.into_iter().map(|response| response.map_err(Error::Request)).collect())
 }
 
 /// Closes a bound operation with the response from its batch. A refusal is not final if another attempt of the batch
 /// may have been stored.
-fn close(open: &mut OpenGuard, answer: Result<ClientResponse, Error>, has_rival: bool) -> Result<BatchAnswer, Error> {
-    let error = match answer.and_then(written) {
+fn close(
+    open: &mut OpenGuard,
+    response: Result<ClientResponse, Error>,
+    has_rival: bool,
+) -> Result<BatchResponse, Error> {
+    let error = match response.and_then(written) {
         Ok(written) => {
             open.decide(Verdict::Applied);
-            return Ok(BatchAnswer::Written(written));
+            return Ok(BatchResponse::Written(written));
         }
         Err(error) => error,
     };

@@ -9,7 +9,7 @@ use rand_core::{Rng, SeedableRng};
 
 use super::Client;
 use super::engine::{Engine, Settings};
-use super::proposing::Lanes;
+use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
@@ -137,7 +137,7 @@ impl Builder {
             settings: Settings { deadline: self.deadline, sessionless: self.sessionless, unrouted: self.unrouted },
             pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone()),
             clock,
-            lanes: Lanes::new(rng.next_u64()),
+            slots: SequenceSlots::new(rng.next_u64()),
             rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
             routes: RouteTable::new(&addresses),

@@ -28,9 +28,9 @@ impl Keyspace {
         let mut listing = CollectionListing::new(prefix.into());
         let mut list = CollectionList { collections: Vec::new(), complete: true };
         while let Some((partition, cursor)) = listing.next_scan() {
-            let page = scan.ask(ScanScope::Partition(partition), Some(cursor), LISTING_PAGE_ROWS).await?;
+            let page = scan.fetch_page(ScanScope::Partition(partition), Some(cursor), LISTING_PAGE_ROWS).await?;
             list.complete &= page.complete;
-            list.collections.extend(listing.answered(page, usize::MAX));
+            list.collections.extend(listing.on_response(page, usize::MAX));
         }
         list.collections.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(list)

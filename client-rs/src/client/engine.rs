@@ -15,11 +15,11 @@ use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SessionGrant};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, Partition};
+use shoal_protocol::id::{Partition, ReplicationClass};
 use shoal_protocol::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
 
-use super::proposing::Lanes;
+use super::proposing::SequenceSlots;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
@@ -38,7 +38,7 @@ pub(crate) struct Engine {
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KeyspaceInfo>>>,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
-    pub(super) lanes: Lanes,
+    pub(super) slots: SequenceSlots,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,
 }
@@ -59,7 +59,7 @@ pub(super) struct Settings {
 }
 
 /// One request with its conditions.
-pub(super) struct Ask {
+pub(super) struct Call {
     pub(super) request: ClientRequest,
     pub(super) repeat: Repeat,
     pub(super) partition: Option<Partition>,
@@ -73,7 +73,7 @@ pub(super) type Left = Arc<AtomicBool>;
 
 /// The response to one attempt of a request.
 pub(super) struct Reply<T> {
-    pub(super) answer: T,
+    pub(super) response: T,
     /// Whether another attempt may have been stored.
     pub(super) has_rival: bool,
 }
@@ -87,13 +87,14 @@ pub(super) struct Failure {
 impl Failure {
     /// Converts to the caller's error. `operation` is the bound operation, which can be repeated.
     pub(super) fn into_error(self, operation: Option<&BoundOperation>) -> Error {
-        let answer = self.give_up.answer;
+        let response = self.give_up.response;
         if self.give_up.may_have_happened {
-            let reason = answer.map_or_else(|| "no response before the deadline".into(), |answer| answer.to_string());
+            let reason =
+                response.map_or_else(|| "no response before the deadline".into(), |response| response.to_string());
             return Error::unknown(operation, &reason);
         }
-        match (answer, self.connect) {
-            (Some(answer), _) => Error::Request(answer),
+        match (response, self.connect) {
+            (Some(response), _) => Error::Request(response),
             (None, _) if self.give_up.sent => Error::Timeout,
             (None, Some(error @ DialError::Untrusted { .. })) => Error::Untrusted { reason: error.to_string() },
             (None, Some(error @ DialError::Unreachable { .. })) => Error::Connect { reason: error.to_string() },
@@ -104,8 +105,8 @@ impl Failure {
 
 impl Engine {
     /// Returns the deadline of a request that starts now.
-    pub(super) fn deadline(&self, asked: Option<Duration>) -> Instant {
-        self.clock.instant() + asked.unwrap_or(self.settings.deadline)
+    pub(super) fn deadline(&self, requested: Option<Duration>) -> Instant {
+        self.clock.instant() + requested.unwrap_or(self.settings.deadline)
     }
 
     /// Connects to any node. Replaces the session if the cluster does not accept it any more.
@@ -148,7 +149,7 @@ impl Engine {
         let attempts = self.attempts(Repeat::Reads, deadline, &candidates);
         let greet = |target: Arc<Target>, _| async move { self.pool.fresh_session(&target).await };
         let granted = self.drive(attempts, &candidates.targets, greet).await;
-        let grant = granted.map_err(|failure| failure.into_error(None))?.answer;
+        let grant = granted.map_err(|failure| failure.into_error(None))?.response;
         let session = Arc::new(SharedSession::new(Session::new(grant)));
         *locked(&self.session) = Some(Arc::clone(&session));
         self.pool.keep_only(grant.actor);
@@ -169,26 +170,26 @@ impl Engine {
 
     /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
     /// can help.
-    pub(super) async fn ask(&self, grant: SessionGrant, ask: Ask) -> Result<ClientResponse, Failure> {
-        self.reply_to(grant, ask).await.map(|reply| reply.answer)
+    pub(super) async fn send_request(&self, grant: SessionGrant, call: Call) -> Result<ClientResponse, Failure> {
+        self.reply_to(grant, call).await.map(|reply| reply.response)
     }
 
     /// Does the same, and also tells whether another attempt may have been stored.
-    pub(super) async fn reply_to(&self, grant: SessionGrant, ask: Ask) -> Result<Reply<ClientResponse>, Failure> {
-        let Candidates { mut targets, replicas_count } = self.routes.candidates(ask.partition);
+    pub(super) async fn reply_to(&self, grant: SessionGrant, call: Call) -> Result<Reply<ClientResponse>, Failure> {
+        let Candidates { mut targets, replicas_count } = self.routes.candidates(call.partition);
         // Prefer the nearest replicas, and of those the one with the fewest open requests.
         targets[..replicas_count].sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
         let candidates = Candidates { targets, replicas_count };
-        let mut attempts = self.attempts(ask.repeat, ask.deadline, &candidates);
-        if ask.again {
+        let mut attempts = self.attempts(call.repeat, call.deadline, &candidates);
+        if call.again {
             attempts = attempts.again();
         }
-        let request = &ask.request;
+        let request = &call.request;
         if matches!(request, ClientRequest::Data(DataRequest::Watch(_))) {
             attempts = attempts.one_by_one();
         }
         let send = |target: Arc<Target>, left: Left| async move {
-            let call = || ClientCall { deadline_ms: self.deadline_ms(ask.deadline), request: request.clone() };
+            let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };
             self.pool.call(&target, grant, call, &left).await
         };
         self.drive(attempts, &candidates.targets, send).await
@@ -206,7 +207,7 @@ impl Engine {
                 let engine = Arc::clone(self);
                 tokio::spawn(async move {
                     match engine.pool.connection(&target, grant).await {
-                        Ok(_) => engine.pool.answered(&target),
+                        Ok(_) => engine.pool.on_response(&target),
                         Err(end) => engine.pool.ended(&target, &end, engine.clock.instant(), &mut locked(&engine.rng)),
                     }
                 });
@@ -215,7 +216,7 @@ impl Engine {
     }
 
     /// Requests the routes of `class` in the background if they are missing or old.
-    pub(super) fn refresh_routes(self: &Arc<Self>, class: Class) {
+    pub(super) fn refresh_routes(self: &Arc<Self>, class: ReplicationClass) {
         if self.settings.unrouted || !self.routes.wants(class, self.clock.instant()) {
             return;
         }
@@ -261,10 +262,10 @@ impl Engine {
                     };
                     open.retain(|(other, _)| *other != target);
                     match result {
-                        Ok(answer) => {
-                            self.pool.answered(&target);
+                        Ok(response) => {
+                            self.pool.on_response(&target);
                             let is_open = open.iter().any(|(_, left)| left.load(Ordering::Relaxed));
-                            return Ok(Reply { answer, has_rival: is_open || attempts.may_have_happened() });
+                            return Ok(Reply { response, has_rival: is_open || attempts.may_have_happened() });
                         }
                         Err(end) => self.note_end(&mut attempts, &target, end),
                     }
@@ -309,7 +310,7 @@ impl Engine {
     /// node's response still arrives in time.
     pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
         let left = deadline.since(self.clock.instant());
-        let left = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
+        let left = left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
         u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)
     }
 }
@@ -330,4 +331,4 @@ async fn first_of<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
 }
 
 /// Time reserved for the way of the response.
-const ANSWER_TRAVELS: Duration = Duration::from_millis(100);
+const RESPONSE_TRANSIT: Duration = Duration::from_millis(100);

@@ -67,16 +67,16 @@ impl Lock {
     pub async fn try_acquire(&self) -> Result<Lease, Error> {
         let lease_ms = u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX);
         let length = Duration::from_millis(lease_ms.into());
-        let mut asked_at = Instant::now();
+        let mut requested_at = Instant::now();
         let fence = self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
 
         // A slow response has used up much of the lease.
-        if asked_at.elapsed() > length / 2 {
-            asked_at = Instant::now();
+        if requested_at.elapsed() > length / 2 {
+            requested_at = Instant::now();
             self.key.apply(Change::Renew { fence }).await?;
         }
 
-        let (sender, until) = watch::channel(asked_at + length);
+        let (sender, until) = watch::channel(requested_at + length);
         let renewal = tokio::spawn(renew(self.key.clone(), fence, length, sender));
         Ok(Lease { key: self.key.clone(), fence, until, renewal: Some(renewal) })
     }
@@ -173,16 +173,16 @@ async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::S
     loop {
         let end = *until.borrow();
         sleep_until(end - length * 2 / 3).await;
-        let asked_at = Instant::now();
-        if asked_at >= end {
+        let requested_at = Instant::now();
+        if requested_at >= end {
             return;
         }
 
         let renewed = timeout_at(end, key.apply(Change::Renew { fence })).await;
         match renewed {
-            Ok(Ok(_)) if Instant::now() < end => until.send_modify(|until| *until = asked_at + length),
+            Ok(Ok(_)) if Instant::now() < end => until.send_modify(|until| *until = requested_at + length),
             Ok(Err(error)) if may_pass(&error) => sleep(AGAIN_AFTER).await,
-            Ok(_) | Err(_) => return until.send_modify(|until| *until = asked_at),
+            Ok(_) | Err(_) => return until.send_modify(|until| *until = requested_at),
         }
     }
 }

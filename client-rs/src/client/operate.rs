@@ -17,7 +17,7 @@ use shoal_protocol::object::{LeaseTerms, Object, Operation, Versioned};
 use shoal_protocol::time::Instant;
 
 use super::Key;
-use super::engine::{Ask, Engine};
+use super::engine::{Call, Engine};
 use super::queues::Called;
 use super::shared_session::{BindFailure, SharedSession};
 use crate::error::Error;
@@ -61,10 +61,14 @@ impl Engine {
         let min_ctx = options.min_ctx.clone();
         let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx }));
         let session = self.session(deadline).await?;
-        let ask = Ask { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
-        let answer = self.ask(session.grant(), ask).await;
-        let answer = answer.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
-        if let ClientResponse::Got(got) = answer { read(&session, &self.clock, key, got) } else { Err(not_a("object")) }
+        let call = Call { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
+        let response = self.send_request(session.grant(), call).await;
+        let response = response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))?;
+        if let ClientResponse::Got(got) = response {
+            read(&session, &self.clock, key, got)
+        } else {
+            Err(not_a("object"))
+        }
     }
 
     /// Applies `operation`, which is based on `observed`.
@@ -82,7 +86,7 @@ impl Engine {
         if self.settings.sessionless {
             Box::pin(self.let_a_node_mint(key, operate(&intent), deadline)).await
         } else if operation.binds_counters() {
-            Box::pin(self.apply_in_turn(key, &intent, deadline)).await
+            Box::pin(self.apply_in_order(key, &intent, deadline)).await
         } else {
             self.apply_in_session(key, &intent, deadline).await
         }
@@ -100,23 +104,23 @@ impl Engine {
         let class = self.class_of(operation.place.keyspace);
         let partition = class.map(|class| operation.place.partition(class));
         let request = ClientRequest::Data(DataRequest::Write(operation.request()));
-        let ask = Ask { request, repeat: Repeat::CountsOnce, partition, deadline, again };
-        let answer = self.ask(operation.grant, ask).await;
-        answer.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
+        let call = Call { request, repeat: Repeat::CountsOnce, partition, deadline, again };
+        let response = self.send_request(operation.grant, call).await;
+        response.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
     }
 
     /// Applies a counter operation when the earlier ones on its key have a verdict.
-    async fn apply_in_turn(
+    async fn apply_in_order(
         self: &Arc<Self>,
         key: &Key,
         intent: &Intent<'_>,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        let turn = match self.counter_queues.wait(intent, self.clock.host(deadline)).await {
-            Called::Turn(turn) => turn,
+        let permit = match self.counter_queues.wait(intent, self.clock.host(deadline)).await {
+            Called::SendPermit(permit) => permit,
             Called::Ended(verdict) => return verdict,
         };
-        let Some((sum, riders)) = turn.gather(intent, self.clock.host(deadline)) else {
+        let Some((sum, riders)) = permit.gather(intent, self.clock.host(deadline)) else {
             return self.apply_in_session(key, intent, deadline).await;
         };
 
@@ -125,7 +129,7 @@ impl Engine {
         let sending = tokio::spawn(async move {
             let verdict = engine.apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline).await;
             riders.end(&verdict);
-            drop(turn);
+            drop(permit);
             verdict
         });
         sending.await.unwrap_or_else(|ended| Err(Error::Unknown { operation: None, reason: ended.to_string() }))
@@ -156,12 +160,12 @@ impl Engine {
 
         open.sending();
         let request = ClientRequest::Data(DataRequest::Write(open.operation.request_with_fallback()));
-        let ask = Ask { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
+        let call = Call { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
 
-        match self.ask(open.operation.grant, ask).await {
-            Ok(answer) => {
+        match self.send_request(open.operation.grant, call).await {
+            Ok(response) => {
                 // If the acknowledgement cannot be read, the outcome stays unknown.
-                let written = written(answer)?;
+                let written = written(response)?;
                 open.decide(Verdict::Applied);
                 Ok(written)
             }
@@ -184,9 +188,9 @@ impl Engine {
     async fn let_a_node_mint(&self, key: &Key, operate: Operate, deadline: Instant) -> Result<Written, Error> {
         let request = ClientRequest::Data(DataRequest::Operate(operate));
         let session = self.session(deadline).await?;
-        let ask = Ask { request, repeat: Repeat::CountsAgain, partition: key.partition(), deadline, again: false };
-        let answer = self.ask(session.grant(), ask).await;
-        answer.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None))).and_then(minted)
+        let call = Call { request, repeat: Repeat::CountsAgain, partition: key.partition(), deadline, again: false };
+        let response = self.send_request(session.grant(), call).await;
+        response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None))).and_then(minted)
     }
 
     /// Drops cached data that an error shows to be outdated.

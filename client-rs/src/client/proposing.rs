@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant};
 use shoal_protocol::conditional::{
-    Change, ConditionalWrite, Done, Proposal, Stamp, Ticket, Version, order_proposers, proposer_patience,
+    Change, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Version, order_proposers, proposer_patience,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::{Instant, WallTime};
@@ -27,45 +27,45 @@ use crate::transport::{Target, locked};
 /// The sequence slots of one client. Writes to a key that follow each other use the same sequence slot, so the key
 /// needs only one stored result for them.
 #[derive(Debug)]
-pub(super) struct Lanes {
+pub(super) struct SequenceSlots {
     first: u64,
     /// The latest stamp, and for each key with open writes which of its slots are taken.
     state: Mutex<(Stamp, BTreeMap<Place, Vec<bool>>)>,
 }
 
 /// A sequence slot of one key, until the write ends.
-struct TakenLane<'a> {
-    lanes: &'a Lanes,
+struct TakenSlot<'a> {
+    slots: &'a SequenceSlots,
     place: &'a Place,
     index: usize,
 }
 
-impl Lanes {
+impl SequenceSlots {
     pub(super) fn new(random: u64) -> Self {
         Self { first: random, state: Mutex::default() }
     }
 
-    fn take<'a>(&'a self, place: &'a Place) -> TakenLane<'a> {
+    fn take<'a>(&'a self, place: &'a Place) -> TakenSlot<'a> {
         let mut state = locked(&self.state);
         let taken = state.1.entry(place.clone()).or_default();
         let index = taken.iter().position(|is_taken| !is_taken).unwrap_or(taken.len());
         taken.resize(taken.len().max(index + 1), false);
         taken[index] = true;
-        TakenLane { lanes: self, place, index }
+        TakenSlot { slots: self, place, index }
     }
 }
 
-impl TakenLane<'_> {
-    fn ticket(&self, wall: WallTime) -> Ticket {
-        let mut state = locked(&self.lanes.state);
+impl TakenSlot<'_> {
+    fn idempotency_key(&self, wall: WallTime) -> IdempotencyKey {
+        let mut state = locked(&self.slots.state);
         state.0 = state.0.next(wall);
-        Ticket { lane: self.lanes.first.wrapping_add(self.index as u64), stamp: state.0 }
+        IdempotencyKey { slot: self.slots.first.wrapping_add(self.index as u64), stamp: state.0 }
     }
 }
 
-impl Drop for TakenLane<'_> {
+impl Drop for TakenSlot<'_> {
     fn drop(&mut self) {
-        let open = &mut locked(&self.lanes.state).1;
+        let open = &mut locked(&self.slots.state).1;
         let Some(taken) = open.get_mut(self.place) else { return };
         taken[self.index] = false;
         if !taken.contains(&true) {
@@ -84,14 +84,17 @@ impl Engine {
     ) -> Result<Done, Error> {
         change.check()?;
         let deadline = self.deadline(key.options.deadline);
-        let lane = self.lanes.take(&key.place);
-        let mut write = ConditionalWrite { change, fence, ticket: lane.ticket(self.clock.now().wall) };
+        let slot = self.slots.take(&key.place);
+        let mut write =
+            ConditionalWrite { change, fence, idempotency_key: slot.idempotency_key(self.clock.now().wall) };
 
         loop {
             match self.propose(key, Some(&write), deadline).await {
                 Ok(ClientResponse::Decided(outcome)) => return outcome.map_err(Error::Unmet),
                 Ok(_) => return Err(not_a("decision")),
-                Err(Error::Request(RequestError::TicketRefused { ticket })) => write.ticket = ticket,
+                Err(Error::Request(RequestError::IdempotencyKeyRefused { idempotency_key })) => {
+                    write.idempotency_key = idempotency_key
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -111,11 +114,11 @@ impl Engine {
         }
 
         let session = self.session(deadline).await?;
-        let answer = self.ask_proposers(session.grant(), key, write, deadline).await;
-        answer.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
+        let response = self.send_to_proposers(session.grant(), key, write, deadline).await;
+        response.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
     }
 
-    async fn ask_proposers(
+    async fn send_to_proposers(
         &self,
         grant: SessionGrant,
         key: &Key,
@@ -143,6 +146,6 @@ impl Engine {
             };
             async move { self.pool.call(&target, grant, call, &left).await }
         };
-        self.drive(attempts, &candidates.targets, send).await.map(|reply| reply.answer)
+        self.drive(attempts, &candidates.targets, send).await.map(|reply| reply.response)
     }
 }

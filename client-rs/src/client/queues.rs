@@ -1,8 +1,8 @@
 //! The queues of counter operations: one for each key, in order of arrival.
 //!
 //! Shape: a session binds a counter operation only when its earlier ones on that key have a verdict. The operation that
-//! has the `Turn` of a key is sent, and the others wait. An addition takes the waiting additions to its counter along as
-//! *riders*: they are sent as one, and all get its verdict.
+//! has the `SendPermit` of a key is sent, and the others wait. An addition takes the waiting additions to its counter
+//! along as *riders*: they are sent as one, and all get its verdict.
 //! Source: docs/design/requests.md#busy-counters.
 //! Invariants: a key has a queue exactly while its permit exists. No addition passes an operation that is not an
 //! addition. A rider gets its verdict before its own deadline.
@@ -27,20 +27,20 @@ pub(super) struct CounterQueues(Arc<Mutex<Queues>>);
 #[derive(Debug, Default)]
 struct Queues {
     by_place: BTreeMap<Place, VecDeque<Waiter>>,
-    last_ticket: u64,
+    last_sequence: u64,
 }
 
 /// The end of an operation's wait.
 #[derive(Debug)]
 pub(super) enum Called {
-    Turn(Turn),
+    SendPermit(SendPermit),
     /// Another addition has taken this one along, or the deadline has passed.
     Ended(Result<Written, Error>),
 }
 
 /// The right to send the next counter operation of a key. Dropping it calls the next one.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct SendPermit {
     queues: CounterQueues,
     place: Place,
 }
@@ -51,7 +51,7 @@ pub(super) struct Riders(Vec<oneshot::Sender<Called>>);
 #[derive(Debug)]
 struct Waiter {
     /// Grows along the queue.
-    ticket: u64,
+    sequence: u64,
     addition: Option<Addition>,
     deadline: Instant,
     call: oneshot::Sender<Called>,
@@ -67,12 +67,12 @@ struct Addition {
 impl CounterQueues {
     /// Waits until the operation may be sent, or has ended.
     pub(super) async fn wait(&self, intent: &Intent<'_>, deadline: Instant) -> Called {
-        let Some((ticket, mut called)) = self.enter(intent, deadline) else {
-            return Called::Turn(Turn { queues: self.clone(), place: intent.place.clone() });
+        let Some((sequence, mut called)) = self.enter(intent, deadline) else {
+            return Called::SendPermit(SendPermit { queues: self.clone(), place: intent.place.clone() });
         };
         let ended = match timeout_at(deadline, &mut called).await {
             Ok(ended) => ended,
-            Err(_elapsed) if self.leave(intent.place, ticket) => return Called::Ended(Err(Error::Timeout)),
+            Err(_elapsed) if self.leave(intent.place, sequence) => return Called::Ended(Err(Error::Timeout)),
             Err(_elapsed) => called.await,
         };
         let stopped = || Error::Unknown { operation: None, reason: "the runtime has stopped".into() };
@@ -82,26 +82,26 @@ impl CounterQueues {
     /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it has the permit at
     /// once.
     fn enter(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(u64, oneshot::Receiver<Called>)> {
-        let Queues { by_place, last_ticket } = &mut *locked(&self.0);
+        let Queues { by_place, last_sequence } = &mut *locked(&self.0);
         let Some(queue) = by_place.get_mut(intent.place) else {
             by_place.insert(intent.place.clone(), VecDeque::new());
             return None;
         };
         let (call, called) = oneshot::channel();
-        *last_ticket += 1;
-        queue.push_back(Waiter { ticket: *last_ticket, addition: Addition::of(intent), deadline, call });
-        Some((*last_ticket, called))
+        *last_sequence += 1;
+        queue.push_back(Waiter { sequence: *last_sequence, addition: Addition::of(intent), deadline, call });
+        Some((*last_sequence, called))
     }
 
     /// Removes an operation from its queue. Returns whether it was still there.
-    fn leave(&self, place: &Place, ticket: u64) -> bool {
+    fn leave(&self, place: &Place, sequence: u64) -> bool {
         let mut queues = locked(&self.0);
         let Some(queue) = queues.by_place.get_mut(place) else { return false };
-        queue.binary_search_by_key(&ticket, |waiter| waiter.ticket).is_ok_and(|at| queue.remove(at).is_some())
+        queue.binary_search_by_key(&sequence, |waiter| waiter.sequence).is_ok_and(|at| queue.remove(at).is_some())
     }
 }
 
-impl Turn {
+impl SendPermit {
     /// Takes the waiting additions that can be sent together with `intent`, which ends at `deadline`. Returns their sum
     /// with it; `None` if there are none.
     pub(super) fn gather(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(Operation, Riders)> {
@@ -127,7 +127,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for SendPermit {
     fn drop(&mut self) {
         let mut queues = locked(&self.queues.0);
         let Some(queue) = queues.by_place.get_mut(&self.place) else { return };
@@ -137,7 +137,7 @@ impl Drop for Turn {
         };
         drop(queues);
         // If its caller has left in the meantime, this permit is dropped, too.
-        let _gone = next.call.send(Called::Turn(Self { queues: self.queues.clone(), place: self.place.clone() }));
+        let _gone = next.call.send(Called::SendPermit(Self { queues: self.queues.clone(), place: self.place.clone() }));
     }
 }
 

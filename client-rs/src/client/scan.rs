@@ -26,7 +26,7 @@ use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Element, LeaseTerms, Operation, View};
 
-use super::engine::Ask;
+use super::engine::Call;
 use super::operate::{decode, not_a, version_in};
 use super::{Client, Key, Keyspace};
 use crate::error::Error;
@@ -214,7 +214,7 @@ impl Scan {
         let Some(scope) = self.scopes.get(usize::from(start.scope)).filter(|_| rows_max > 0) else {
             return Ok(Page { rows: Vec::new(), cursor: None, complete: true, left_out: None });
         };
-        let page = self.ask(scope.clone(), start.at, rows_max).await?;
+        let page = self.fetch_page(scope.clone(), start.at, rows_max).await?;
         let mut rows = Vec::with_capacity(page.rows.len());
         for row in page.rows {
             rows.push(self.row(row)?);
@@ -231,7 +231,7 @@ impl Scan {
     /// Returns a stream of all rows.
     #[must_use]
     pub fn rows(self) -> Rows {
-        Rows { scan: self, asking: None, ready: VecDeque::new(), ended: false, complete: true }
+        Rows { scan: self, in_flight: None, ready: VecDeque::new(), ended: false, complete: true }
     }
 
     /// Counts the rows.
@@ -300,7 +300,12 @@ impl Scan {
         self.cursor.is_some() && self.limit != Some(0)
     }
 
-    pub(super) async fn ask(&self, scope: ScanScope, cursor: Option<Bytes>, limit: u32) -> Result<client::Page, Error> {
+    pub(super) async fn fetch_page(
+        &self,
+        scope: ScanScope,
+        cursor: Option<Bytes>,
+        limit: u32,
+    ) -> Result<client::Page, Error> {
         let engine = &self.client.engine;
         let class = self.info.spec.class;
         engine.refresh_routes(class);
@@ -329,10 +334,10 @@ impl Scan {
 
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
-        let ask = Ask { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
-        let answer = engine.ask(session.grant(), ask).await;
-        let answer = answer.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))?;
-        let ClientResponse::Page(page) = answer else { return Err(not_a("page")) };
+        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
+        let response = engine.send_request(session.grant(), call).await;
+        let response = response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))?;
+        let ClientResponse::Page(page) = response else { return Err(not_a("page")) };
 
         // Check the limit, because `limit - rows` below would underflow.
         if page.rows.len() > limit as usize {
@@ -352,7 +357,7 @@ impl Scan {
 /// A stream of rows. It requests the next page when all rows of the last one were taken.
 pub struct Rows {
     scan: Scan,
-    asking: Option<PageFuture>,
+    in_flight: Option<PageFuture>,
     ready: VecDeque<Row>,
     ended: bool,
     complete: bool,
@@ -393,12 +398,12 @@ impl Stream for Rows {
                 return Poll::Ready(None);
             }
 
-            let asking = this.asking.get_or_insert_with(|| {
+            let in_flight = this.in_flight.get_or_insert_with(|| {
                 let scan = this.scan.clone();
                 Box::pin(async move { scan.page().await })
             });
-            let page = ready!(asking.as_mut().poll(cx));
-            this.asking = None;
+            let page = ready!(in_flight.as_mut().poll(cx));
+            this.in_flight = None;
 
             match page {
                 Ok(page) => {

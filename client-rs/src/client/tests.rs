@@ -21,7 +21,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Element, Operation, View};
 use tokio::time::Instant;
 
-use super::{BatchAnswer, Builder, Client, Counter};
+use super::{BatchResponse, Builder, Client, Counter};
 use crate::error::Error;
 use fake::{Act, FakeCluster};
 
@@ -104,7 +104,7 @@ async fn a_refused_addition_does_not_count() {
 async fn concurrent_additions_to_one_counter_all_count() {
     let cluster = FakeCluster::start(3);
     let counter = counter(&connect(&cluster).await).await;
-    let lost = [Act::Answer, Act::ApplyThenDrop, Act::Answer, Act::DropBefore];
+    let lost = [Act::Respond, Act::ApplyThenDrop, Act::Respond, Act::DropBefore];
     cluster.script("a", &lost);
     cluster.script("b", &lost);
     let results = join_all((1..=20).map(|by| counter.add(by))).await;
@@ -141,7 +141,7 @@ async fn the_client_leaves_an_overloaded_node_at_once_and_waits_for_an_overloade
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_deletes_an_object_that_is_too_long_to_be_read() {
+async fn a_node_deletes_an_object_that_is_too_large_to_be_read() {
     let cluster = FakeCluster::start(1);
     let key = connect(&cluster).await.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap();
     cluster.script("a", &[Act::Say(RequestError::Limit { limit: "frame".into(), actual: 2, max: 1 })]);
@@ -214,15 +214,15 @@ async fn requests_do_not_wait_for_a_reconnection_to_a_lost_node() {
     tokio::time::advance(Duration::from_secs(5)).await;
     counter.add(1).await.unwrap();
     tokio::time::advance(Duration::from_secs(1)).await;
-    let asked = cluster.log().len();
+    let requested = cluster.log().len();
     for _ in 0..6 {
         counter.add(1).await.unwrap();
     }
-    assert!(cluster.log()[asked..].iter().any(|(node, _)| node == "a"), "the node is not asked again");
+    assert!(cluster.log()[requested..].iter().any(|(node, _)| node == "a"), "the node is not asked again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn unreachable_nodes_give_connect_and_a_missing_answer_gives_timeout() {
+async fn unreachable_nodes_give_connect_and_a_missing_response_gives_timeout() {
     let cluster = FakeCluster::start(1);
     let client = connect(&cluster).await;
     let counter = counter(&client).await;
@@ -353,7 +353,7 @@ async fn a_refusal_in_a_batch_is_not_final_after_an_attempt_that_may_be_stored()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_too_long_for_any_node_is_not_sent() {
+async fn a_request_too_large_for_any_node_is_not_sent() {
     let cluster = FakeCluster::start(1);
     let cache = connect(&cluster).await.keyspace("cache").await.unwrap();
     let blob = crate::value::bytes(vec![0; 17 << 20]);
@@ -371,7 +371,7 @@ async fn a_stale_read_is_not_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_an_unknown_answer_the_client_asks_another_node_at_once() {
+async fn after_an_unknown_response_the_client_tries_another_node_at_once() {
     let cluster = FakeCluster::start(2);
     let counter = counter(&connect(&cluster).await).await;
     cluster.script("a", &[Act::ApplyThenSay(RequestError::Unknown { acked: 1, needed: 2 })]);

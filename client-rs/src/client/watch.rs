@@ -19,14 +19,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
 use tokio::time::{sleep, timeout};
 
-use super::engine::Ask;
+use super::engine::Call;
 use super::operate::{decode, version_in};
 use super::scan::{self, Row};
 use super::{Client, Collection, Key, Keyspace};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
-use crate::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionQuestion};
+use crate::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionRequest};
 use crate::watching::{WatchEvent, Watching};
 
 /// Start of a watch.
@@ -65,7 +65,7 @@ pub struct Watch {
 }
 
 enum WatchSource {
-    Place { watching: Watching, asking: Option<EventsFuture> },
+    Place { watching: Watching, in_flight: Option<EventsFuture> },
     Keyspace(KeyspaceWatching<Error>),
 }
 
@@ -87,9 +87,9 @@ impl Keyspace {
             WatchFrom::Cursor(WatchCursor(WatchPosition::Keyspace(position))) if position.is_of(info.id) => position,
             WatchFrom::Cursor(_) => return Err(another_watch()),
         };
-        let (asker, asked) = (client.clone(), Arc::clone(info));
-        let mut watching = KeyspaceWatching::new(position, move |question| {
-            Box::pin(ask_partition(asker.clone(), Arc::clone(&asked), question))
+        let (sender, keyspace) = (client.clone(), Arc::clone(info));
+        let mut watching = KeyspaceWatching::new(position, move |request| {
+            Box::pin(watch_partition(sender.clone(), Arc::clone(&keyspace), request))
         });
         timeout(client.engine.settings.deadline, watching.begin()).await.map_err(|_| Error::Timeout)??;
         Ok(Watch::new(client.clone(), Arc::clone(info), WatchSource::Keyspace(watching)))
@@ -126,13 +126,13 @@ impl Watch {
             WatchFrom::Now => false,
             WatchFrom::Current => true,
             WatchFrom::Cursor(WatchCursor(WatchPosition::Place(watching))) if *watching.place() == place => {
-                return Ok(Self::new(client, info, WatchSource::Place { watching, asking: None }));
+                return Ok(Self::new(client, info, WatchSource::Place { watching, in_flight: None }));
             }
             WatchFrom::Cursor(_) => return Err(another_watch()),
         };
         let first = next_events(client.clone(), Arc::clone(&info), Watching::new(place, wants_rows));
         let (watching, events) = timeout(client.engine.settings.deadline, first).await.map_err(|_| Error::Timeout)?;
-        events.map(|_| Self::new(client, info, WatchSource::Place { watching, asking: None }))
+        events.map(|_| Self::new(client, info, WatchSource::Place { watching, in_flight: None }))
     }
 
     fn new(client: Client, info: Arc<KeyspaceInfo>, source: WatchSource) -> Self {
@@ -150,12 +150,12 @@ impl Watch {
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, Error>> {
         match &mut self.source {
             WatchSource::Keyspace(watching) => watching.poll_events(cx),
-            WatchSource::Place { watching, asking } => {
+            WatchSource::Place { watching, in_flight } => {
                 let next = || -> EventsFuture {
                     Box::pin(next_events(self.client.clone(), Arc::clone(&self.info), watching.clone()))
                 };
-                let (after, events) = ready!(asking.get_or_insert_with(next).as_mut().poll(cx));
-                (*watching, *asking) = (after, None);
+                let (after, events) = ready!(in_flight.get_or_insert_with(next).as_mut().poll(cx));
+                (*watching, *in_flight) = (after, None);
                 Poll::Ready(events)
             }
         }
@@ -213,8 +213,8 @@ async fn next_events(
     let partition = watching.place().partition(info.spec.class);
     let mut failures = 0;
     loop {
-        let events = match ask(&client, &info, partition, watching.request()).await {
-            Ok(response) => response.and_then(|response| watching.answered(response)),
+        let events = match send_request(&client, &info, partition, watching.request()).await {
+            Ok(response) => response.and_then(|response| watching.on_response(response)),
             Err(error) => return (watching, Err(error)),
         };
         if let Some(events) = events {
@@ -226,19 +226,19 @@ async fn next_events(
     }
 }
 
-async fn ask_partition(
+async fn watch_partition(
     client: Client,
     info: Arc<KeyspaceInfo>,
-    question: PartitionQuestion,
+    request: PartitionRequest,
 ) -> Result<Option<ClientResponse>, Error> {
-    if let Some(pause) = question.pause {
+    if let Some(pause) = request.pause {
         sleep(pause).await;
     }
-    ask(&client, &info, Partition { class: info.spec.class, index: question.index }, question.request).await
+    send_request(&client, &info, Partition { class: info.spec.class, index: request.index }, request.request).await
 }
 
 /// Sends a request. Returns `None` after an error that may pass.
-async fn ask(
+async fn send_request(
     client: &Client,
     info: &KeyspaceInfo,
     partition: Partition,
@@ -248,16 +248,16 @@ async fn ask(
     engine.refresh_routes(info.spec.class);
     let is_waiting = matches!(&request, DataRequest::Watch(watch) if watch.cursor.is_some());
     let deadline = engine.deadline(is_waiting.then_some(WAIT));
-    let answer = async {
+    let response = async {
         let session = engine.session(deadline).await?;
         let request = ClientRequest::Data(request);
-        let ask = Ask { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
-        let answer = engine.ask(session.grant(), ask).await;
-        answer.map_err(|failure| engine.noticed(info, &session, failure.into_error(None)))
+        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
+        let response = engine.send_request(session.grant(), call).await;
+        response.map_err(|failure| engine.noticed(info, &session, failure.into_error(None)))
     };
-    match answer.await {
+    match response.await {
         Err(error) if is_passing(&error) => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 

@@ -34,7 +34,7 @@ pub enum End {
     /// The request was sent, but the connection ended before the response.
     Lost,
     /// A node responded with an error.
-    Answered(RequestError),
+    Responded(RequestError),
 }
 
 /// The next action.
@@ -54,7 +54,7 @@ pub struct GiveUp {
     /// Whether some replica may have stored the request. Always false for reads.
     pub may_have_happened: bool,
     /// The most useful error response; `None` if no node responded.
-    pub answer: Option<RequestError>,
+    pub response: Option<RequestError>,
     /// Whether any attempt was sent.
     pub sent: bool,
 }
@@ -63,7 +63,7 @@ impl GiveUp {
     /// Returns whether the key had no capacity for the session.
     #[must_use]
     pub const fn is_crowded(&self) -> bool {
-        matches!(self.answer, Some(RequestError::Crowded))
+        matches!(self.response, Some(RequestError::Crowded))
     }
 }
 
@@ -89,8 +89,8 @@ pub struct Attempts {
     is_avoided: bool,
     may_have_happened: bool,
     sent: bool,
-    final_answer: bool,
-    answer: Option<RequestError>,
+    final_response: bool,
+    response: Option<RequestError>,
 }
 
 impl Attempts {
@@ -113,8 +113,8 @@ impl Attempts {
             is_avoided: false,
             may_have_happened: false,
             sent: false,
-            final_answer: false,
-            answer: None,
+            final_response: false,
+            response: None,
         }
     }
 
@@ -181,21 +181,21 @@ impl Attempts {
 
         let mut pause_min = Duration::ZERO;
         self.costs_budget = false;
-        let mut is_slowed = false;
+        let mut is_throttled = false;
         match end {
             End::NotSent => {}
             End::Lost => {
                 self.sent = true;
                 self.may_have_happened |= self.repeat != Repeat::Reads;
             }
-            End::Answered(error) => {
+            End::Responded(error) => {
                 self.sent = true;
                 // A node that reaches too few replicas, or does not serve now, has done no work. So trying
                 // the next node adds no load.
                 let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. });
                 // The limit is on this client, not on the node, so other nodes would refuse as well. It also bounds the load.
-                is_slowed = matches!(error, RequestError::RateLimited { .. });
-                self.costs_budget = !is_slowed && (!did_nothing || self.failures >= self.nodes_count);
+                is_throttled = matches!(error, RequestError::RateLimited { .. });
+                self.costs_budget = !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
                 self.may_have_happened |= self.repeat != Repeat::Reads && error.may_have_happened();
                 pause_min = Duration::from_millis(error.retry_after_ms().unwrap_or(0).into());
                 self.note(error);
@@ -203,7 +203,7 @@ impl Attempts {
         }
 
         // Each node is tried once without a pause; then the pauses grow.
-        self.not_before = if self.failures < self.nodes_count && !is_slowed {
+        self.not_before = if self.failures < self.nodes_count && !is_throttled {
             now
         } else {
             let rounds = self.failures / self.nodes_count.max(1);
@@ -216,16 +216,16 @@ impl Attempts {
         // The node already waited until its deadline before it reported a stale read, so do not retry.
         let comes_back = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
         if !comes_back {
-            self.final_answer = true;
-            self.answer = Some(error);
-        } else if !self.final_answer {
-            self.answer = Some(error);
+            self.final_response = true;
+            self.response = Some(error);
+        } else if !self.final_response {
+            self.response = Some(error);
         }
     }
 
     /// Returns whether no further attempt may start.
     fn is_settled(&self) -> bool {
-        self.final_answer || (self.may_have_happened && self.repeat == Repeat::CountsAgain)
+        self.final_response || (self.may_have_happened && self.repeat == Repeat::CountsAgain)
     }
 
     fn step_beside(&mut self, now: Instant, budget: &mut RetryBudget) -> Step {
@@ -258,7 +258,7 @@ impl Attempts {
         let open = self.running_left > 0;
         Step::GiveUp(GiveUp {
             may_have_happened: self.may_have_happened || (open && self.repeat != Repeat::Reads),
-            answer: self.answer.clone(),
+            response: self.response.clone(),
             sent: self.sent || open,
         })
     }
@@ -301,20 +301,20 @@ mod tests {
     }
 
     #[test]
-    fn an_overloaded_cluster_is_not_asked_before_the_time_it_named() {
+    fn an_overloaded_cluster_is_not_tried_before_the_time_it_named() {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::Reads);
         for _ in 0..3 {
             assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-            attempts.ended(at(1), End::Answered(RequestError::Overloaded { retry_after_ms: 3_000 }), &mut rng);
+            attempts.ended(at(1), End::Responded(RequestError::Overloaded { retry_after_ms: 3_000 }), &mut rng);
         }
         assert!(matches!(attempts.step(at(1), &mut budget), Step::Wait(until) if until >= at(3_001)));
     }
 
     #[test]
-    fn a_rate_limited_client_waits_instead_of_asking_another_node() {
+    fn a_rate_limited_client_waits_instead_of_trying_another_node() {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-        attempts.ended(at(1), End::Answered(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
+        attempts.ended(at(1), End::Responded(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
         let Step::Wait(until) = attempts.step(at(1), &mut budget) else { panic!("does not wait") };
         assert!(until >= at(701));
         assert_eq!(attempts.step(until, &mut budget), Step::Start);
@@ -325,7 +325,7 @@ mod tests {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
         while budget.spend() {}
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-        attempts.ended(at(1), End::Answered(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
+        attempts.ended(at(1), End::Responded(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
         assert_eq!(attempts.step(at(1_000), &mut budget), Step::Start);
     }
 
@@ -335,10 +335,10 @@ mod tests {
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
         attempts.ended(at(1), End::Lost, &mut rng);
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-        attempts.ended(at(2), End::Answered(RequestError::DiskFull), &mut rng);
+        attempts.ended(at(2), End::Responded(RequestError::DiskFull), &mut rng);
         let Step::GiveUp(end) = attempts.step(at(2), &mut budget) else { panic!("goes on") };
         assert!(end.may_have_happened);
-        assert_eq!(end.answer, Some(RequestError::DiskFull));
+        assert_eq!(end.response, Some(RequestError::DiskFull));
     }
 
     #[test]
@@ -348,9 +348,9 @@ mod tests {
         attempts.note_left(1);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Wait(at(1_000)));
         assert_eq!(attempts.step(at(1_000), &mut budget), Step::Start);
-        attempts.ended(at(1_001), End::Answered(RequestError::DiskFull), &mut rng);
+        attempts.ended(at(1_001), End::Responded(RequestError::DiskFull), &mut rng);
         assert_eq!(attempts.step(at(1_001), &mut budget), Step::Wait(at(5_000)));
-        attempts.ended(at(1_002), End::Answered(RequestError::DiskFull), &mut rng);
+        attempts.ended(at(1_002), End::Responded(RequestError::DiskFull), &mut rng);
         let Step::GiveUp(end) = attempts.step(at(1_002), &mut budget) else { panic!("goes on") };
         assert!(!end.may_have_happened);
     }
@@ -373,7 +373,7 @@ mod tests {
         while budget.spend() {}
         for _ in 0..3 {
             assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-            attempts.ended(at(1), End::Answered(UNAVAILABLE), &mut rng);
+            attempts.ended(at(1), End::Responded(UNAVAILABLE), &mut rng);
         }
         let Step::Wait(until) = attempts.step(at(1), &mut budget) else { panic!("does not wait") };
         assert!(matches!(attempts.step(until, &mut budget), Step::GiveUp(_)), "a second round needs budget");
@@ -383,10 +383,10 @@ mod tests {
     fn a_request_that_may_count_twice_is_repeated_only_if_it_was_not_stored() {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsAgain);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Start);
-        attempts.ended(at(0), End::Answered(UNAVAILABLE), &mut rng);
+        attempts.ended(at(0), End::Responded(UNAVAILABLE), &mut rng);
         assert_eq!(attempts.step(at(0), &mut budget), Step::Start);
         assert_eq!(attempts.step(at(4_000), &mut budget), Step::Wait(at(5_000)));
-        attempts.ended(at(4_000), End::Answered(UNKNOWN), &mut rng);
+        attempts.ended(at(4_000), End::Responded(UNKNOWN), &mut rng);
         let Step::GiveUp(end) = attempts.step(at(4_000), &mut budget) else { panic!("repeated") };
         assert!(end.may_have_happened);
     }
@@ -397,7 +397,7 @@ mod tests {
         assert_eq!(attempts.step(at(0), &mut budget), Step::Start);
         for left in [false, true] {
             attempts.note_left(u32::from(left));
-            let gave_up = GiveUp { may_have_happened: left, answer: None, sent: left };
+            let gave_up = GiveUp { may_have_happened: left, response: None, sent: left };
             assert_eq!(attempts.step(at(5_000), &mut budget), Step::GiveUp(gave_up));
         }
     }
@@ -407,9 +407,9 @@ mod tests {
             Just(None),
             Just(Some(End::NotSent)),
             Just(Some(End::Lost)),
-            Just(Some(End::Answered(UNAVAILABLE))),
-            Just(Some(End::Answered(UNKNOWN))),
-            Just(Some(End::Answered(RequestError::DiskFull))),
+            Just(Some(End::Responded(UNAVAILABLE))),
+            Just(Some(End::Responded(UNKNOWN))),
+            Just(Some(End::Responded(RequestError::DiskFull))),
         ]
     }
 
@@ -445,7 +445,7 @@ mod tests {
 
                 if let Some(end) = end.filter(|_| running > 0) {
                     running -= 1;
-                    loose |= end == End::Lost || end == End::Answered(UNKNOWN);
+                    loose |= end == End::Lost || end == End::Responded(UNKNOWN);
                     attempts.ended(at(now), end, &mut rng);
                 }
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use shoal_protocol::client::{KeyspaceLayout, QuorumMode};
-use shoal_protocol::id::{Actor, Class, KeyspaceId};
+use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Conflict, Element, Value, View, merge};
 use shoal_protocol::time::Instant;
 
@@ -13,7 +13,7 @@ use super::*;
 
 const DAY_MS: u64 = 86_400_000;
 const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

@@ -16,7 +16,7 @@ impl TotalsTable {
     }
 
     /// Returns whether there is capacity for this counter's total.
-    pub(super) fn has_room(&self, place: &Place, path: &Path) -> bool {
+    pub(super) fn has_capacity(&self, place: &Place, path: &Path) -> bool {
         self.0.len() < COUNTERS_MAX || self.0.contains_key(&(place.clone(), path.clone()))
     }
 
@@ -52,16 +52,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_table_has_room_only_for_its_own_counters() {
+    fn a_full_table_has_capacity_only_for_its_own_counters() {
         let place =
             |n: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::from(format!("k{n}")) };
         let mut table = TotalsTable::default();
         for n in 0..COUNTERS_MAX {
-            assert!(table.has_room(&place(n), &vec![]));
+            assert!(table.has_capacity(&place(n), &vec![]));
             table.set(&place(n), &vec![], Totals { p: 1, n: 0 });
         }
-        assert!(!table.has_room(&place(COUNTERS_MAX), &vec![]));
-        assert!(table.has_room(&place(0), &vec![]));
-        assert!(!table.has_room(&place(0), &vec!["field".into()]));
+        assert!(!table.has_capacity(&place(COUNTERS_MAX), &vec![]));
+        assert!(table.has_capacity(&place(0), &vec![]));
+        assert!(!table.has_capacity(&place(0), &vec!["field".into()]));
     }
 }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, Welcome};
 use shoal_protocol::codec;
 use shoal_protocol::distance::Distance;
-use shoal_protocol::error::{RequestError, decode_answer};
+use shoal_protocol::error::{RequestError, decode_response};
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::RequestId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -54,18 +54,18 @@ pub(crate) enum OpenError {
 struct Shared {
     state: Mutex<State>,
     wake_writer: Notify,
-    room: Semaphore,
+    capacity: Semaphore,
 }
 
 #[derive(Debug, Default)]
 struct State {
     out: BytesMut,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
+    waiting: BTreeMap<RequestId, oneshot::Sender<Response>>,
     last_request: u64,
     closed: bool,
 }
 
-type Answer = Result<ClientResponse, RequestError>;
+type Response = Result<ClientResponse, RequestError>;
 
 impl Connection {
     /// Sends the hello on `stream` and waits for the welcome.
@@ -91,8 +91,8 @@ impl Connection {
             }
         };
 
-        let room = Semaphore::new(IN_FLIGHT_KIB_MAX);
-        let shared = Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), room });
+        let capacity = Semaphore::new(IN_FLIGHT_KIB_MAX);
+        let shared = Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), capacity });
         let writer = tokio::spawn(write_all(Arc::clone(&shared), stream.writer)).abort_handle();
         let reader = tokio::spawn(read_all(Arc::clone(&shared), stream.reader, frames)).abort_handle();
         Ok(Self {
@@ -151,16 +151,16 @@ impl Connection {
         if body.len() > bytes_max {
             let actual = body.len() as u64;
             let max = bytes_max as u64;
-            return Err(End::Answered(RequestError::Limit { limit: "frame".into(), actual, max }));
+            return Err(End::Responded(RequestError::Limit { limit: "frame".into(), actual, max }));
         }
         // The length is at most 16 MiB, so the conversion works.
         let kib = u32::try_from(body.len().div_ceil(1024)).unwrap_or(u32::MAX).max(REQUEST_KIB_MIN);
-        let _room = self.shared.room.acquire_many(kib).await.map_err(|_| End::NotSent)?;
-        let mut ticket = self.shared.enqueue(&body).ok_or(End::NotSent)?;
+        let _permit = self.shared.capacity.acquire_many(kib).await.map_err(|_| End::NotSent)?;
+        let mut pending = self.shared.enqueue(&body).ok_or(End::NotSent)?;
         left.store(true, Ordering::Relaxed);
-        match (&mut ticket.answer).await {
+        match (&mut pending.response).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(End::Answered(error)),
+            Ok(Err(error)) => Err(End::Responded(error)),
             Err(_closed) => Err(End::Lost),
         }
     }
@@ -175,8 +175,8 @@ impl Drop for Connection {
 
 impl Shared {
     /// Adds a request to the buffer; `None` if the connection is closed.
-    fn enqueue(&self, body: &[u8]) -> Option<Ticket<'_>> {
-        let (sender, answer) = oneshot::channel();
+    fn enqueue(&self, body: &[u8]) -> Option<PendingRequest<'_>> {
+        let (sender, response) = oneshot::channel();
         let mut state = locked(&self.state);
         if state.closed {
             return None;
@@ -187,15 +187,15 @@ impl Shared {
         write_frame(&mut state.out, FrameKind::Request, request, |out| out.extend_from_slice(body));
         drop(state);
         self.wake_writer.notify_one();
-        Some(Ticket { shared: self, request, answer })
+        Some(PendingRequest { shared: self, request, response })
     }
 
     /// Passes a response to the caller that waits for it.
-    fn answer(&self, frame: &Frame) -> Result<(), String> {
-        let answer: Answer = decode_answer(&frame.body).map_err(|error| error.to_string())?;
+    fn deliver(&self, frame: &Frame) -> Result<(), String> {
+        let response: Response = decode_response(&frame.body).map_err(|error| error.to_string())?;
         // If the caller has given up, there is no receiver any more.
         if let Some(waiting) = locked(&self.state).waiting.remove(&frame.request) {
-            let _gone = waiting.send(answer);
+            let _gone = waiting.send(response);
         }
         Ok(())
     }
@@ -207,21 +207,21 @@ impl Shared {
         state.waiting.clear();
         state.out.clear();
         drop(state);
-        self.room.close();
+        self.capacity.close();
         self.wake_writer.notify_one();
     }
 }
 
 /// A waiting request. Dropping it removes the request from the connection.
-struct Ticket<'a> {
+struct PendingRequest<'a> {
     shared: &'a Shared,
     request: RequestId,
-    answer: oneshot::Receiver<Answer>,
+    response: oneshot::Receiver<Response>,
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if !self.answer.is_terminated() {
+        if !self.response.is_terminated() {
             locked(&self.shared.state).waiting.remove(&self.request);
         }
     }
@@ -254,7 +254,7 @@ async fn read_all(shared: Arc<Shared>, mut reader: Box<dyn AsyncRead + Send + Un
         };
         match frame.kind {
             FrameKind::Response => {
-                if let Err(reason) = shared.answer(&frame) {
+                if let Err(reason) = shared.deliver(&frame) {
                     break reason;
                 }
             }

@@ -124,12 +124,12 @@ impl Pool {
     ) -> Result<ClientResponse, End> {
         let connection = self.connection(target, grant).await?;
         match connection.call(&call(), left).await {
-            Err(End::Answered(RequestError::Unauthenticated { .. })) if self.greeting.tokens.are_renewed() => {
-                Box::pin(self.greeting.tokens.present(Some(connection.token()))).await.map_err(End::Answered)?;
+            Err(End::Responded(RequestError::Unauthenticated { .. })) if self.greeting.tokens.are_renewed() => {
+                Box::pin(self.greeting.tokens.present(Some(connection.token()))).await.map_err(End::Responded)?;
                 connection.retire();
                 self.connection(target, grant).await?.call(&call(), left).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -207,7 +207,7 @@ impl Pool {
     }
 
     /// Notes that the node responded.
-    pub(crate) fn answered(&self, target: &Target) {
+    pub(crate) fn on_response(&self, target: &Target) {
         if let Some(node) = locked(&self.nodes).get_mut(target.name()) {
             node.breaker.succeeded();
         }
@@ -219,10 +219,10 @@ impl Pool {
         let breaker = &mut nodes.entry(target.name().into()).or_default().breaker;
         match end {
             End::NotSent | End::Lost => breaker.disconnected(now, rng),
-            End::Answered(RequestError::Overloaded { .. } | RequestError::NotServing { .. }) => {
+            End::Responded(RequestError::Overloaded { .. } | RequestError::NotServing { .. }) => {
                 breaker.failed(now, rng);
             }
-            End::Answered(_) => breaker.succeeded(),
+            End::Responded(_) => breaker.succeeded(),
         }
     }
 
@@ -238,10 +238,10 @@ impl Pool {
 
     async fn open(&self, target: &Target, session: Option<SessionGrant>) -> Result<Connection, End> {
         let tokens = &self.greeting.tokens;
-        let token = tokens.present(None).await.map_err(End::Answered)?;
+        let token = tokens.present(None).await.map_err(End::Responded)?;
         match self.open_with(target, session, &token).await {
-            Err(End::Answered(RequestError::Unauthenticated { .. })) if tokens.are_renewed() => {
-                let next = tokens.present(Some(&token)).await.map_err(End::Answered)?;
+            Err(End::Responded(RequestError::Unauthenticated { .. })) if tokens.are_renewed() => {
+                let next = tokens.present(Some(&token)).await.map_err(End::Responded)?;
                 self.open_with(target, session, &next).await
             }
             opened => opened,
@@ -274,7 +274,7 @@ impl Pool {
                     }
                     return Ok(connection.with_token(token.clone()));
                 }
-                Ok(Err(Failed::Refused(error))) => return Err(End::Answered(error)),
+                Ok(Err(Failed::Refused(error))) => return Err(End::Responded(error)),
                 Ok(Err(Failed::NoStream(error))) => error,
                 Err(_elapsed) => {
                     DialError::Unreachable { address: address.clone(), reason: "no response in time".into() }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use shoal_protocol::client::{NodeEndpoint, Routes};
-use shoal_protocol::id::{Class, NodeId, Partition};
+use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 use shoal_protocol::time::Instant;
 
 use super::{Pool, Target, locked};
@@ -19,8 +19,8 @@ use super::{Pool, Target, locked};
 pub(crate) struct RouteTable {
     /// The configured addresses, used until routes are known.
     seeds: Vec<Arc<Target>>,
-    classes: Mutex<BTreeMap<Class, Known>>,
-    asking: Mutex<BTreeSet<Class>>,
+    classes: Mutex<BTreeMap<ReplicationClass, Known>>,
+    in_flight: Mutex<BTreeSet<ReplicationClass>>,
 }
 
 #[derive(Debug)]
@@ -46,11 +46,11 @@ pub(crate) struct Candidates {
 impl RouteTable {
     pub(crate) fn new(seeds: &[String]) -> Self {
         let target = |seed: &String| Arc::new(Target { addresses: vec![seed.clone()] });
-        Self { seeds: seeds.iter().map(target).collect(), classes: Mutex::default(), asking: Mutex::default() }
+        Self { seeds: seeds.iter().map(target).collect(), classes: Mutex::default(), in_flight: Mutex::default() }
     }
 
     /// Stores the routes that a node reported.
-    pub(crate) fn learn(&self, class: Class, routes: Arc<Routes>, pool: &Pool, now: Instant) {
+    pub(crate) fn learn(&self, class: ReplicationClass, routes: Arc<Routes>, pool: &Pool, now: Instant) {
         let seeds = || self.seeds.iter().flat_map(|seed| &seed.addresses);
         // An address where a node has responded before certainly works from here, so it comes first.
         let proven: Vec<(Option<NodeId>, &String)> = seeds().map(|seed| (pool.id_at(seed), seed)).collect();
@@ -68,19 +68,19 @@ impl RouteTable {
         let is_known = |seed: &Arc<Target>| nodes.iter().any(|node| node.addresses.contains(&seed.addresses[0]));
         let others = self.seeds.iter().filter(|seed| !is_known(seed)).cloned().collect();
         locked(&self.classes).insert(class, Known { routes, nodes, others, since: Some(now), learned: now });
-        locked(&self.asking).remove(&class);
+        locked(&self.in_flight).remove(&class);
     }
 
     /// Notes that the routes could not be fetched, so that the next request may try again.
-    pub(crate) fn not_learned(&self, class: Class) {
-        locked(&self.asking).remove(&class);
+    pub(crate) fn not_learned(&self, class: ReplicationClass) {
+        locked(&self.in_flight).remove(&class);
     }
 
     /// Returns whether the caller should fetch the routes of `class` now. True for only one caller at a time.
-    pub(crate) fn wants(&self, class: Class, now: Instant) -> bool {
+    pub(crate) fn wants(&self, class: ReplicationClass, now: Instant) -> bool {
         let since = locked(&self.classes).get(&class).and_then(|known| known.since);
         let fresh = since.is_some_and(|since| now.since(since) < FRESH_FOR);
-        !fresh && locked(&self.asking).insert(class)
+        !fresh && locked(&self.in_flight).insert(class)
     }
 
     /// Notes that a node could not be reached, so the routes may be outdated. Repeated failures do not cause
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::transport::{Clock, Dial, DialError, Dialing, Greeting, TokenSource, Tokens};
 
-    const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+    const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
 
     struct Nobody;
 

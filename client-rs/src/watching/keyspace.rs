@@ -25,10 +25,10 @@ use super::{Stage, WatchEvent, Watching};
 /// A watch of a keyspace, with its open requests. `E` is an error that ends it.
 pub struct KeyspaceWatching<E> {
     position: KeyspacePosition,
-    send: Box<dyn Fn(PartitionQuestion) -> PartitionAnswer<'static, E> + Send>,
-    open: FuturesUnordered<BoxFuture<'static, (u16, Answered<E>)>>,
+    send: Box<dyn Fn(PartitionRequest) -> PartitionResponse<'static, E> + Send>,
+    open: FuturesUnordered<BoxFuture<'static, (u16, PartitionResult<E>)>>,
     /// The partitions without an open request.
-    unasked: BTreeSet<u16>,
+    idle: BTreeSet<u16>,
     /// The partitions whose last request has failed.
     failing: BTreeSet<u16>,
     /// The partitions whose last response had no events.
@@ -38,13 +38,13 @@ pub struct KeyspaceWatching<E> {
 }
 
 /// The outcome of a request: `None` after an error that may pass.
-pub type Answered<E> = Result<Option<ClientResponse>, E>;
+pub type PartitionResult<E> = Result<Option<ClientResponse>, E>;
 /// A request that is in flight.
-pub type PartitionAnswer<'a, E> = BoxFuture<'a, Answered<E>>;
+pub type PartitionResponse<'a, E> = BoxFuture<'a, PartitionResult<E>>;
 
 /// A request to be sent to any node.
 #[derive(Debug)]
-pub struct PartitionQuestion {
+pub struct PartitionRequest {
     /// The partition that it concerns.
     pub index: u16,
     /// The request.
@@ -93,10 +93,10 @@ impl KeyspacePosition {
         request
     }
 
-    /// Handles the response for one partition; see `Watching::answered`.
-    fn answered(&mut self, index: u16, response: ClientResponse) -> Option<Vec<WatchEvent>> {
+    /// Handles the response for one partition; see `Watching::on_response`.
+    fn on_response(&mut self, index: u16, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut watching = self.watching(index);
-        let mut events = watching.answered(response)?;
+        let mut events = watching.on_response(response)?;
         self.stages[usize::from(index)] = watching.stage;
 
         if events.last() == Some(&WatchEvent::Restarted) {
@@ -112,13 +112,13 @@ impl<E: 'static> KeyspaceWatching<E> {
     /// Continues at a position for which `is_of` holds. `send` performs a request.
     pub fn new(
         position: KeyspacePosition,
-        send: impl Fn(PartitionQuestion) -> PartitionAnswer<'static, E> + Send + 'static,
+        send: impl Fn(PartitionRequest) -> PartitionResponse<'static, E> + Send + 'static,
     ) -> Self {
         Self {
             position,
             send: Box::new(send),
             open: FuturesUnordered::new(),
-            unasked: (0..PARTITIONS_COUNT).collect(),
+            idle: (0..PARTITIONS_COUNT).collect(),
             failing: BTreeSet::new(),
             quiet: BTreeSet::new(),
             preparing_count: 0,
@@ -137,26 +137,26 @@ impl<E: 'static> KeyspaceWatching<E> {
     /// The error of a request.
     pub async fn begin(&mut self) -> Result<(), E> {
         while self.position.stages.contains(&Stage::Beginning { wants_rows: false }) {
-            self.ask(|stage| *stage == Stage::Beginning { wants_rows: false });
+            self.send_due(|stage| *stage == Stage::Beginning { wants_rows: false });
             // The response to a request for a cursor has no events.
-            poll_fn(|cx| self.poll_answer(cx)).await?;
+            poll_fn(|cx| self.poll_response(cx)).await?;
         }
         Ok(())
     }
 
     /// Polls for the events of the next response; there may be none.
     pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, E>> {
-        self.ask(|_| true);
-        self.poll_answer(cx)
+        self.send_due(|_| true);
+        self.poll_response(cx)
     }
 
     /// Sends the requests that are due, for the partitions in a stage that `is_wanted`.
-    fn ask(&mut self, is_wanted: impl Fn(&Stage) -> bool) {
-        for index in std::mem::take(&mut self.unasked) {
+    fn send_due(&mut self, is_wanted: impl Fn(&Stage) -> bool) {
+        for index in std::mem::take(&mut self.idle) {
             let is_preparing = !self.position.is_following(index);
-            let has_room = !is_preparing || self.preparing_count < PREPARING_MAX;
-            if !has_room || !is_wanted(&self.position.stages[usize::from(index)]) {
-                self.unasked.insert(index);
+            let has_capacity = !is_preparing || self.preparing_count < PREPARING_MAX;
+            if !has_capacity || !is_wanted(&self.position.stages[usize::from(index)]) {
+                self.idle.insert(index);
                 continue;
             }
             self.preparing_count += usize::from(is_preparing);
@@ -165,16 +165,16 @@ impl<E: 'static> KeyspaceWatching<E> {
             // while.
             let yields = !is_preparing && self.quiet.contains(&index) && !self.failing.is_empty();
             let pause = (yields || self.failing.contains(&index)).then_some(PAUSE);
-            let answer = (self.send)(PartitionQuestion { index, request: self.position.request(index), pause });
-            self.open.push(Box::pin(async move { (index, answer.await) }));
+            let response = (self.send)(PartitionRequest { index, request: self.position.request(index), pause });
+            self.open.push(Box::pin(async move { (index, response.await) }));
         }
     }
 
-    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, E>> {
-        let (index, answer) = ready!(self.open.poll_next_unpin(cx)).expect("at least one request stays in flight");
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, E>> {
+        let (index, response) = ready!(self.open.poll_next_unpin(cx)).expect("at least one request stays in flight");
         self.preparing_count -= usize::from(!self.position.is_following(index));
-        self.unasked.insert(index);
-        let Some(events) = answer?.and_then(|response| self.position.answered(index, response)) else {
+        self.idle.insert(index);
+        let Some(events) = response?.and_then(|response| self.position.on_response(index, response)) else {
             self.failing.insert(index);
             return Poll::Ready(Ok(Vec::new()));
         };
@@ -188,7 +188,7 @@ impl<E: 'static> KeyspaceWatching<E> {
         if events.last() == Some(&WatchEvent::Restarted) {
             self.open.clear();
             self.failing.clear();
-            self.unasked.extend(0..PARTITIONS_COUNT);
+            self.idle.extend(0..PARTITIONS_COUNT);
             self.preparing_count = 0;
         }
         Poll::Ready(Ok(events))
@@ -216,21 +216,22 @@ mod tests {
         ClientResponse::Changes(Changes { rows: Vec::new(), cursor: cursor.map(Into::into), horizon: Day::NONE })
     }
 
-    /// Watches a cluster with one row in each partition. Its first requests for changes get `answers`; later ones wait.
-    fn watching(position: KeyspacePosition, answers: Vec<Option<ClientResponse>>) -> KeyspaceWatching<()> {
-        let answers = Arc::new(Mutex::new(answers));
-        KeyspaceWatching::new(position, move |PartitionQuestion { index, request, .. }| {
-            let answer = if let DataRequest::Watch(watch) = request {
+    /// Watches a cluster with one row in each partition. Its first requests for changes get `responses`; later ones
+    /// wait.
+    fn watching(position: KeyspacePosition, responses: Vec<Option<ClientResponse>>) -> KeyspaceWatching<()> {
+        let responses = Arc::new(Mutex::new(responses));
+        KeyspaceWatching::new(position, move |PartitionRequest { index, request, .. }| {
+            let response = if let DataRequest::Watch(watch) = request {
                 assert_eq!(watch.partition, Some(index));
-                if watch.cursor.is_none() { Some(Some(changes(Some("c")))) } else { answers.lock().unwrap().pop() }
+                if watch.cursor.is_none() { Some(Some(changes(Some("c")))) } else { responses.lock().unwrap().pop() }
             } else {
                 let key = index.to_string().into();
                 let rows = vec![Row { collection: Bytes::new(), key, object: Bytes::new(), context: None }];
                 let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
                 Some(Some(ClientResponse::Page(page)))
             };
-            match answer {
-                Some(answer) => Box::pin(ready(Ok(answer))),
+            match response {
+                Some(response) => Box::pin(ready(Ok(response))),
                 None => Box::pin(pending()),
             }
         })

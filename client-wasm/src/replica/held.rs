@@ -128,7 +128,7 @@ impl Held {
             self.fetched.iter_mut().find(|(known, _)| known == place).map(|(_, seen)| seen)
         };
         if let Some(seen) = seen {
-            seen.object.drop_forgotten(state, horizon);
+            seen.object.drop_purged(state, horizon);
             seen.object.merge_into(state);
             seen.proofs.add(state.context(), proof);
         }

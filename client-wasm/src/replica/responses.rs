@@ -57,16 +57,16 @@ impl Replica {
     }
 
     /// Handles the response to a write.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Now,
         request: RequestId,
-        answer: Result<ClientResponse, RequestError>,
+        response: Result<ClientResponse, RequestError>,
         out: &mut Vec<Effect>,
     ) {
         let Some(id) = self.delivery.landed(request) else { return };
 
-        match answer {
+        match response {
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
             Ok(_) => {
                 self.delivery.doubt(id);

@@ -7,7 +7,7 @@ mod server;
 mod store;
 
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Element, Value, View, merge};
 use shoal_protocol::time::{Day, WallTime};
 
@@ -24,7 +24,7 @@ fn start() -> Now {
 
 pub(crate) fn keyspace() -> KeyspaceInfo {
     let spec = KeyspaceSpec {
-        class: Class { n: 2, r: 0, w: 0 },
+        class: ReplicationClass { n: 2, r: 0, w: 0 },
         layout: KeyspaceLayout::Collection,
         conflict: Conflict::Siblings,
         quorum: QuorumMode::Strict,
@@ -258,7 +258,7 @@ fn an_acknowledged_write_stays_in_view_without_the_subscription() {
 }
 
 #[test]
-fn a_lost_answer_is_asked_for_again_and_counts_once() {
+fn a_lost_response_is_requested_again_and_counts_once() {
     let (mut server, mut browser) = pair();
     browser.settle(&mut server);
     browser.write(&note(), add(5));
@@ -298,8 +298,8 @@ fn a_write_that_is_refused_for_gaps_waits_until_other_writes_need_a_new_session(
     let refuse = |browser: &mut Browser| {
         browser.settle_store();
         let (request, _) = browser.flying.pop_front().unwrap();
-        let answer = Err(RequestError::Limit { limit: "ranges".into(), actual: 65, max: 64 });
-        browser.give(Input::Answered { request, answer });
+        let response = Err(RequestError::Limit { limit: "ranges".into(), actual: 65, max: 64 });
+        browser.give(Input::Response { request, response });
         browser.replica.given_up().len()
     };
     assert_eq!(refuse(&mut browser), 0);

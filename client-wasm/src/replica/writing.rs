@@ -7,7 +7,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{self, Limits, Object, admit};
+use shoal_protocol::object::{self, Limits, Object, validate};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 
@@ -46,7 +46,7 @@ impl Replica {
         let preview = self.outbox.preview(&entry).map_err(invalid)?;
         // If the key has no capacity for this session, the write falls back.
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
-        admit(&shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
+        validate(&shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
         self.outbox.push(entry)
     }
 
@@ -72,33 +72,33 @@ impl Replica {
             return;
         }
 
-        let mut turns: SortedMap<Place, Turn> = SortedMap::new();
+        let mut states: SortedMap<Place, PlaceState> = SortedMap::new();
         while self.minter.may_bind(now.wall) {
             let Some(id) = self.outbox.next_due() else { break };
             let Some(entry) = self.outbox.entry(id) else { continue };
             let Some(spec) = self.keyspace(entry.place.keyspace).map(|info| info.spec) else { continue };
 
             let counts = entry.operation.binds_counters();
-            let is_first = !turns.contains_key(&entry.place);
-            let turn = turns.or_default(&entry.place);
-            turn.is_counting |= is_first && self.outbox.is_counting_before(id);
-            turn.is_blocked |= counts && turn.is_counting || self.outbox.first_sessionless(&entry.place).is_some();
-            if turn.is_blocked {
+            let is_first = !states.contains_key(&entry.place);
+            let state = states.or_default(&entry.place);
+            state.is_counting |= is_first && self.outbox.is_counting_before(id);
+            state.is_blocked |= counts && state.is_counting || self.outbox.first_sessionless(&entry.place).is_some();
+            if state.is_blocked {
                 continue;
             }
 
-            let seen = turn.seen.get_or_insert_with(|| self.outbox.before(id));
+            let seen = state.seen.get_or_insert_with(|| self.outbox.before(id));
             seen.merge(&entry.acked);
             match self.minter.bind(now.wall, &spec, entry, seen) {
                 Ok(bound) => {
-                    turn.is_counting |= counts;
+                    state.is_counting |= counts;
                     seen.proofs.join(&entry.seen.proofs);
                     seen.object.merge_into(&delta(&bound));
                     self.journal.next.bound.push((id, bound.dot));
                     self.journal.note(Record::Entry(id));
                     self.outbox.bound(id, bound);
                 }
-                Err(BindError::EarlierOpen | BindError::SessionOver) => turn.is_blocked = true,
+                Err(BindError::EarlierOpen | BindError::SessionOver) => state.is_blocked = true,
                 Err(BindError::Refused(error)) => self.give_up(id, Failure::Refused(error), out),
                 Err(error) => {
                     let refused = RequestError::BadRequest { reason: error.to_string() };
@@ -107,7 +107,7 @@ impl Replica {
             }
         }
 
-        for (place, _) in turns.into_iter().filter(|(_, turn)| turn.seen.is_some()) {
+        for (place, _) in states.into_iter().filter(|(_, state)| state.seen.is_some()) {
             self.journal.note(Record::Identity);
             self.outbox.refresh(&place);
         }
@@ -181,7 +181,7 @@ impl Replica {
 
 /// State of one place while its entries are bound.
 #[derive(Default)]
-struct Turn {
+struct PlaceState {
     /// The joint effect of the earlier entries; computed when the first entry is bound.
     seen: Option<Seen>,
     /// Whether a bound counter operation has no verdict yet.

@@ -19,7 +19,7 @@ use crate::replica::{Basis, Failure};
 /// A connected tab, its open requests, and the actions that it returned.
 struct Rig {
     tab: Tab,
-    asked: Vec<(RequestId, ClientRequest)>,
+    in_flight: Vec<(RequestId, ClientRequest)>,
     told: Vec<Action>,
 }
 
@@ -47,7 +47,7 @@ fn row(key: &'static str, n: u64) -> Row {
 
 impl Rig {
     fn new() -> Self {
-        let mut rig = Self { tab: Tab::load(Vec::new(), None, 1).unwrap(), asked: Vec::new(), told: Vec::new() };
+        let mut rig = Self { tab: Tab::load(Vec::new(), None, 1).unwrap(), in_flight: Vec::new(), told: Vec::new() };
         rig.act(|tab, out| tab.handle(now(), Input::Keyspace(keyspace()), out));
         rig.connect();
         rig
@@ -67,7 +67,7 @@ impl Rig {
                 | Action::CollectionChanged(_)
                 | Action::Refused(..)
                 | Action::Resolved { .. }
-                | Action::Answered { .. }) => self.told.push(told),
+                | Action::Responded { .. }) => self.told.push(told),
             }
         }
     }
@@ -82,7 +82,7 @@ impl Rig {
         let frame = frames.next_frame().unwrap().unwrap();
         if frame.kind == FrameKind::Request {
             let call: ClientCall = codec::decode(&frame.body).unwrap();
-            self.asked.push((frame.request, call.request));
+            self.in_flight.push((frame.request, call.request));
         }
     }
 
@@ -106,32 +106,32 @@ impl Rig {
     }
 
     /// Responds to the oldest request, and returns it.
-    fn answer(&mut self, response: ClientResponse) -> ClientRequest {
-        self.answer_with(Ok(response))
+    fn respond(&mut self, response: ClientResponse) -> ClientRequest {
+        self.respond_with(Ok(response))
     }
 
-    fn answer_with(&mut self, answer: Result<ClientResponse, RequestError>) -> ClientRequest {
-        let (request, asked) = self.asked.remove(0);
-        self.say(FrameKind::Response, request, |out| codec::encode_to(&answer, out));
-        asked
+    fn respond_with(&mut self, response: Result<ClientResponse, RequestError>) -> ClientRequest {
+        let (request, body) = self.in_flight.remove(0);
+        self.say(FrameKind::Response, request, |out| codec::encode_to(&response, out));
+        body
     }
 
     fn changes(&mut self, rows: Vec<Row>, cursor: Option<&'static str>) -> ClientRequest {
-        self.answer(ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE }))
+        self.respond(ClientResponse::Changes(Changes { rows, cursor: cursor.map(Into::into), horizon: Day::NONE }))
     }
 
     fn list(&mut self, rows: Vec<Row>) {
         assert!(
             matches!(self.changes(vec![], Some("begin")), Data(DataRequest::Watch(watch)) if watch.cursor.is_none())
         );
-        let asked = self.answer(ClientResponse::Page(Page {
+        let request = self.respond(ClientResponse::Page(Page {
             rows,
             cursor: None,
             complete: true,
             left_out: None,
             horizon: Day::NONE,
         }));
-        assert!(matches!(asked, Data(DataRequest::Scan(_))));
+        assert!(matches!(request, Data(DataRequest::Scan(_))));
     }
 
     fn view(&self, key: &'static str) -> Option<View> {
@@ -153,9 +153,11 @@ fn a_held_collection_is_listed_and_then_followed() {
     rig.changes(vec![row("b", 2)], Some("next"));
     assert_eq!(rig.view("b"), shown(2));
     // After a new connection, the subscription continues from its cursor.
-    rig.asked.clear();
+    rig.in_flight.clear();
     rig.connect();
-    assert!(matches!(&rig.asked[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor == Some("next".into())));
+    assert!(
+        matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor == Some("next".into()))
+    );
 }
 
 #[test]
@@ -163,23 +165,23 @@ fn a_first_listing_continues_where_it_was_interrupted() {
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     rig.changes(vec![], Some("begin"));
-    rig.answer(ClientResponse::Page(Page {
+    rig.respond(ClientResponse::Page(Page {
         rows: vec![row("a", 1)],
         cursor: Some("a".into()),
         complete: true,
         left_out: None,
         horizon: Day::NONE,
     }));
-    rig.asked.clear();
+    rig.in_flight.clear();
     rig.connect();
-    let asked = rig.answer(ClientResponse::Page(Page {
+    let request = rig.respond(ClientResponse::Page(Page {
         rows: vec![row("b", 2)],
         cursor: None,
         complete: true,
         left_out: None,
         horizon: Day::NONE,
     }));
-    assert!(matches!(asked, Data(DataRequest::Scan(scan)) if scan.cursor == Some("a".into())));
+    assert!(matches!(request, Data(DataRequest::Scan(scan)) if scan.cursor == Some("a".into())));
     assert_eq!((rig.view("a"), rig.view("b"), rig.view("c")), (shown(1), shown(2), Some(View::Absent)));
     // Changes during the listing come after the first cursor.
     assert!(
@@ -199,13 +201,13 @@ fn keys_that_a_new_listing_does_not_have_are_gone() {
 }
 
 #[test]
-fn a_question_without_an_answer_fails_with_its_connection() {
+fn a_query_without_a_response_fails_with_its_connection() {
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.look_up(5, KeyspaceName::new("more").unwrap(), out));
     rig.act(|tab, out| tab.closed(now(), out));
     rig.act(|tab, out| tab.fetch(6, place("a"), out));
-    for question in [5, 6] {
-        assert!(rig.told.contains(&Action::Answered { question, answer: Err(QuestionError::ConnectionLost) }));
+    for query in [5, 6] {
+        assert!(rig.told.contains(&Action::Responded { query, response: Err(QueryError::ConnectionLost) }));
     }
 }
 
@@ -216,7 +218,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
         let mut rig = Rig::new();
         rig.act(|tab, out| tab.fetch(5, place("a"), out));
         let context = EncodedContext(Bytes::from_static(b"sealed"));
-        rig.answer(ClientResponse::Got(Got {
+        rig.respond(ClientResponse::Got(Got {
             object: object(3).encode(),
             context,
             replies: 2,
@@ -224,14 +226,14 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
             horizon: Day::NONE,
         }));
         let read = rig.told.iter().find_map(|action| {
-            let Action::Answered { answer: Ok(Answer::Object(_, reading)), .. } = action else { return None };
+            let Action::Responded { response: Ok(QueryResult::Object(_, reading)), .. } = action else { return None };
             Some(reading.context.clone())
         });
         let basis = if has_read { Basis::Reading(read.unwrap()) } else { Basis::Now };
         let operation = Operation::Replace { value: Value::json("4") };
         let write = LocalWrite { id: WriteId(1), place: place("a"), operation, basis };
         rig.act(|tab, out| tab.write(now(), write, out));
-        let Some((_, Data(DataRequest::Write(sent)))) = rig.asked.first() else { panic!("{:?}", rig.asked) };
+        let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else { panic!("{:?}", rig.in_flight) };
         let removed: Context = Object::decode(&sent.delta).unwrap().context().clone();
         assert_eq!(removed.covers(Dot { actor: Actor(7), n: 3 }), has_read);
     }
@@ -247,8 +249,8 @@ fn dropped() -> Rig {
     let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now };
     rig.act(|tab, out| tab.write(now(), write, out));
     let gone = || Err(RequestError::KeyspaceGone { id: KeyspaceId(1) });
-    assert!(matches!(rig.answer_with(gone()), Data(DataRequest::Watch(_))));
-    assert!(matches!(rig.answer_with(gone()), Data(DataRequest::Write(_))));
+    assert!(matches!(rig.respond_with(gone()), Data(DataRequest::Watch(_))));
+    assert!(matches!(rig.respond_with(gone()), Data(DataRequest::Write(_))));
     assert_eq!(rig.view("a"), shown(1), "this node may not have heard of it yet");
     rig
 }
@@ -262,18 +264,20 @@ fn gave_up(rig: &Rig) -> bool {
 fn a_dropped_keyspace_is_replaced_by_its_successor_and_its_open_writes_are_given_up() {
     let mut rig = dropped();
     let successor = KeyspaceInfo { id: KeyspaceId(2), ..keyspace() };
-    let asked = rig.answer(ClientResponse::Keyspace(successor.clone()));
-    assert_eq!(asked, ClientRequest::Keyspace(KeyspaceRequest::Show { name: successor.name.clone() }));
+    let request = rig.respond(ClientResponse::Keyspace(successor.clone()));
+    assert_eq!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { name: successor.name.clone() }));
     assert!(gave_up(&rig));
     assert!(rig.tab.replica().keyspaces().eq([&successor]));
     let held = Collection { keyspace: KeyspaceId(2), ..collection() };
     assert!(rig.tab.replica().collections().eq([&held]));
     assert!(rig.told.contains(&Action::CollectionChanged(held)));
-    assert!(matches!(&rig.asked[..], [(_, Data(DataRequest::Watch(watch)))] if watch.place.keyspace == KeyspaceId(2)));
+    assert!(
+        matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.place.keyspace == KeyspaceId(2))
+    );
 }
 
 #[test]
-fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_answer() {
+fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_response() {
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     let operation = Operation::CounterAdd { by: 4 };
@@ -282,8 +286,8 @@ fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_answer() {
     let successor = KeyspaceInfo { id: KeyspaceId(2), ..keyspace() };
     rig.act(|tab, out| tab.handle(now(), Input::Keyspace(successor), out));
     assert!(!gave_up(&rig));
-    rig.asked.retain(|(_, asked)| matches!(asked, Data(DataRequest::Write(_))));
-    rig.answer_with(Err(RequestError::KeyspaceGone { id: KeyspaceId(1) }));
+    rig.in_flight.retain(|(_, request)| matches!(request, Data(DataRequest::Write(_))));
+    rig.respond_with(Err(RequestError::KeyspaceGone { id: KeyspaceId(1) }));
     assert!(gave_up(&rig));
 }
 
@@ -291,25 +295,25 @@ fn a_write_in_flight_to_a_dropped_keyspace_is_given_up_only_after_its_answer() {
 fn a_keyspace_without_a_successor_is_empty_and_waits_for_one() {
     let mut rig = dropped();
     let name = keyspace().name;
-    rig.answer_with(Err(RequestError::UnknownKeyspace { name }));
+    rig.respond_with(Err(RequestError::UnknownKeyspace { name }));
     assert!(gave_up(&rig));
     assert_eq!(rig.view("a"), None);
-    assert!(rig.asked.is_empty());
+    assert!(rig.in_flight.is_empty());
     let later = Now { instant: rig.tab.next_deadline().unwrap(), ..now() };
     rig.act(|tab, out| tab.handle(later, Input::Tick, out));
-    assert!(matches!(&rig.asked[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor.is_none()));
+    assert!(matches!(&rig.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor.is_none()));
 }
 
 #[test]
 fn a_node_that_has_not_heard_of_a_keyspace_yet_changes_nothing() {
     let mut rig = dropped();
-    rig.answer(ClientResponse::Keyspace(keyspace()));
+    rig.respond(ClientResponse::Keyspace(keyspace()));
     assert_eq!(rig.view("a"), shown(1));
     let later = Now { instant: Instant(10_000_000), ..now() };
     rig.act(|tab, out| tab.handle(later, Input::Tick, out));
-    let asked: Vec<_> = rig.asked.iter().map(|(_, asked)| asked).collect();
+    let requested: Vec<_> = rig.in_flight.iter().map(|(_, request)| request).collect();
     assert!(
-        matches!(asked[..], [Data(DataRequest::Write(_)), Data(DataRequest::Watch(watch))] if watch.cursor.is_some())
+        matches!(requested[..], [Data(DataRequest::Write(_)), Data(DataRequest::Watch(watch))] if watch.cursor.is_some())
     );
 }
 
@@ -322,7 +326,7 @@ fn write_at(rig: &mut Rig, wall: WallTime) {
 
 /// Returns the date of the first write that was sent.
 fn date_sent(rig: &Rig) -> WallTime {
-    let Some((_, Data(DataRequest::Write(sent)))) = rig.asked.first() else { panic!("{:?}", rig.asked) };
+    let Some((_, Data(DataRequest::Write(sent)))) = rig.in_flight.first() else { panic!("{:?}", rig.in_flight) };
     Object::decode(&sent.delta).unwrap().hlc_max().wall()
 }
 
@@ -342,13 +346,13 @@ fn a_write_has_the_date_of_the_node_if_the_clock_of_the_browser_is_wrong() {
 fn a_write_after_the_clock_of_the_browser_was_set_ahead_waits_for_the_time_of_a_node() {
     let mut rig = Rig::new();
     write_at(&mut rig, WallTime(now().wall.0 + 300_000));
-    assert!(rig.asked.is_empty() && rig.told.contains(&Action::HangUp(None)));
+    assert!(rig.in_flight.is_empty() && rig.told.contains(&Action::HangUp(None)));
     rig.connect();
     assert_eq!(date_sent(&rig), now().wall);
 }
 
 #[test]
-fn a_value_whose_removal_the_cluster_has_forgotten_leaves_the_copy() {
+fn a_value_whose_removal_the_cluster_has_purged_leaves_the_copy() {
     let mut rig = Rig::new();
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     rig.list(vec![row("a", 1)]);
@@ -357,6 +361,6 @@ fn a_value_whose_removal_the_cluster_has_forgotten_leaves_the_copy() {
     let mint = Mint { dot: Dot { actor: Actor::session(20_000, 9), n: 1 }, prev: 0, hlc: Hlc(2), total: None };
     let again = bind(&Operation::AddSibling { value: Value::json("2") }, &mint, &Object::default()).unwrap();
     let rows = vec![Row { object: again.encode(), ..row("a", 2) }];
-    rig.answer(ClientResponse::Changes(Changes { rows, cursor: Some("next".into()), horizon: Day(19_990) }));
+    rig.respond(ClientResponse::Changes(Changes { rows, cursor: Some("next".into()), horizon: Day(19_990) }));
     assert_eq!(rig.view("a"), shown(2));
 }

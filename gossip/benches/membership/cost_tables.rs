@@ -38,16 +38,16 @@ fn describing(network: &mut Network<Gossip>, time: Duration) -> Load {
     let pause = Duration::from_secs(60) / count as u32;
     network.take_traffic();
     let mut total = Load { messages: 0.0, bytes: 0.0 };
-    let turns = (time.as_secs_f64() / pause.as_secs_f64()) as usize;
-    for turn in 0..turns {
-        network.act(turn % count, |gossip, now, out| {
-            let member = Member { weight: turn as u32, ..gossip.own().clone() };
-            debug_assert_eq!(member.node, NodeId((turn % count) as u64));
+    let iterations = (time.as_secs_f64() / pause.as_secs_f64()) as usize;
+    for iteration in 0..iterations {
+        network.act(iteration % count, |gossip, now, out| {
+            let member = Member { weight: iteration as u32, ..gossip.own().clone() };
+            debug_assert_eq!(member.node, NodeId((iteration % count) as u64));
             feed(gossip, now, Input::Describe(member), out);
         });
         let part = measure(network, pause);
-        total.messages += part.messages / turns as f64;
-        total.bytes += part.bytes / turns as f64;
+        total.messages += part.messages / iterations as f64;
+        total.bytes += part.bytes / iterations as f64;
     }
     total
 }

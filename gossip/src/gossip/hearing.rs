@@ -25,7 +25,7 @@ pub(super) enum Way {
     /// Another member passed it on as news.
     Rumour,
     /// It was part of another member's whole list.
-    Exchange,
+    PushPull,
 }
 
 impl From<Claim> for Told {
@@ -42,7 +42,7 @@ impl Gossip {
         if claim.node == self.own.node() {
             return self.hear_of_own(now, &claim, out);
         }
-        let Some(record) = self.roster.find(claim.node) else { return self.hear_of_stranger(now, told, way, out) };
+        let Some(record) = self.roster.find(claim.node) else { return self.hear_of_unknown(now, told, way, out) };
 
         let believed = record.claim;
         let is_described = record.describes(claim.version);
@@ -51,7 +51,7 @@ impl Gossip {
 
         if claim.overrides(&believed) {
             let rises = claim.state.is_live() && !believed.state.is_live();
-            if way == Way::Exchange && claim.state == Liveness::Down && believed.state.is_live() {
+            if way == Way::PushPull && claim.state == Liveness::Down && believed.state.is_live() {
                 self.probes.hurry(claim.node);
             // A member is reported up only with its description. Until that arrives, the old claim stays.
             } else if !(lacks && rises) {
@@ -72,7 +72,7 @@ impl Gossip {
         }
 
         let is_stale = !claim.overrides(&believed) && believed.state == Liveness::Down;
-        if is_stale && way == Way::Exchange && claim.state.is_live() {
+        if is_stale && way == Way::PushPull && claim.state.is_live() {
             // The member may be alive on the other side of a partition that has ended. The ping first tells
             // it that it is believed down here, so that it can refute.
             let sequence = self.probes.next_sequence();
@@ -130,7 +130,7 @@ impl Gossip {
                 if claim.state == Liveness::Down {
                     // Others believed this node down, so it was cut off. Its list is outdated, and it may
                     // wrongly believe others down: compare lists soon.
-                    self.timers.compare = self.timers.compare.min(now + self.config.probe_timeout);
+                    self.timers.push_pull = self.timers.push_pull.min(now + self.config.probe_timeout);
                 }
             }
             Echo::Cloned { boot_nonce } => {
@@ -141,7 +141,7 @@ impl Gossip {
     }
 
     /// Handles a claim about a member that is not in the list. The member is added once its description is here.
-    fn hear_of_stranger(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
+    fn hear_of_unknown(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
         // A member that was wrongly believed down may never have heard of that, and so has nothing to refute.
         if way == Way::Direct && told.claim.state == Liveness::Alive {
             self.roster.recall(told.claim.node);

@@ -43,9 +43,9 @@ impl Gossip {
     }
 
     fn probe(&mut self, now: Instant, target: NodeId, out: &mut Vec<Output>) {
-        let ask_at = now + self.health.scale(self.config.probe_timeout);
+        let indirect_at = now + self.health.scale(self.config.probe_timeout);
         let end = now + self.health.scale(self.config.probe_period);
-        let sequence = self.probes.begin(target, now, ask_at, end);
+        let sequence = self.probes.begin(target, now, indirect_at, end);
         self.send(target, &Body::Ping { sequence }, out);
     }
 
@@ -55,18 +55,18 @@ impl Gossip {
         for relay in self.probes.due_nacks(now) {
             self.send(relay.origin, &Body::Nack { sequence: relay.origin_sequence }, out);
         }
-        for (sequence, target) in self.probes.due_to_ask(now) {
+        for (sequence, target) in self.probes.due_for_indirect(now) {
             let others = self.roster.choose(&mut self.rng, self.config.indirect_count, |claim| {
                 claim.state == Liveness::Alive && claim.node != target
             });
-            self.probes.asked(sequence, &others);
+            self.probes.note_indirect(sequence, &others);
             for other in others {
                 self.send(other, &Body::PingRequest { sequence, target }, out);
             }
         }
         for probe in self.probes.failed(now) {
-            let silent_count = probe.asked.values().filter(|is_there| !**is_there).count() as u32;
-            let counts_nacks = self.config.lifeguard.nack && !probe.asked.is_empty();
+            let silent_count = probe.helpers.values().filter(|is_there| !**is_there).count() as u32;
+            let counts_nacks = self.config.lifeguard.nack && !probe.helpers.is_empty();
             self.health.worsen(if counts_nacks { silent_count } else { 1 });
             self.suspect(now, probe.target, out);
         }
@@ -78,7 +78,7 @@ impl Gossip {
             Acked::Own(begun) => {
                 self.health.improve();
                 if let Some(begun) = begun {
-                    self.roster.answered(from, now.since(begun));
+                    self.roster.on_response(from, now.since(begun));
                 }
             }
             Acked::Relayed(relay) => self.send(relay.origin, &Body::Ack { sequence: relay.origin_sequence }, out),

@@ -1,7 +1,7 @@
 //! Push-pull of whole member lists, and requests for missing descriptions.
 //!
-//! Shape: `Compare` carries a summary. If the receiver's list has another one, it sends `Claims`, and gets an
-//! `Answer` with the claims that win over its own. `Want` asks for missing descriptions and `Described`
+//! Shape: `PushPull` carries a summary. If the receiver's list has another one, it sends `Claims`, and gets an
+//! `NewerClaims` with the claims that win over its own. `Want` asks for missing descriptions and `Described`
 //! brings them. So equal lists cost one small message, however long they are.
 //! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe timeout; a message is
 //! never larger than its limit.
@@ -23,24 +23,24 @@ use crate::random;
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
     /// Time of the last request for each.
-    asked: BTreeMap<NodeId, Instant>,
+    requested: BTreeMap<NodeId, Instant>,
     /// To be requested from the sender of the message that is being handled.
-    to_ask: Vec<NodeId>,
+    to_request: Vec<NodeId>,
 }
 
 impl Wanted {
     /// Notes that the description of `node` is missing. It is requested unless it was requested within
     /// `pause`, or `WANT_COUNT_MAX` requests are open.
     pub(super) fn add(&mut self, now: Instant, node: NodeId, pause: Duration) {
-        self.asked.retain(|_, at| now.since(*at) < pause);
-        if self.asked.len().max(self.to_ask.len()) < WANT_COUNT_MAX && !self.asked.contains_key(&node) {
-            self.asked.insert(node, now);
-            self.to_ask.push(node);
+        self.requested.retain(|_, at| now.since(*at) < pause);
+        if self.requested.len().max(self.to_request.len()) < WANT_COUNT_MAX && !self.requested.contains_key(&node) {
+            self.requested.insert(node, now);
+            self.to_request.push(node);
         }
     }
 
     pub(super) fn remove(&mut self, node: NodeId) {
-        self.asked.remove(&node);
+        self.requested.remove(&node);
     }
 }
 
@@ -72,15 +72,15 @@ impl Gossip {
         }
 
         self.roster.spoke(node);
-        self.compare(node, out);
+        self.push_pull(node, out);
     }
 
     /// Compares lists with a random alive member and with a random down member when each is due.
-    pub(super) fn compare_next(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub(super) fn push_pull_next(&mut self, now: Instant, out: &mut Vec<Output>) {
         let rng = &mut self.rng;
         let mut chosen = Vec::new();
-        if self.timers.compare <= now {
-            self.timers.compare = now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);
+        if self.timers.push_pull <= now {
+            self.timers.push_pull = now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);
             chosen.extend(self.roster.choose(rng, 1, |claim| claim.state == Liveness::Alive));
         }
         if self.timers.down_retry <= now {
@@ -89,17 +89,17 @@ impl Gossip {
             chosen.extend(self.roster.choose(rng, 1, |claim| claim.state == Liveness::Down));
         }
         for to in chosen {
-            self.compare(to, out);
+            self.push_pull(to, out);
         }
     }
 
-    fn compare(&self, to: NodeId, out: &mut Vec<Output>) {
+    fn push_pull(&self, to: NodeId, out: &mut Vec<Output>) {
         let summary = self.roster.summary(&self.own.claim());
-        message(to, self.draft(to, &Body::Compare { summary }, BYTES_MAX), out);
+        message(to, self.draft(to, &Body::PushPull { summary }, BYTES_MAX), out);
     }
 
     /// Sends all claims if the other side's list has a different summary.
-    pub(super) fn compared(&self, from: NodeId, summary: u64, out: &mut Vec<Output>) {
+    pub(super) fn on_push_pull(&self, from: NodeId, summary: u64, out: &mut Vec<Output>) {
         if summary != self.roster.summary(&self.own.claim()) {
             self.send_claims(from, &Body::Claims, |_| true, out);
         }
@@ -108,7 +108,7 @@ impl Gossip {
     /// Responds to a whole list with the claims that win over the other side's, or have a different version. It
     /// also sends the members that are alive here and down there: the other side then probes them, and may
     /// find that they are alive.
-    pub(super) fn answer(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
+    pub(super) fn respond(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
         let theirs: BTreeMap<_, _> = theirs.iter().map(|claim| (claim.node, claim)).collect();
         let counts = |mine: &Claim| match theirs.get(&mine.node) {
             Some(claim) => {
@@ -117,7 +117,7 @@ impl Gossip {
             }
             None => true,
         };
-        self.send_claims(from, &Body::Answer, counts, out);
+        self.send_claims(from, &Body::NewerClaims, counts, out);
     }
 
     /// Sends the selected claims about other members. All of them fit into one message; the claim about this
@@ -132,7 +132,7 @@ impl Gossip {
 
     /// Asks the sender of a message for the descriptions that the message lacked.
     pub(super) fn want(&mut self, from: NodeId, out: &mut Vec<Output>) {
-        let nodes = std::mem::take(&mut self.wanted.to_ask);
+        let nodes = std::mem::take(&mut self.wanted.to_request);
         if !nodes.is_empty() {
             message(from, self.draft(from, &Body::Want { nodes }, BYTES_MAX), out);
         }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_compared_more_rarely_in_large_clusters() {
+    fn push_pulls_are_rarer_in_large_clusters() {
         assert_eq!([1, 32, 33, 64, 65, 128, 1024].map(push_pull_scale), [1, 1, 2, 2, 3, 3, 6]);
     }
 
@@ -186,12 +186,12 @@ mod tests {
         let pause = Duration::from_secs(1);
         wanted.add(Instant(0), NodeId(0), pause);
         wanted.add(Instant(999_999), NodeId(0), pause);
-        assert_eq!(wanted.to_ask.len(), 1);
+        assert_eq!(wanted.to_request.len(), 1);
         wanted.add(Instant(1_000_000), NodeId(0), pause);
-        assert_eq!(wanted.to_ask.len(), 2);
-        wanted.to_ask.clear();
+        assert_eq!(wanted.to_request.len(), 2);
+        wanted.to_request.clear();
         (0..1000).for_each(|node| wanted.add(Instant(1_000_000), NodeId(node), pause));
-        assert_eq!((wanted.asked.len(), wanted.to_ask.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX - 1));
+        assert_eq!((wanted.requested.len(), wanted.to_request.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX - 1));
     }
 
     #[test]
@@ -201,6 +201,6 @@ mod tests {
             wanted.add(Instant(0), node, Duration::from_secs(1));
             wanted.remove(node);
         }
-        assert_eq!(wanted.to_ask.len(), WANT_COUNT_MAX);
+        assert_eq!(wanted.to_request.len(), WANT_COUNT_MAX);
     }
 }

@@ -125,14 +125,14 @@ fn a_changed_description_reaches_every_member() {
 }
 
 #[test]
-fn a_description_too_long_for_a_datagram_is_requested() {
+fn a_description_too_large_for_a_datagram_is_requested() {
     let mut network = network(5);
     let stores = (0..16).map(|n| StoreLease { incarnation: Actor(n), lease_end: n }).collect();
     let addresses = (0..8).map(|n| format!("{n}{}:7400", "x".repeat(250))).collect();
-    let long = Member { stores, advertise_peer: addresses, ..member(NodeId(2), 0) };
-    tell(&mut network, 2, Input::Describe(long.clone()));
+    let large = Member { stores, advertise_peer: addresses, ..member(NodeId(2), 0) };
+    tell(&mut network, 2, Input::Describe(large.clone()));
     network.run_for(SECOND * 5);
-    assert!((0..5).filter(|index| *index != 2).all(|index| network.protocol(index).member(NodeId(2)) == Some(&long)));
+    assert!((0..5).filter(|index| *index != 2).all(|index| network.protocol(index).member(NodeId(2)) == Some(&large)));
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn malformed_messages_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn invented_members_are_bounded_and_make_room_for_a_real_one() {
+fn invented_members_are_bounded_and_make_way_for_a_real_one() {
     let mut list = single();
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
     for node in 10..2000 {

@@ -33,9 +33,9 @@ fn body() -> impl Strategy<Value = Body> {
         (any::<u32>(), any::<u64>())
             .prop_map(|(sequence, target)| Body::PingRequest { sequence, target: NodeId(target) }),
         Just(Body::News),
-        any::<u64>().prop_map(|summary| Body::Compare { summary }),
+        any::<u64>().prop_map(|summary| Body::PushPull { summary }),
         Just(Body::Claims),
-        Just(Body::Answer),
+        Just(Body::NewerClaims),
         prop::collection::vec(any::<u64>().prop_map(NodeId), 0..=WANT_COUNT_MAX).prop_map(|nodes| Body::Want { nodes }),
         Just(Body::Described),
     ]
@@ -180,13 +180,13 @@ fn a_ping_has_the_bytes_that_are_documented() {
 }
 
 #[test]
-fn other_versions_and_too_long_messages_have_errors_of_their_own() {
+fn other_versions_and_too_large_messages_have_errors_of_their_own() {
     let own = Claim::new(NodeId(3), Liveness::Alive, Version { incarnation: 1, boot_nonce: 2, digest: 3 });
     let mut bytes = Draft::new(&own, &Body::News, BYTES_MAX).finish().to_vec();
     bytes[0] = 2;
     assert_eq!(Message::decode(NodeId(3), &bytes.into()), Err(Malformed::ForeignVersion { version: 2 }));
-    let long = Bytes::from(vec![VERSION; BYTES_MAX + 1]);
-    assert_eq!(Message::decode(NodeId(3), &long), Err(Malformed::TooLong { bytes: BYTES_MAX + 1 }));
+    let large = Bytes::from(vec![VERSION; BYTES_MAX + 1]);
+    assert_eq!(Message::decode(NodeId(3), &large), Err(Malformed::TooLarge { bytes: BYTES_MAX + 1 }));
 }
 
 #[test]

@@ -200,7 +200,7 @@ impl<P: Protocol> Network<P> {
     }
 
     /// Ends all cuts and partitions.
-    pub fn mend(&mut self) {
+    pub fn heal(&mut self) {
         self.cuts.clear();
     }
 

@@ -45,14 +45,14 @@ impl Fault {
         self.begin(network);
         while self == Self::Flapping && network.now() < end {
             network.run_for(FLAP);
-            network.mend();
+            network.heal();
             network.run_for(FLAP);
             self.begin(network);
         }
         network.run_for(end.since(network.now()));
         let down_during = network.take_history().iter().filter(|seen| seen.liveness == Liveness::Down).count();
 
-        network.mend();
+        network.heal();
         network.set_loss(0.0);
         if self == Self::Freeze {
             network.release(0);

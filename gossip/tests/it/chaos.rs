@@ -28,7 +28,7 @@ impl Chaos {
             0 => self.network.cut(one, other),
             1 => self.network.partition(|index| index == one),
             2 => self.network.partition(|index| index < one),
-            3 | 4 => self.network.mend(),
+            3 | 4 => self.network.heal(),
             5 => self.network.set_loss([0.0, 0.1, 0.5][one % 3]),
             6 if self.network.lives(one) => self.network.block(one),
             7 if self.network.lives(one) => self.network.freeze(one),
@@ -87,7 +87,7 @@ fn play(seed: u64) {
     }
 
     let Chaos { mut network, lives } = chaos;
-    network.mend();
+    network.heal();
     network.set_loss(0.0);
     for index in (0..COUNT).filter(|&index| network.lives(index)).collect::<Vec<_>>() {
         network.release(index);

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use hdrhistogram::Histogram;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_client::{Class, Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, value};
+use shoal_client::{Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, value};
 use shoal_protocol::client::Status;
 use shoal_protocol::object::Operation;
 use shoal_server::testing::Cluster;
@@ -48,13 +48,13 @@ impl Keys {
         let keyspace = client.keyspace("bench").await?;
         let keys = (0..options.cluster_keys).map(|number| keyspace.key(format!("key-{number:08}")));
         let keys = Self { keys: keys.collect::<Result<_, _>>()?, value_bytes: options.value_bytes };
-        let lanes = keys.keys.chunks(keys.keys.len().div_ceil(LANES)).map(async |lane| {
-            for key in lane {
+        let tasks = keys.keys.chunks(keys.keys.len().div_ceil(CONCURRENCY)).map(async |chunk| {
+            for key in chunk {
                 key.operate(Operation::Put { value: value::bytes(vec![0; keys.value_bytes]) }).await?;
             }
             Ok::<(), shoal_client::Error>(())
         });
-        join_all(lanes).await.into_iter().collect::<Result<(), _>>()?;
+        join_all(tasks).await.into_iter().collect::<Result<(), _>>()?;
         Ok(keys)
     }
 
@@ -137,13 +137,13 @@ pub(crate) async fn status(cluster: &Cluster, index: usize) -> Outcome<Status> {
 }
 
 /// Returns one of the metrics in a status.
-pub(crate) fn figure(status: &Status, name: &str) -> Outcome<u64> {
-    let found = status.figures.iter().find(|(of, _)| of == name);
+pub(crate) fn metric(status: &Status, name: &str) -> Outcome<u64> {
+    let found = status.metrics.iter().find(|(of, _)| of == name);
     Ok(found.ok_or_else(|| format!("metric `{name}` not found"))?.1)
 }
 
 const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Lww,
     quorum: QuorumMode::Strict,
@@ -151,6 +151,6 @@ const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
     ttl_max_s: None,
 };
 /// Concurrent requests while the keys are first written.
-const LANES: usize = 64;
+const CONCURRENCY: usize = 64;
 /// One minute; no request takes longer.
 const LATENCY_MICROS_MAX: u64 = 60_000_000;

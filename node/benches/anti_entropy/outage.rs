@@ -11,7 +11,7 @@ use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
 use tokio::time::sleep;
 
-use crate::cluster::{Keys, Kind, Measured, figure, status};
+use crate::cluster::{Keys, Kind, Measured, metric, status};
 use crate::meter::median;
 use crate::{Options, Outcome};
 
@@ -87,10 +87,10 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
     }
     let healed = start.elapsed();
 
-    let mut before = compared(cluster).await?;
+    let mut before = anti_entropy_bytes(cluster).await?;
     loop {
         sleep(QUIET).await;
-        let now = compared(cluster).await?;
+        let now = anti_entropy_bytes(cluster).await?;
         if std::mem::replace(&mut before, now) == now {
             return Ok(Round { phases: [all, killed, down], healed });
         }
@@ -98,10 +98,10 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
 }
 
 /// Returns the bytes that the nodes have sent for anti-entropy.
-async fn compared(cluster: &Cluster) -> Outcome<u64> {
+async fn anti_entropy_bytes(cluster: &Cluster) -> Outcome<u64> {
     let mut sum = 0;
     for index in 0..3 {
-        sum += figure(&status(cluster, index).await?, "anti_entropy_bytes")?;
+        sum += metric(&status(cluster, index).await?, "anti_entropy_bytes")?;
     }
     Ok(sum)
 }
@@ -110,7 +110,7 @@ async fn compared(cluster: &Cluster) -> Outcome<u64> {
 async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
     for index in 0..3 {
         let status = status(cluster, index).await?;
-        if figure(&status, "pending_handoffs")? + figure(&status, "hints_pending")? > 0 {
+        if metric(&status, "pending_handoffs")? + metric(&status, "hints_pending")? > 0 {
             return Ok(false);
         }
     }

@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use shoal_core::repair::{
-    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairConfig, RepairEffect, RepairInput, RowServer,
+    HeldData, Holding, KEYS_BYTES_MAX, QueryId, Repair, RepairConfig, RepairEffect, RepairInput, RowServer,
     ServeEffect, Shown,
 };
-use shoal_core::replica::{Question, Replica, ReplicaEffect};
+use shoal_core::replica::{IncomingRequest, Replica, ReplicaEffect};
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId};
+use shoal_protocol::id::{
+    Actor, KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, ReplicationClass, RequestId,
+};
 use shoal_protocol::object::{DigestKey, Limits, Object};
 use shoal_protocol::peer::{Applied, PeerRequest, PeerResponse, StoreGeneration};
-use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+use shoal_protocol::repair::{RepairRequest, RepairResponse};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_server::os::disk::DirectoryDisk;
-use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenOptions};
 use shoal_storage::{
     CellId, CellPlace, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, Store, StoreBudget, StoreDone, StoreEffect,
@@ -43,24 +45,24 @@ pub(crate) struct Pair {
 }
 
 struct Side {
-    replica: Replica<Asker>,
+    replica: Replica<Requester>,
     engine: Engine<DirectoryDisk>,
     repair: Repair,
-    server: RowServer<Asker>,
-    flushes: BTreeMap<QuestionId, Lsn>,
+    server: RowServer<Requester>,
+    flushes: BTreeMap<QueryId, Lsn>,
     ingests: BTreeMap<IngestId, RequestId>,
     /// Effects for the engine, performed together so that their WAL records are synced together.
     effects: Vec<StoreEffect>,
 }
 
 /// The node that sent a request, and its id for it.
-type Asker = (usize, RequestId);
+type Requester = (usize, RequestId);
 
 enum Todo {
     Repair(RepairInput),
     Stored(StoreDone),
-    Serve(ServeEffect<Asker>),
-    Replica(ReplicaEffect<Asker>),
+    Serve(ServeEffect<Requester>),
+    Replica(ReplicaEffect<Requester>),
 }
 
 impl Pair {
@@ -106,13 +108,13 @@ impl Pair {
     /// Runs one exchange of the first node with the second.
     pub(crate) fn exchange(&mut self) -> Outcome<Traffic> {
         self.traffic = Traffic::default();
-        let before = self.sides[0].repair.figures().exchanges_count;
+        let before = self.sides[0].repair.metrics().exchanges_count;
         self.todo.push_back((0, Todo::Repair(RepairInput::PeerDown(node(1)))));
         self.todo.push_back((0, Todo::Repair(RepairInput::PeerUp(node(1)))));
         loop {
             self.run()?;
             // A later tick would begin the next exchange before this one is measured.
-            if self.sides[0].repair.figures().exchanges_count > before {
+            if self.sides[0].repair.metrics().exchanges_count > before {
                 return Ok(self.traffic);
             }
             let next = self.sides[0].repair.next_deadline().ok_or("nothing is due")?;
@@ -169,24 +171,24 @@ impl Pair {
 
     fn repair(&mut self, index: usize, effect: RepairEffect) -> Outcome<()> {
         match effect {
-            RepairEffect::Ask { to, ask, request, deadline } => {
+            RepairEffect::Request { to, request_id, request, deadline } => {
                 let at = usize::from(to == node(1));
                 if at != index {
                     let about = match &request {
-                        PeerRequest::Repair(RepairAsk::Roots { .. }) => &mut self.traffic.roots,
-                        PeerRequest::Repair(RepairAsk::Nodes { .. }) => &mut self.traffic.tree_nodes,
-                        PeerRequest::Repair(RepairAsk::Keys { .. }) => &mut self.traffic.keys,
+                        PeerRequest::Repair(RepairRequest::Roots { .. }) => &mut self.traffic.roots,
+                        PeerRequest::Repair(RepairRequest::Nodes { .. }) => &mut self.traffic.tree_nodes,
+                        PeerRequest::Repair(RepairRequest::Keys { .. }) => &mut self.traffic.keys,
                         _ => &mut self.traffic.objects,
                     };
                     *about += codec::encode(&request).len() as u64;
                     self.traffic.messages += 1;
                 }
-                self.ask(at, (index, ask), deadline, request);
+                self.handle_request(at, (index, request_id), deadline, request);
             }
-            RepairEffect::Ingest { ask, rows, .. } => {
+            RepairEffect::Ingest { request_id, rows, .. } => {
                 let side = &mut self.sides[index];
                 let id = side.replica.store_mut().ingest(rows, &mut side.effects).ok_or("no store")?;
-                side.ingests.insert(id, ask);
+                side.ingests.insert(id, request_id);
             }
             RepairEffect::Verify(_)
             | RepairEffect::Pulled { .. }
@@ -199,39 +201,43 @@ impl Pair {
         Ok(())
     }
 
-    fn ask(&mut self, at: usize, from: Asker, deadline: Instant, request: PeerRequest) {
+    fn handle_request(&mut self, at: usize, from: Requester, deadline: Instant, request: PeerRequest) {
         let side = &mut self.sides[at];
-        let ask = match request {
-            PeerRequest::Repair(ask) => ask,
+        let request = match request {
+            PeerRequest::Repair(request) => request,
             PeerRequest::Replica(request) => {
                 let partition = request.partition(CLASS);
                 let now = Now { instant: self.now, wall: WallTime(1_800_000_000_000) };
                 let mut effects = Vec::new();
-                side.replica.ask(now, Question { from, deadline, partition, principal: None, request }, &mut effects);
+                side.replica.handle_request(
+                    now,
+                    IncomingRequest { from, deadline, partition, principal: None, request },
+                    &mut effects,
+                );
                 side.effects.extend(side.replica.store_effects());
                 return self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Replica(effect))));
             }
             PeerRequest::Node(_) => panic!("repair does not send {request:?}"),
         };
         let mut effects = Vec::new();
-        let shown = ask.partitions().iter().copied().collect();
-        side.server.ask(from, ask, Shown { shown, complete: BTreeSet::new() }, &mut effects);
+        let shown = request.partitions().iter().copied().collect();
+        side.server.handle_request(from, request, Shown { shown, complete: BTreeSet::new() }, &mut effects);
         self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Serve(effect))));
     }
 
-    fn serve(&mut self, index: usize, effect: ServeEffect<Asker>) {
+    fn serve(&mut self, index: usize, effect: ServeEffect<Requester>) {
         let side = &mut self.sides[index];
         match effect {
             ServeEffect::LostRows(partition) => panic!("{partition:?} has lost rows"),
-            ServeEffect::Answer { to, response } => return self.answer(index, to, response),
-            ServeEffect::Flush { question, .. } => {
+            ServeEffect::Respond { to, response } => return self.respond(index, to, response),
+            ServeEffect::Flush { query_id, .. } => {
                 let lsn = side.replica.store_mut().flush_all(&mut side.effects);
-                side.flushes.insert(question, lsn);
+                side.flushes.insert(query_id, lsn);
             }
             ServeEffect::List(_) => side.replica.store().list_partitions(&mut side.effects),
             ServeEffect::Digests(partition) => side.replica.store().read_digests(partition, &mut side.effects),
-            ServeEffect::Keys { question, partition, buckets, after, paging } => {
-                let id = KeysId(question);
+            ServeEffect::Keys { query_id, partition, buckets, after, paging } => {
+                let id = KeysId(query_id);
                 let request = KeysRequest { id, partition, buckets, after, paging, bytes_max: KEYS_BYTES_MAX };
                 side.replica.store().list_keys(request, &mut side.effects);
             }
@@ -244,17 +250,17 @@ impl Pair {
         let mut effects = Vec::new();
         let through = side.replica.store().flushed_through();
         let done: Vec<_> = side.flushes.extract_if(.., |_, lsn| *lsn <= through).collect();
-        done.into_iter().for_each(|(question, _)| side.server.flushed(question, &mut effects));
+        done.into_iter().for_each(|(query_id, _)| side.server.flushed(query_id, &mut effects));
         self.todo.extend(effects.into_iter().map(|effect| (index, Todo::Serve(effect))));
     }
 
-    fn replica(&mut self, index: usize, effect: ReplicaEffect<Asker>) -> Outcome<()> {
+    fn replica(&mut self, index: usize, effect: ReplicaEffect<Requester>) -> Outcome<()> {
         match effect {
-            ReplicaEffect::Answer { to, response } => self.answer(index, to, response),
+            ReplicaEffect::Respond { to, response } => self.respond(index, to, response),
             ReplicaEffect::Ack { to, lsn, .. } => {
                 let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
                 let applied = Applied { store, cell: 0, lsn, known: Vec::new() };
-                self.answer(index, to, PeerResponse::Applied(applied));
+                self.respond(index, to, PeerResponse::Applied(applied));
             }
             ReplicaEffect::Failed(failure) => return Err(failure.into()),
             ReplicaEffect::Repair(event) => self.stored(index, event),
@@ -282,8 +288,8 @@ impl Pair {
             }
             RepairEvent::Ingested { id, .. } => {
                 side.server.changed(CellId::HOME, None);
-                if let Some(ask) = side.ingests.remove(&id) {
-                    self.todo.push_back((index, Todo::Repair(RepairInput::Ingested { ask })));
+                if let Some(request_id) = side.ingests.remove(&id) {
+                    self.todo.push_back((index, Todo::Repair(RepairInput::Ingested { request_id })));
                 }
             }
             other => panic!("unexpected event {other:?}"),
@@ -291,19 +297,19 @@ impl Pair {
         self.todo.extend(effects.into_iter().map(|effect| (index, Todo::Serve(effect))));
     }
 
-    fn answer(&mut self, at: usize, to: Asker, response: PeerResponse) {
-        let (index, ask) = to;
+    fn respond(&mut self, at: usize, to: Requester, response: PeerResponse) {
+        let (index, request_id) = to;
         if at != index {
             let about = match &response {
-                PeerResponse::Repair(RepairAnswer::Roots(_)) => &mut self.traffic.roots,
-                PeerResponse::Repair(RepairAnswer::Nodes(_)) => &mut self.traffic.tree_nodes,
-                PeerResponse::Repair(RepairAnswer::Keys { .. }) => &mut self.traffic.keys,
+                PeerResponse::Repair(RepairResponse::Roots(_)) => &mut self.traffic.roots,
+                PeerResponse::Repair(RepairResponse::Nodes(_)) => &mut self.traffic.tree_nodes,
+                PeerResponse::Repair(RepairResponse::Keys { .. }) => &mut self.traffic.keys,
                 _ => &mut self.traffic.objects,
             };
             *about += codec::encode(&response).len() as u64;
             self.traffic.messages += 1;
         }
-        self.todo.push_back((index, Todo::Repair(RepairInput::Answered { ask, response })));
+        self.todo.push_back((index, Todo::Repair(RepairInput::Response { request_id, response })));
     }
 }
 
@@ -315,7 +321,7 @@ impl Side {
             place: CellPlace::ALONE,
             incarnation: Actor::incarnation(index as u64 + 1),
             cache_bytes: 64 << 20,
-            log: LogOptions::default(),
+            wal: WalOptions::default(),
             reserve_bytes: 0,
             compaction_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
@@ -349,6 +355,6 @@ fn node(index: usize) -> NodeId {
 }
 
 /// The replication class of all keys: two replicas.
-pub(crate) const CLASS: Class = Class { n: 2, r: 0, w: 0 };
+pub(crate) const CLASS: ReplicationClass = ReplicationClass { n: 2, r: 0, w: 0 };
 /// Writes per sync.
 const GROUP: usize = 1_000;

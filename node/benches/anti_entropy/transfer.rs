@@ -13,7 +13,7 @@ use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
 use tokio::time::sleep;
 
-use crate::cluster::{Keys, Kind, Measured, figure, status};
+use crate::cluster::{Keys, Kind, Measured, metric, status};
 use crate::differences::{INGEST_ROWS, rows};
 use crate::meter::cpu;
 use crate::peer::Pair;
@@ -97,11 +97,11 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
     let mut begun = None;
     let mut now = status(cluster, newcomer).await?;
     // The older layout can be retired earlier, because two of three new holders are enough for that.
-    while figure(&now, "repair_keys_transfer")? == 0
-        || figure(&now, "layouts")? > 1
-        || figure(&now, "repair_partitions_never_clean")? > 0
+    while metric(&now, "repair_keys_transfer")? == 0
+        || metric(&now, "layouts")? > 1
+        || metric(&now, "repair_partitions_never_clean")? > 0
     {
-        if begun.is_none() && figure(&now, "repair_keys_transfer")? > 0 {
+        if begun.is_none() && metric(&now, "repair_keys_transfer")? > 0 {
             begun = Some((Instant::now(), cpu().others));
         }
         sleep(LOOK_EVERY).await;
@@ -111,8 +111,8 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
     let (start, cpu_before) = begun.ok_or("nothing was pulled")?;
     Ok(Moved {
         waited: start - joined,
-        rows: figure(&now, "repair_keys_transfer")? + figure(&now, "repair_keys_anti_entropy")?,
-        bytes: figure(&now, "repair_bytes_transfer")? + figure(&now, "repair_bytes_anti_entropy")?,
+        rows: metric(&now, "repair_keys_transfer")? + metric(&now, "repair_keys_anti_entropy")?,
+        bytes: metric(&now, "repair_bytes_transfer")? + metric(&now, "repair_bytes_anti_entropy")?,
         time: start.elapsed(),
         cpu: cpu().others - cpu_before,
     })

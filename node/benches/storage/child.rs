@@ -74,7 +74,7 @@ pub(crate) fn run(task: &str, directory: &Path, options: &Options) -> Outcome<()
 
 /// Writes records of different keys to the WAL without a flush.
 fn write(directory: &Path, options: &Options) -> Outcome<()> {
-    let memory = Memory { budget: StoreBudget { bytes: 8 << 30, log_bytes: 8 << 30 }, cache_bytes: 64 << 20 };
+    let memory = Memory { budget: StoreBudget { bytes: 8 << 30, wal_bytes: 8 << 30 }, cache_bytes: 64 << 20 };
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);
     let mut store = ShoalStore::open(&disk(directory)?, memory)?;
     let mut order = keys.shuffled().into_iter().cycle();
@@ -100,7 +100,7 @@ fn wait(number: u64) -> Outcome<()> {
 
 /// Small compared with the keys, so that the memory is full in both runs.
 pub(crate) const TOUCH_MEMORY: Memory =
-    Memory { budget: StoreBudget { bytes: 64 << 20, log_bytes: 512 << 20 }, cache_bytes: 64 << 20 };
+    Memory { budget: StoreBudget { bytes: 64 << 20, wal_bytes: 512 << 20 }, cache_bytes: 64 << 20 };
 const TOUCHES_MAX: u64 = 300_000;
 const TOUCH_TIME: std::time::Duration = std::time::Duration::from_secs(3);
 const WRITERS: usize = 64;

@@ -34,7 +34,7 @@ pub(crate) trait System {
 
 /// The response to a put.
 pub(crate) struct Taken {
-    pub(crate) ticket: u64,
+    pub(crate) sequence: u64,
     /// The minimum delay of the response.
     pub(crate) hold: Duration,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Measured {
 }
 
 struct Waiting {
-    ticket: u64,
+    sequence: u64,
     since: Instant,
     due: Instant,
 }
@@ -91,8 +91,8 @@ pub(crate) fn puts(
                 is_over = true;
                 break;
             };
-            let Taken { ticket, hold } = system.put(put?)?;
-            in_flight.push_back(Waiting { ticket, since: now, due: now + hold });
+            let Taken { sequence, hold } = system.put(put?)?;
+            in_flight.push_back(Waiting { sequence, since: now, due: now + hold });
             (idle, taken) = (idle - 1, taken + 1);
         }
         if in_flight.is_empty() && held.is_empty() {
@@ -103,8 +103,9 @@ pub(crate) fn puts(
         let durable = system.durable(held.keys().next().map(|(due, _)| *due))?;
 
         let now = Instant::now();
-        while let Some(Waiting { ticket, since, due }) = in_flight.pop_front_if(|waiting| waiting.ticket <= durable) {
-            held.insert((due, ticket), since);
+        while let Some(Waiting { sequence, since, due }) = in_flight.pop_front_if(|waiting| waiting.sequence <= durable)
+        {
+            held.insert((due, sequence), since);
         }
         while let Some(entry) = held.first_entry().filter(|entry| entry.key().0 <= now) {
             let micros = u64::try_from((now - entry.remove()).as_micros()).unwrap_or(u64::MAX);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redb::StorageBackend;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellId;
-use shoal_storage::engine::{Disk, LogMode};
+use shoal_storage::engine::{Disk, WalMode};
 
 /// The real disk with counters.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct CountedDisk {
 /// The counters of written bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    log: AtomicU64,
+    wal: AtomicU64,
     databases: AtomicU64,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Counters {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WrittenBytes {
     /// Segments of the WAL.
-    pub(crate) log: u64,
+    pub(crate) wal: u64,
     /// Files of redb.
     pub(crate) databases: u64,
 }
@@ -41,7 +41,7 @@ pub(crate) struct WrittenBytes {
 pub(crate) struct Counted<F> {
     file: F,
     counters: Arc<Counters>,
-    is_log: bool,
+    is_wal: bool,
 }
 
 impl CountedDisk {
@@ -53,29 +53,29 @@ impl CountedDisk {
         Arc::clone(&self.counters)
     }
 
-    fn counted<F>(&self, file: F, is_log: bool) -> Counted<F> {
-        Counted { file, counters: Arc::clone(&self.counters), is_log }
+    fn counted<F>(&self, file: F, is_wal: bool) -> Counted<F> {
+        Counted { file, counters: Arc::clone(&self.counters), is_wal }
     }
 }
 
 impl Counters {
     pub(crate) fn now(&self) -> WrittenBytes {
-        WrittenBytes { log: self.log.load(Ordering::Relaxed), databases: self.databases.load(Ordering::Relaxed) }
+        WrittenBytes { wal: self.wal.load(Ordering::Relaxed), databases: self.databases.load(Ordering::Relaxed) }
     }
 }
 
 impl WrittenBytes {
     pub(crate) fn since(self, before: Self) -> Self {
-        Self { log: self.log - before.log, databases: self.databases - before.databases }
+        Self { wal: self.wal - before.wal, databases: self.databases - before.databases }
     }
 
     pub(crate) fn add(&mut self, more: Self) {
-        self.log += more.log;
+        self.wal += more.wal;
         self.databases += more.databases;
     }
 
     pub(crate) fn all(self) -> u64 {
-        self.log + self.databases
+        self.wal + self.databases
     }
 }
 
@@ -97,7 +97,7 @@ impl<F: StorageBackend> StorageBackend for Counted<F> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let counter = if self.is_log { &self.counters.log } else { &self.counters.databases };
+        let counter = if self.is_wal { &self.counters.wal } else { &self.counters.databases };
         counter.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.file.write(offset, data)
     }
@@ -109,7 +109,7 @@ impl<F: StorageBackend> StorageBackend for Counted<F> {
 
 impl Disk for CountedDisk {
     type File = Counted<<DirectoryDisk as Disk>::File>;
-    type LogFile = Counted<<DirectoryDisk as Disk>::LogFile>;
+    type WalFile = Counted<<DirectoryDisk as Disk>::WalFile>;
 
     fn exists(&self, name: &str) -> io::Result<bool> {
         self.disk.exists(name)
@@ -127,12 +127,12 @@ impl Disk for CountedDisk {
         Ok(self.counted(self.disk.open(name)?, false))
     }
 
-    fn open_log(&self, name: &str) -> io::Result<Self::LogFile> {
-        Ok(self.counted(self.disk.open_log(name)?, true))
+    fn open_wal(&self, name: &str) -> io::Result<Self::WalFile> {
+        Ok(self.counted(self.disk.open_wal(name)?, true))
     }
 
-    fn log_mode(&self) -> LogMode {
-        self.disk.log_mode()
+    fn wal_mode(&self) -> WalMode {
+        self.disk.wal_mode()
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use redb::{Database, ReadableDatabase, TableDefinition};
 use shoal_protocol::id::Lsn;
-use shoal_storage::LogRecord;
+use shoal_storage::WalRecord;
 use shoal_storage::engine::Disk;
-use shoal_storage::engine::wal::{Log, LogOptions};
+use shoal_storage::engine::wal::{Wal, WalOptions};
 
 use crate::Outcome;
 use crate::closed_loop::{System, Taken};
@@ -26,15 +26,15 @@ use crate::shoal::Reads;
 /// A thread that commits groups.
 pub(crate) struct GroupCommit {
     /// `None` tells the thread to end.
-    groups: Option<Sender<Vec<LogRecord>>>,
+    groups: Option<Sender<Vec<WalRecord>>>,
     durable: Receiver<Outcome<u64>>,
     thread: Option<JoinHandle<()>>,
     counters: Arc<Counters>,
-    pending: Vec<LogRecord>,
+    pending: Vec<WalRecord>,
     last: u64,
 }
 
-type Commit = Box<dyn FnMut(&[LogRecord]) -> Outcome<()> + Send>;
+type Commit = Box<dyn FnMut(&[WalRecord]) -> Outcome<()> + Send>;
 
 /// redb without Shoal.
 pub(crate) struct RedbAlone {
@@ -53,7 +53,7 @@ impl RedbAlone {
             insert(&database, puts.iter().map(|put| (put.key.as_bytes(), &put.delta[..])))?;
         }
         let written = Arc::clone(&database);
-        let commit = move |group: &[LogRecord]| {
+        let commit = move |group: &[WalRecord]| {
             insert(&written, group.iter().map(|record| (record.key.as_bytes(), &record.delta[..])))
         };
         Ok(Self { commits: GroupCommit::start(disk.counters(), Box::new(commit)), database })
@@ -89,16 +89,16 @@ fn insert<'a>(database: &Database, pairs: impl Iterator<Item = (&'a [u8], &'a [u
 }
 
 /// Opens the WAL without rows, which shows the limit of this machine.
-pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
-    let options = LogOptions::default();
-    let (mut log, _) = Log::open(disk, 1, Lsn(0), options, &mut |_| {})?;
+pub(crate) fn raw_wal(disk: &CountedDisk) -> Outcome<GroupCommit> {
+    let options = WalOptions::default();
+    let (mut wal, _) = Wal::open(disk, 1, Lsn(0), options, &mut |_| {})?;
     let own = disk.clone();
     let mut released = 0;
-    let commit = move |group: &[LogRecord]| {
-        log.append(&own, group)?;
-        if log.position() - released >= options.segment_bytes {
-            released = log.position();
-            log.release(&own, group.last().map_or(Lsn(0), |record| record.lsn))?;
+    let commit = move |group: &[WalRecord]| {
+        wal.append(&own, group)?;
+        if wal.position() - released >= options.segment_bytes {
+            released = wal.position();
+            wal.release(&own, group.last().map_or(Lsn(0), |record| record.lsn))?;
         }
         Ok(())
     };
@@ -107,7 +107,7 @@ pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
 
 impl GroupCommit {
     fn start(counters: Arc<Counters>, mut commit: Commit) -> Self {
-        let (groups, pending) = channel::<Vec<LogRecord>>();
+        let (groups, pending) = channel::<Vec<WalRecord>>();
         let (done, durable) = channel();
         let thread = thread::spawn(move || {
             while let Ok(mut group) = pending.recv() {
@@ -126,8 +126,8 @@ impl System for GroupCommit {
     fn put(&mut self, put: Put) -> Outcome<Taken> {
         self.last += 1;
         let Put { key, delta } = put;
-        self.pending.push(LogRecord { lsn: Lsn(self.last), key, delta, heals: false });
-        Ok(Taken { ticket: self.last, hold: Duration::ZERO })
+        self.pending.push(WalRecord { lsn: Lsn(self.last), key, delta, heals: false });
+        Ok(Taken { sequence: self.last, hold: Duration::ZERO })
     }
 
     fn submit(&mut self) {

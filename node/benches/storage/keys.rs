@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, Dot};
-use shoal_protocol::id::{Actor, Class, KeyspaceId};
+use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{ContentType, Mint, Object, Operation, Value, bind};
 use shoal_protocol::time::Hlc;
 use shoal_storage::RowKey;
@@ -113,5 +113,5 @@ fn row_key(index: usize) -> RowKey {
 const GENERATION_DOTS: u64 = 1 << 40;
 const KEY_BYTES: usize = 16;
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
-const CLASS: Class = Class { n: 3, r: 2, w: 2 };
+const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 2, w: 2 };
 const SESSION: Actor = Actor::session(30_000, 1);

@@ -166,9 +166,9 @@ fn open(path: &Path, options: &Options) -> Outcome<Opening> {
     let mut store = ShoalStore::open(&disk(path)?, Memory::of_a_node())?;
     let open = start.elapsed();
     let cpu = Duration::from_nanos(Usage::now().since(usage).cpu_ns);
-    let ticket = store.put(keys.random_put()?)?.ticket;
+    let sequence = store.put(keys.random_put()?)?.sequence;
     store.submit();
-    while store.durable(None)? < ticket {
+    while store.durable(None)? < sequence {
         store.submit();
     }
     let first_put = start.elapsed();

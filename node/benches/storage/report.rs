@@ -20,9 +20,9 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     let head =
         ["SYSTEM", "WRITERS", "OPS/S", "CPU us", "OF IT ROWS", "ALLOCS", "WAL B", "ROWS B", "P50 us", "P99", "LONGEST"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
-    for ((who, writers), turns) in &rounds.puts {
+    for ((who, writers), runs) in &rounds.puts {
         let totals = rounds.totals.get(who).copied().unwrap_or_default();
-        lines.push(puts_line(rounds, *who, *writers, turns, totals));
+        lines.push(puts_line(rounds, *who, *writers, runs, totals));
     }
     print_table(&lines);
 
@@ -34,7 +34,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         lines.push(vec![
             who.name().into(),
             totals.puts.to_string(),
-            per_put(totals.written.log),
+            per_put(totals.written.wal),
             per_put(totals.written.databases),
             per_put(totals.flushed.rows_bytes),
             per_put(totals.flushed.digests_bytes),
@@ -46,8 +46,8 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
 
     println!("\nrandom reads, {} readers: medians over rounds", rounds.readers);
     let mut lines = vec![["SYSTEM", "OPS/S", "CPU us", "FROM MEMORY"].map(str::to_owned).to_vec()];
-    for (who, turns) in &rounds.reads {
-        let of = |figure: &dyn Fn(&crate::shoal::Reads) -> f64| median(turns.iter().map(figure));
+    for (who, runs) in &rounds.reads {
+        let of = |figure: &dyn Fn(&crate::shoal::Reads) -> f64| median(runs.iter().map(figure));
         lines.push(vec![
             who.name().into(),
             format!("{:.0}", of(&|reads| per_second(reads.count, reads.time))),
@@ -58,34 +58,34 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     print_table(&lines);
 }
 
-fn puts_line(rounds: &Rounds, who: Who, writers: usize, turns: &[Measured], totals: Totals) -> Vec<String> {
-    let of = |figure: &dyn Fn(&Measured) -> f64| median(turns.iter().map(figure));
+fn puts_line(rounds: &Rounds, who: Who, writers: usize, runs: &[Measured], totals: Totals) -> Vec<String> {
+    let of = |figure: &dyn Fn(&Measured) -> f64| median(runs.iter().map(figure));
     // redb alone has no other files. For Shoal, the costs of the rows are those of the whole run.
     let is_shoal = matches!(who, Who::Shoal | Who::ShoalSmall);
     let rows_cpu = if is_shoal { totals.rows_cpu_ns as f64 / totals.puts.max(1) as f64 } else { 0.0 };
-    let own_cpu = of(&|turn| (turn.usage.cpu_ns - turn.usage.rows_cpu_ns) as f64 / turn.count.max(1) as f64);
+    let own_cpu = of(&|run| (run.usage.cpu_ns - run.usage.rows_cpu_ns) as f64 / run.count.max(1) as f64);
     let cpu = own_cpu + rows_cpu - rounds.key_making.cpu_ns as f64;
 
     let rows_bytes = if is_shoal {
         totals.written.databases as f64 / totals.puts.max(1) as f64
     } else {
-        of(&|turn| turn.written.databases as f64 / turn.count.max(1) as f64)
+        of(&|run| run.written.databases as f64 / run.count.max(1) as f64)
     };
-    let allocations = of(&|turn| turn.usage.allocations as f64 / turn.count.max(1) as f64);
-    let at = |quantile: f64| format!("{:.0}", of(&|turn| turn.latency.value_at_quantile(quantile) as f64));
+    let allocations = of(&|run| run.usage.allocations as f64 / run.count.max(1) as f64);
+    let at = |quantile: f64| format!("{:.0}", of(&|run| run.latency.value_at_quantile(quantile) as f64));
 
     vec![
         who.name().into(),
         writers.to_string(),
-        format!("{:.0}", of(&|turn| per_second(turn.count, turn.time))),
+        format!("{:.0}", of(&|run| per_second(run.count, run.time))),
         format!("{:.1}", cpu / 1e3),
         format!("{:.1}", rows_cpu / 1e3),
         format!("{:.1}", allocations - rounds.key_making.allocations as f64),
-        format!("{:.0}", of(&|turn| turn.written.log as f64 / turn.count.max(1) as f64)),
+        format!("{:.0}", of(&|run| run.written.wal as f64 / run.count.max(1) as f64)),
         format!("{rows_bytes:.0}"),
         at(0.5),
         at(0.99),
-        longest(turns).to_string(),
+        longest(runs).to_string(),
     ]
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
          ({:.2} without holes), longest put {} us",
         overwrites.times,
         per_second(puts, overwrites.measured.time),
-        per_put(overwrites.written.log),
+        per_put(overwrites.written.wal),
         per_put(overwrites.written.databases),
         per_put(overwrites.flushed.rows_bytes),
         per_put(overwrites.flushed.digests_bytes),
@@ -151,15 +151,15 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
             goal("puts, 64 writers, over redb alone", ">= 5".into(), format!("{ratio:.2}"), ratio >= 5.0);
         }
         for (who, writers) in [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)] {
-            if let Some(ratio) = ratio(rounds, who, Who::RawLog, writers) {
+            if let Some(ratio) = ratio(rounds, who, Who::RawWal, writers) {
                 let what = format!("puts, {writers} writers, over the WAL alone: {}", who.name());
                 goal(&what, ">= 0.4".into(), format!("{ratio:.2}"), ratio >= 0.4);
             }
         }
         for who in [Who::Shoal, Who::ShoalSmall] {
             let longest_of =
-                |who| rounds.puts.iter().filter(|((of, _), _)| *of == who).map(|(_, turns)| longest(turns)).max();
-            if let (Some(ours), Some(raw)) = (longest_of(who), longest_of(Who::RawLog)) {
+                |who| rounds.puts.iter().filter(|((of, _), _)| *of == who).map(|(_, runs)| longest(runs)).max();
+            if let (Some(ours), Some(raw)) = (longest_of(who), longest_of(Who::RawWal)) {
                 let ratio = ours as f64 / raw.max(1) as f64;
                 let measured = format!("{ratio:.1} ({} ms of {} ms)", ours / 1000, raw / 1000);
                 goal(
@@ -201,13 +201,13 @@ fn live_bytes(lasting: &Lasting) -> f64 {
 
 /// Returns the median of the ratios within each round.
 fn ratio(rounds: &Rounds, of: Who, over: Who, writers: usize) -> Option<f64> {
-    let rate = |turn: &Measured| per_second(turn.count, turn.time);
+    let rate = |run: &Measured| per_second(run.count, run.time);
     let (of, over) = (rounds.puts.get(&(of, writers))?, rounds.puts.get(&(over, writers))?);
     Some(median(of.iter().zip(over).map(|(of, over)| rate(of) / rate(over))))
 }
 
-fn longest(turns: &[Measured]) -> u64 {
-    turns.iter().map(|turn| turn.latency.max()).max().unwrap_or(0)
+fn longest(runs: &[Measured]) -> u64 {
+    runs.iter().map(|run| run.latency.max()).max().unwrap_or(0)
 }
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {

@@ -13,7 +13,7 @@ use shoal_storage::WriteVolume;
 
 use crate::closed_loop::{End, Measured, System, key_making, puts};
 use crate::counted_disk::WrittenBytes;
-use crate::group_commit::{GroupCommit, RedbAlone, raw_log};
+use crate::group_commit::{GroupCommit, RedbAlone, raw_wal};
 use crate::keys::Keys;
 use crate::meter::Usage;
 use crate::shoal::{Memory, Reads, ShoalStore};
@@ -23,7 +23,7 @@ use crate::{Options, Outcome, disk};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Who {
     /// The WAL alone.
-    RawLog,
+    RawWal,
     /// redb alone.
     Redb,
     /// Shoal with a node's memory.
@@ -56,7 +56,7 @@ pub(crate) struct Totals {
 }
 
 struct Systems {
-    raw_log: (GroupCommit, Keys),
+    raw_wal: (GroupCommit, Keys),
     redb: (RedbAlone, Keys),
     shoal: (ShoalStore, Keys),
     small: (ShoalStore, Keys),
@@ -68,24 +68,24 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
         puts: BTreeMap::new(),
         reads: BTreeMap::new(),
         totals: BTreeMap::new(),
-        key_making: key_making(&mut systems.raw_log.1)?,
+        key_making: key_making(&mut systems.raw_wal.1)?,
         pair_bytes: systems.shoal.1.pair_bytes(),
         readers: options.readers,
     };
     for who in ALL {
         // The warm-up creates and fills the first segment of each WAL.
-        let (system, keys) = systems.turn(who);
+        let (system, keys) = systems.select(who);
         puts(system, WARM_UP_WRITERS, End::Count(WARM_UP_COUNT), || Some(keys.random_put()))?;
     }
 
     let time = Duration::from_secs_f64(options.seconds);
     for round in 0..options.rounds {
         for writers in &options.writers {
-            for turn in 0..ALL.len() {
+            for run in 0..ALL.len() {
                 // The system after redb competes with redb's unfinished disk writes, so the order changes in
                 // each round.
-                let who = ALL[(turn + round) % ALL.len()];
-                let (system, keys) = systems.turn(who);
+                let who = ALL[(run + round) % ALL.len()];
+                let (system, keys) = systems.select(who);
                 let measured = puts(system, *writers, End::After(time), || Some(keys.random_put()))?;
                 rounds.note(who, *writers, measured);
             }
@@ -112,7 +112,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
 impl Who {
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::RawLog => "WAL alone",
+            Self::RawWal => "WAL alone",
             Self::Redb => "redb alone",
             Self::Shoal => "shoal",
             Self::ShoalSmall => "shoal, data = 4 x memory",
@@ -122,10 +122,10 @@ impl Who {
 
 impl Rounds {
     fn note(&mut self, who: Who, writers: usize, measured: Measured) {
-        let turns = self.puts.entry((who, writers)).or_default();
+        let runs = self.puts.entry((who, writers)).or_default();
         println!(
             "round {} puts {writers:>3} writers {}: {:.0}/s, {:.1} us CPU, {} B written, longest {} us",
-            turns.len() + 1,
+            runs.len() + 1,
             who.name(),
             per_second(measured.count, measured.time),
             measured.usage.cpu_ns as f64 / 1e3 / measured.count.max(1) as f64,
@@ -136,7 +136,7 @@ impl Rounds {
         totals.puts += measured.count;
         totals.rows_cpu_ns += measured.usage.rows_cpu_ns;
         totals.written.add(measured.written);
-        turns.push(measured);
+        runs.push(measured);
     }
 }
 
@@ -146,7 +146,7 @@ impl Systems {
         let bytes = options.keys * usize::try_from(new_keys().pair_bytes())?;
         let node = Memory::of_a_node();
 
-        let raw_log = (raw_log(&disk(&directory.join("raw-wal"))?)?, new_keys());
+        let raw_wal = (raw_wal(&disk(&directory.join("raw-wal"))?)?, new_keys());
         let mut keys = new_keys();
         let redb = RedbAlone::load(&disk(&directory.join("redb"))?, &mut keys, node.bytes())?;
         let shoal = |name: &str, memory: Memory| -> Outcome<_> {
@@ -165,12 +165,12 @@ impl Systems {
             small.bytes() >> 20,
             bytes >> 20
         );
-        Ok(Self { raw_log, redb: (redb, keys), shoal: shoal("shoal", node)?, small: shoal("small", small)? })
+        Ok(Self { raw_wal, redb: (redb, keys), shoal: shoal("shoal", node)?, small: shoal("small", small)? })
     }
 
-    fn turn(&mut self, who: Who) -> (&mut dyn System, &mut Keys) {
+    fn select(&mut self, who: Who) -> (&mut dyn System, &mut Keys) {
         match who {
-            Who::RawLog => (&mut self.raw_log.0, &mut self.raw_log.1),
+            Who::RawWal => (&mut self.raw_wal.0, &mut self.raw_wal.1),
             Who::Redb => (&mut self.redb.0.commits, &mut self.redb.1),
             Who::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
             Who::ShoalSmall => (&mut self.small.0, &mut self.small.1),
@@ -179,7 +179,7 @@ impl Systems {
 
     fn reads(&mut self, who: Who, readers: usize, time: Duration) -> Outcome<Reads> {
         let (store, keys) = match who {
-            Who::RawLog => return Err("the WAL alone cannot be read".into()),
+            Who::RawWal => return Err("the WAL alone cannot be read".into()),
             Who::Redb => return self.redb.0.reads(&mut self.redb.1, readers, time),
             Who::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
             Who::ShoalSmall => (&mut self.small.0, &mut self.small.1),
@@ -192,6 +192,6 @@ pub(crate) fn per_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64()
 }
 
-const ALL: [Who; 4] = [Who::RawLog, Who::Redb, Who::Shoal, Who::ShoalSmall];
+const ALL: [Who; 4] = [Who::RawWal, Who::Redb, Who::Shoal, Who::ShoalSmall];
 const WARM_UP_WRITERS: usize = 16;
 const WARM_UP_COUNT: u64 = 1_000;

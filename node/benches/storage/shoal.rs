@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{DigestKey, Object};
 use shoal_server::os::storage_threads::{CommitTimes, StorageThreads};
-use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, OpenOptions};
 use shoal_storage::{
     CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect,
@@ -44,7 +44,7 @@ pub(crate) struct ShoalStore {
     counters: Arc<Counters>,
     out: Vec<StoreEffect>,
     events: Vec<StoreEvent>,
-    flushes_under_way: u32,
+    flushes_in_progress: u32,
     /// Keys and values written by flushes.
     pub(crate) flushed: WriteVolume,
 }
@@ -84,7 +84,7 @@ impl ShoalStore {
             place: CellPlace::ALONE,
             incarnation: Actor::incarnation(1),
             cache_bytes: memory.cache_bytes,
-            log: LogOptions::default(),
+            wal: WalOptions::default(),
             reserve_bytes: 0,
             compaction_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
@@ -98,27 +98,27 @@ impl ShoalStore {
         let counters = disk.counters();
         let events = Vec::new();
         let flushed = WriteVolume::default();
-        Ok(Self { store, threads, done, runtime, counters, out, events, flushes_under_way: 0, flushed })
+        Ok(Self { store, threads, done, runtime, counters, out, events, flushes_in_progress: 0, flushed })
     }
 
     /// Loads these keys, which must be in row order, bypassing the WAL.
     pub(crate) fn load(&mut self, keys: &mut Keys, order: &[usize]) -> Outcome<()> {
-        let mut under_way: Vec<IngestId> = Vec::new();
+        let mut in_flight: Vec<IngestId> = Vec::new();
         for chunk in order.chunks(INGEST_ROWS) {
             let rows = chunk.iter().map(|index| keys.put(*index).map(|put| (put.key, put.delta)));
             let rows = rows.collect::<Outcome<Vec<_>>>()?;
-            under_way.push(self.store.ingest(rows, &mut self.out).ok_or("the store does not serve")?);
+            in_flight.push(self.store.ingest(rows, &mut self.out).ok_or("the store does not serve")?);
             self.submit();
-            self.wait_for(&mut under_way, 1)?;
+            self.wait_for(&mut in_flight, 1)?;
         }
-        self.wait_for(&mut under_way, 0)
+        self.wait_for(&mut in_flight, 0)
     }
 
-    fn wait_for(&mut self, under_way: &mut Vec<IngestId>, left: usize) -> Outcome<()> {
-        while under_way.len() > left {
-            self.turn(None)?;
+    fn wait_for(&mut self, in_flight: &mut Vec<IngestId>, left: usize) -> Outcome<()> {
+        while in_flight.len() > left {
+            self.step(None)?;
             let events = std::mem::take(&mut self.events);
-            under_way.retain(|id| {
+            in_flight.retain(|id| {
                 !events.iter().any(
                     |event| matches!(event, StoreEvent::Repair(RepairEvent::Ingested { id: done, .. }) if done == id),
                 )
@@ -142,17 +142,17 @@ impl ShoalStore {
         let start = Instant::now();
         let mut count = 0;
         let mut hits = 0;
-        let mut asked = 0_u64;
+        let mut requested = 0_u64;
         let mut idle = readers;
         let mut waiting: BTreeMap<RowKey, usize> = BTreeMap::new();
         let mut is_over = false;
 
         while !is_over || !waiting.is_empty() {
             while idle > 0 && !is_over {
-                asked += 1;
-                is_over = asked.is_multiple_of(64) && start.elapsed() >= time;
+                requested += 1;
+                is_over = requested.is_multiple_of(64) && start.elapsed() >= time;
                 let key = keys.random_key();
-                if self.answer(&key)? {
+                if self.respond(&key)? {
                     (count, hits) = (count + 1, hits + 1);
                 } else {
                     *waiting.entry(key).or_default() += 1;
@@ -164,13 +164,13 @@ impl ShoalStore {
             }
 
             self.submit();
-            self.turn(None)?;
+            self.step(None)?;
             for event in std::mem::take(&mut self.events) {
                 let StoreEvent::Ready { keys } = event else { continue };
                 for key in keys {
                     let readers = waiting.remove(&key).unwrap_or(0);
                     for _ in 0..readers {
-                        count += u64::from(self.answer(&key)?);
+                        count += u64::from(self.respond(&key)?);
                     }
                     idle += readers;
                 }
@@ -181,7 +181,7 @@ impl ShoalStore {
     }
 
     /// Creates the response to a read; false if the row must be read from disk first.
-    fn answer(&mut self, key: &RowKey) -> Outcome<bool> {
+    fn respond(&mut self, key: &RowKey) -> Outcome<bool> {
         match self.store.visible(key, &mut self.out) {
             Visible::Ready(mut visible) => std::hint::black_box((visible.digest(), visible.bytes())),
             Visible::Loading => return Ok(false),
@@ -191,7 +191,7 @@ impl ShoalStore {
     }
 
     /// Handles completed work. Waits for some if necessary, at most until `until`.
-    fn turn(&mut self, until: Option<Instant>) -> Outcome<()> {
+    fn step(&mut self, until: Option<Instant>) -> Outcome<()> {
         let done = &mut self.done;
         let mut batch = match until {
             None => done.blocking_recv(),
@@ -207,7 +207,7 @@ impl ShoalStore {
         while let Some((_, dones)) = batch {
             for done in dones {
                 if let StoreDone::Flushed { written, .. } = &done {
-                    self.flushes_under_way -= 1;
+                    self.flushes_in_progress -= 1;
                     self.flushed.add(written);
                 }
                 self.store.handle(done, &mut self.out, &mut self.events);
@@ -230,7 +230,7 @@ impl System for ShoalStore {
     fn put(&mut self, put: Put) -> Outcome<Taken> {
         let delta = Object::decode_shared(&put.delta)?;
         let lsn = self.store.apply(&put.key, &delta, put.delta, &mut self.out);
-        Ok(Taken { ticket: lsn.0, hold: slowdown(self.store.pressure()) })
+        Ok(Taken { sequence: lsn.0, hold: slowdown(self.store.pressure()) })
     }
 
     fn submit(&mut self) {
@@ -238,21 +238,21 @@ impl System for ShoalStore {
             return;
         }
         let is_flush = |effect: &&StoreEffect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)));
-        self.flushes_under_way += u32::try_from(self.out.iter().filter(is_flush).count()).unwrap_or(u32::MAX);
+        self.flushes_in_progress += u32::try_from(self.out.iter().filter(is_flush).count()).unwrap_or(u32::MAX);
         self.out.drain(..).for_each(|effect| self.threads.add(effect));
         self.threads.submit(self.store.pressure());
     }
 
     fn durable(&mut self, until: Option<Instant>) -> Outcome<u64> {
-        self.turn(until)?;
+        self.step(until)?;
         self.events.clear();
         Ok(self.store.synced().0)
     }
 
     fn settle(&mut self) -> Outcome<()> {
         self.submit();
-        while self.flushes_under_way > 0 {
-            self.turn(None)?;
+        while self.flushes_in_progress > 0 {
+            self.step(None)?;
             self.events.clear();
             self.submit();
         }

@@ -1,11 +1,11 @@
 //! Admission control: limits the memory that a node uses for its clients, and the share of each client.
 //!
 //! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and responses that
-//! clients have not read yet. Each principal has an `Account` in it. A `Hold` counts the bytes of one request
+//! clients have not read yet. Each principal has an `Account` in it. A `Reservation` counts the bytes of one request
 //! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
 //! All pools that clients share use the rule `admits`: a single client can use the whole pool, and a further
 //! quarter is reserved for clients that hold little, so that no client is locked out. Units: bytes.
-//! `pauses` shares the time of the event loop.
+//! `throttle` shares the time of the event loop.
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
@@ -20,7 +20,7 @@ use shoal_protocol::id::PrincipalId;
 
 pub(crate) use self::buckets::LeakyBuckets;
 pub(crate) use self::invariants::Audit;
-pub(crate) use self::throttle::{InputTime, LONG_INPUT, Pauses};
+pub(crate) use self::throttle::{InputTime, LONG_INPUT, Throttles};
 
 /// The memory limit for all clients. Clones share their counters.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ struct Balance {
 
 /// Bytes counted for one account until this value is dropped.
 #[derive(Debug)]
-pub struct Hold {
+pub struct Reservation {
     account: Account,
     bytes: usize,
     /// The bytes up to which this reservation may grow without free capacity; 0 unless it has its account's overdraft.
@@ -136,15 +136,15 @@ impl Budget {
     /// Returns the approximate limit for the objects in one response. It is low enough that a client that holds
     /// little always has capacity for one response.
     #[must_use]
-    pub fn answer_bytes_max(&self) -> usize {
-        (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART)).clamp(ANSWER_BYTES_MIN, ANSWER_BYTES_MAX)
+    pub fn response_bytes_max(&self) -> usize {
+        (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART)).clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX)
     }
 
     /// Returns the bytes to reserve for one response and for the rows of replicas from which it is merged. A client
     /// that holds little has capacity for them beside its requests.
     #[must_use]
-    pub fn merged_answer_bytes(&self) -> usize {
-        self.answer_bytes_max() / 4 * 7
+    pub fn merged_response_bytes(&self) -> usize {
+        self.response_bytes_max() / 4 * 7
     }
 }
 
@@ -181,7 +181,7 @@ impl Account {
 
     /// Returns whether this principal may hold `more` bytes.
     #[must_use]
-    pub fn has_room(&self, more: usize) -> bool {
+    pub fn has_capacity(&self, more: usize) -> bool {
         let BudgetCounters { bytes_max, held, excess, .. } = &*self.0.budget;
         // The excess of one principal must not take the reserve of the others.
         let own = self.held();
@@ -189,10 +189,10 @@ impl Account {
         admits(*bytes_max, taken, own, more)
     }
 
-    /// Returns whether this principal may reserve `merged_answer_bytes`.
+    /// Returns whether this principal may reserve `merged_response_bytes`.
     #[must_use]
-    pub fn has_room_for_answer(&self) -> bool {
-        self.has_room(Budget(Arc::clone(&self.0.budget)).merged_answer_bytes())
+    pub fn has_capacity_for_response(&self) -> bool {
+        self.has_capacity(Budget(Arc::clone(&self.0.budget)).merged_response_bytes())
     }
 
     /// Returns whether this principal holds so much more than the limit that its unread responses must be dropped.
@@ -204,15 +204,15 @@ impl Account {
 
     /// Creates an empty reservation.
     #[must_use]
-    pub fn hold(&self) -> Hold {
-        Hold { account: self.clone(), bytes: 0, overdraft_bytes: 0 }
+    pub fn reservation(&self) -> Reservation {
+        Reservation { account: self.clone(), bytes: 0, overdraft_bytes: 0 }
     }
 
     /// Holds `bytes`, or returns `None` if there is no capacity.
     #[must_use]
-    pub fn reserve(&self, bytes: usize) -> Option<Hold> {
-        let mut hold = self.hold();
-        hold.grow_to(bytes).then_some(hold)
+    pub fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let mut reservation = self.reservation();
+        reservation.grow_to(bytes).then_some(reservation)
     }
 
     /// Counts a new request or, with `watches`, a new watch.
@@ -241,7 +241,7 @@ impl Account {
     }
 }
 
-impl Hold {
+impl Reservation {
     /// Returns the number of bytes held.
     #[must_use]
     pub const fn bytes(&self) -> usize {
@@ -258,11 +258,11 @@ impl Hold {
     #[must_use]
     pub fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
-        let has_room = more == 0 || self.account.has_room(more);
-        if has_room && more > 0 {
+        let has_capacity = more == 0 || self.account.has_capacity(more);
+        if has_capacity && more > 0 {
             self.set(bytes);
         }
-        has_room
+        has_capacity
     }
 
     /// Like `grow_to`, but one reservation of each account at a time may exceed the free capacity by `OVERDRAFT_BYTES`.
@@ -298,7 +298,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.set(0);
         if self.overdraft_bytes > 0 {
@@ -314,14 +314,14 @@ const SMALL_PART: usize = 8;
 /// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
 /// The JSON of the largest response: a control character takes six bytes there.
-const OVERDRAFT_BYTES: usize = 6 * ANSWER_BYTES_MAX;
+const OVERDRAFT_BYTES: usize = 6 * RESPONSE_BYTES_MAX;
 /// Overdrafts that can exist however small the limit is, so that one client cannot take all.
 const OVERDRAFTS_COUNT_MIN: usize = 2;
 /// Ended accounts are removed only above this number.
 const ACCOUNTS_COUNT_MIN: usize = 1_024;
 /// Limits for one response on nodes with little and with enough memory; estimates.
-const ANSWER_BYTES_MIN: usize = 64 << 10;
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MIN: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -348,19 +348,19 @@ mod tests {
     fn a_client_above_the_limit_leaves_the_reserve_to_others() {
         let budget = Budget::new(3_200);
         let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
-        let mut answers = hog.hold();
-        answers.set(10_000);
-        assert!(!hog.has_room(0) && other.has_room(100) && !other.has_room(101));
-        answers.set(3_000);
-        assert!(other.has_room(200) && !other.has_room(201));
+        let mut responses = hog.reservation();
+        responses.set(10_000);
+        assert!(!hog.has_capacity(0) && other.has_capacity(100) && !other.has_capacity(101));
+        responses.set(3_000);
+        assert!(other.has_capacity(200) && !other.has_capacity(201));
     }
 
     #[test]
-    fn a_few_clients_can_each_overdraw_one_hold() {
+    fn a_few_clients_can_each_overdraw_one_reservation() {
         let budget = Budget::new(1_000);
         let _all = budget.account("hog").reserve(1_000).unwrap();
         let [mut first, mut again, mut second, mut third] =
-            ["a", "a", "b", "c"].map(|name| budget.account(name).hold());
+            ["a", "a", "b", "c"].map(|name| budget.account(name).reservation());
         assert!(first.overdraw_to(2_000) && first.overdraw_to(OVERDRAFT_BYTES));
         assert!(!first.overdraw_to(OVERDRAFT_BYTES + 1) && !again.overdraw_to(2_000));
         assert!(second.overdraw_to(2_000) && !third.overdraw_to(2_000));
@@ -369,14 +369,14 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_grows_within_the_budget_and_keeps_its_account_alive() {
+    fn a_reservation_grows_within_the_budget_and_keeps_its_account_alive() {
         let budget = Budget::new(1_000);
-        let mut hold = budget.account("a").hold();
-        assert!(hold.grow_to(600) && hold.grow_to(500) && !hold.grow_to(1_001));
-        assert_eq!((hold.bytes(), budget.account("a").held()), (600, 600));
-        hold.set(2_000);
+        let mut reservation = budget.account("a").reservation();
+        assert!(reservation.grow_to(600) && reservation.grow_to(500) && !reservation.grow_to(1_001));
+        assert_eq!((reservation.bytes(), budget.account("a").held()), (600, 600));
+        reservation.set(2_000);
         assert_eq!(budget.held(), 2_000);
-        drop(hold);
+        drop(reservation);
         assert_eq!((budget.held(), budget.account("a").held()), (0, 0));
     }
 

@@ -3,8 +3,8 @@
 //! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
 //! request, asks the replicas, counts their responses and responds to the client. Its own replica gets the same
 //! messages as the replicas on other nodes.
-//! Shape: the node calls `start`, `start_batch`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it
-//! sends the replica requests of `poll_ask`, and performs the `Effect`s that were appended.
+//! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and `tick`. After each call
+//! it sends the replica requests of `poll_request`, and performs the `Effect`s that were appended.
 //! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
 //! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `proposing` and `batch`, and `Coordinator::step` calls it for every
 //! event.
@@ -40,26 +40,26 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
-use shoal_protocol::watch::WatchAsk;
+use shoal_protocol::watch::WatchRequest;
 use smallvec::SmallVec;
 
 use self::admission::backlog::Backlog;
-use self::admission::deferred::DeferredAnswers;
+use self::admission::deferred::DeferredResponses;
 use self::admission::heaviest::HeaviestWork;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
-pub use self::effect::{Ask, Effect, MissedWrite};
+pub use self::effect::{Effect, OutgoingRequest, PendingHandoff};
 use self::flow_control::Flow;
 use self::flow_control::abandoned::AbandonedPages;
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
 use self::metrics::StepCounters;
-pub use self::metrics::{CoordinatorFigures, Times};
+pub use self::metrics::{CoordinatorMetrics, Times};
 use self::op::Op;
 pub(crate) use self::quorum::Tally;
 use self::read::hedge::Hedge;
-use self::step::{Step, StepContext};
+use self::step::{OpContext, Step};
 pub(crate) use self::validate::{clock_dispute, majorities, names, session_lives};
 use self::watch::shared_rows::SharedRows;
 use self::watch::shows::Shows;
@@ -68,19 +68,19 @@ use self::write::validators::FullReplicas;
 use shoal_storage::table::Table;
 
 use self::admission::waiting::Waiting;
-use crate::admission::{Budget, Hold};
+use crate::admission::{Budget, Reservation};
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
 pub struct Coordinator<T> {
     ops: Table<OpId, RunningOp<T>>,
     /// Requests to replicas that have no response yet.
-    asks: Table<RequestId, OpenAsk>,
+    in_flight: Table<RequestId, InFlightRequest>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
     timers: BTreeSet<(Instant, OpId)>,
     next_id: u64,
     hedge: Hedge,
-    figures: CoordinatorFigures,
+    metrics: CoordinatorMetrics,
     hot: HotCollections,
     /// Writes that have their response and still wait for acks of some replicas.
     lingering_count: usize,
@@ -94,17 +94,17 @@ pub struct Coordinator<T> {
     /// Scans that wait until the budget has capacity for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
-    deferred: DeferredAnswers,
+    deferred: DeferredResponses,
     flow: Flow<T>,
-    /// Replica requests that the node has not fetched with `poll_ask` yet.
-    unsent: VecDeque<Ask<T>>,
+    /// Replica requests that the node has not fetched with `poll_request` yet.
+    unsent: VecDeque<OutgoingRequest<T>>,
     /// Replica requests with a response that several watches share.
     shows: Shows,
     /// Rows that watches share while one response is handed to them; empty between responses.
     shared_rows: SharedRows,
     full_replicas: FullReplicas,
     /// A reused buffer for the replica requests of one step; empty between steps.
-    questions: Vec<(Ask<()>, bool)>,
+    requests: Vec<(OutgoingRequest<()>, bool)>,
 }
 
 /// An operation in flight, with the data that every kind of operation needs.
@@ -121,17 +121,17 @@ pub(crate) struct RunningOp<T> {
     /// When the operation wants to be called before its deadline.
     wake: Option<Instant>,
     /// The ids of its open replica requests in ascending order, and those of some completed ones.
-    asked: SmallVec<[RequestId; 4]>,
+    request_ids: SmallVec<[RequestId; 4]>,
     /// Whether the operation is counted in `lingering_count`.
     lingers: bool,
     /// The memory that the request takes of the client's share.
-    held: Hold,
+    reservation: Reservation,
     op: Op,
 }
 
 /// A request to a replica that has no response yet.
 #[derive(Clone, Copy, Debug)]
-struct OpenAsk {
+struct InFlightRequest {
     op: OpId,
     to: NodeId,
     at: Instant,
@@ -148,11 +148,11 @@ impl<T: Copy> Coordinator<T> {
     pub fn new(first_id: u64, budget: Budget) -> Self {
         Self {
             ops: Table::default(),
-            asks: Table::default(),
+            in_flight: Table::default(),
             timers: BTreeSet::new(),
             next_id: first_id,
             hedge: Hedge::default(),
-            figures: CoordinatorFigures::default(),
+            metrics: CoordinatorMetrics::default(),
             hot: HotCollections::default(),
             lingering_count: 0,
             watches_count: 0,
@@ -162,13 +162,13 @@ impl<T: Copy> Coordinator<T> {
             heaviest: HeaviestWork::default(),
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
-            deferred: DeferredAnswers::default(),
+            deferred: DeferredResponses::default(),
             flow: Flow::new(),
             unsent: VecDeque::new(),
             shows: Shows::default(),
             shared_rows: SharedRows::default(),
             full_replicas: FullReplicas::default(),
-            questions: Vec::new(),
+            requests: Vec::new(),
         }
     }
 
@@ -182,7 +182,7 @@ impl<T: Copy> Coordinator<T> {
     /// Returns whether requests wait for the next loop iteration.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.backlog.is_behind() || self.shows.has_due_answers() || self.has_due_answers()
+        self.backlog.is_behind() || self.shows.has_due_responses() || self.has_due_responses()
     }
 
     /// Returns the number of completed writes that still wait for acks of some replicas.
@@ -192,8 +192,8 @@ impl<T: Copy> Coordinator<T> {
     }
 
     #[must_use]
-    pub const fn figures(&self) -> &CoordinatorFigures {
-        &self.figures
+    pub const fn metrics(&self) -> &CoordinatorMetrics {
+        &self.metrics
     }
 
     /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
@@ -204,65 +204,65 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request of a client. For a batch, see `start_batch`.
     pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
-        let reply = ReplySlot { origin: Origin::Outside(from), caller: from, held: call.account.hold() };
+        let reply = ReplySlot { origin: Origin::Outside(from), caller: from, reservation: call.account.reservation() };
         self.admit(around, reply, call, out);
     }
 
     /// Returns the next request to send to a replica.
-    pub fn poll_ask(&mut self) -> Option<Ask<T>> {
+    pub fn poll_request(&mut self) -> Option<OutgoingRequest<T>> {
         self.unsent.pop_front()
     }
 
-    /// Takes a replica's response to the request `ask`.
-    pub fn answered(
+    /// Takes a replica's response to the request `request_id`.
+    pub fn on_response(
         &mut self,
         around: ClusterView<'_>,
-        ask: RequestId,
+        request_id: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        // `Admitted` is not the last response to its replica request: `Applied` follows.
-        if !matches!(response, PeerResponse::Admitted) {
-            self.flow.answered(around.now.instant, ask, &response, &mut self.unsent);
+        // `Validated` is not the last response to its replica request: `Applied` follows.
+        if !matches!(response, PeerResponse::Validated) {
+            self.flow.on_response(around.now.instant, request_id, &response, &mut self.unsent);
         }
-        self.shows.answered(ask, &response);
-        if let Some(response) = self.defer(around.now.instant, ask, response) {
-            self.answered_one(around, ask, response, out);
+        self.shows.on_response(request_id, &response);
+        if let Some(response) = self.defer(around.now.instant, request_id, response) {
+            self.apply_response(around, request_id, response, out);
         }
         self.serve_followers(around, out);
         self.start_waiting(around, out);
     }
 
-    fn answered_one(
+    fn apply_response(
         &mut self,
         around: ClusterView<'_>,
-        ask: RequestId,
+        request_id: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        let is_last = !matches!(response, PeerResponse::Admitted);
-        let asked = if is_last { self.asks.remove(&ask) } else { self.asks.get(&ask).copied() };
-        let Some(asked) = asked else { return self.abandoned.answered(ask) };
-        let took = around.now.instant.since(asked.at);
-        self.figures.answered(asked.to, &response, took);
-        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && asked.to != around.me {
-            self.hedge.record(asked.to, took);
+        let is_last = !matches!(response, PeerResponse::Validated);
+        let sent = if is_last { self.in_flight.remove(&request_id) } else { self.in_flight.get(&request_id).copied() };
+        let Some(sent) = sent else { return self.abandoned.on_response(request_id) };
+        let took = around.now.instant.since(sent.at);
+        self.metrics.on_response(sent.to, &response, took);
+        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && sent.to != around.me {
+            self.hedge.record(sent.to, took);
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
-        let is_outdated = asked.horizon != around.calendar.horizon && response.shows_objects();
+        let is_outdated = sent.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
-        self.weigh_answer(asked.op, &response);
-        self.step(around, asked.op, out, |op, cx| op.answered(cx, asked.to, response));
+        self.weigh_response(sent.op, &response);
+        self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, response));
     }
 
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
     pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         self.shows.lost(node);
-        let lost: Vec<_> = self.asks.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
-        for (ask, op) in lost {
-            self.asks.remove(&ask);
-            self.figures.of(node).lost += 1;
+        let lost: Vec<_> = self.in_flight.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
+        for (request_id, op) in lost {
+            self.in_flight.remove(&request_id);
+            self.metrics.of(node).lost += 1;
             self.step(around, op, out, |op, cx| op.lost(cx, node));
         }
     }
@@ -281,10 +281,10 @@ impl<T: Copy> Coordinator<T> {
         self.backlog.forget(&is_gone);
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
-                Some(RunningOp { op: Op::Write(write), origin, held, .. }) => {
+                Some(RunningOp { op: Op::Write(write), origin, reservation, .. }) => {
                     *origin = None;
                     // Until now, the client's connection has counted these bytes.
-                    held.set(OP_BYTES + write.payload_bytes());
+                    reservation.set(OP_BYTES + write.payload_bytes());
                 }
                 Some(&mut RunningOp { origin: Some(Origin::Write(write)), .. }) => {
                     // The write has asked no replica, and would wait for this read until its deadline.
@@ -301,8 +301,8 @@ impl<T: Copy> Coordinator<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
-        let answers = [self.shows.next_deadline(), self.next_deferred().map(|(at, _)| at)];
-        queues.into_iter().chain(answers).chain([timer, self.abandoned.next_deadline()]).flatten().min()
+        let responses = [self.shows.next_deadline(), self.next_deferred().map(|(at, _)| at)];
+        queues.into_iter().chain(responses).chain([timer, self.abandoned.next_deadline()]).flatten().min()
     }
 
     /// Starts waiting requests when they are due, wakes operations, and ends those that are at their
@@ -323,13 +323,13 @@ impl<T: Copy> Coordinator<T> {
     }
 
     fn insert(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
-        let ReplySlot { origin, caller, held } = reply;
+        let ReplySlot { origin, caller, reservation } = reply;
         self.next_id += 1;
         let id = OpId(self.next_id);
         self.timers.insert((deadline, id));
         self.watches_count += usize::from(op.is_watch());
         self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
-        held.account().began(op.is_watch());
+        reservation.account().began(op.is_watch());
 
         let entry = RunningOp {
             origin: Some(origin),
@@ -338,9 +338,9 @@ impl<T: Copy> Coordinator<T> {
             began: around.now.instant,
             deadline,
             wake: None,
-            asked: SmallVec::new(),
+            request_ids: SmallVec::new(),
             lingers: false,
-            held,
+            reservation,
             op,
         };
         self.ops.insert(id, entry);
@@ -353,22 +353,22 @@ impl<T: Copy> Coordinator<T> {
         around: ClusterView<'_>,
         id: OpId,
         out: &mut Vec<Effect<T>>,
-        take: impl FnOnce(&mut Op, &mut StepContext<'_>) -> Step,
+        take: impl FnOnce(&mut Op, &mut OpContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
-        self.heaviest.note(entry.held.account().id(), 0);
-        let mut cx = StepContext {
+        self.heaviest.note(entry.reservation.account().id(), 0);
+        let mut cx = OpContext {
             around,
             deadline: entry.deadline,
             hedge: &self.hedge,
             next_id: &mut self.next_id,
-            questions: std::mem::take(&mut self.questions),
-            exchange: Vec::new(),
-            missed_writes: Vec::new(),
+            requests: std::mem::take(&mut self.requests),
+            exchange_metadata: Vec::new(),
+            pending_handoffs: Vec::new(),
             wake: None,
             noted: StepCounters::default(),
             may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
-            answer_bytes_max: self.budget.answer_bytes_max(),
+            response_bytes_max: self.budget.response_bytes_max(),
             shared_rows: &mut self.shared_rows,
             full_replicas: &mut self.full_replicas,
         };
@@ -378,40 +378,41 @@ impl<T: Copy> Coordinator<T> {
             entry.op.view_changed(&mut cx);
         }
         let step = take(&mut entry.op, &mut cx);
-        let StepContext { mut questions, exchange, missed_writes, wake, noted, .. } = cx;
-        self.figures.noted.add(&noted);
+        let OpContext { mut requests, exchange_metadata, pending_handoffs, wake, noted, .. } = cx;
+        self.metrics.noted.add(&noted);
 
         // Send what the operation has asked for.
-        let (now, principal) = (around.now.instant, Some(entry.held.account().id()));
-        for (Ask { to, ask, deadline, request, horizon, .. }, is_awaited) in questions.drain(..) {
+        let (now, principal) = (around.now.instant, Some(entry.reservation.account().id()));
+        for (OutgoingRequest { to, request_id, deadline, request, horizon, .. }, is_awaited) in requests.drain(..) {
             if is_awaited {
-                let waits_for_changes = matches!(&request, ReplicaRequest::Watch(ask) if ask.waits_for_changes());
-                self.asks.insert(ask, OpenAsk { op: id, to, at: now, horizon, waits_for_changes });
-                if entry.asked.len() == entry.asked.capacity() {
-                    entry.asked.retain(|earlier| self.asks.get(earlier).is_some());
-                    entry.asked.reserve(entry.asked.len());
+                let waits_for_changes = matches!(&request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
+                self.in_flight.insert(request_id, InFlightRequest { op: id, to, at: now, horizon, waits_for_changes });
+                if entry.request_ids.len() == entry.request_ids.capacity() {
+                    entry.request_ids.retain(|earlier| self.in_flight.get(earlier).is_some());
+                    entry.request_ids.reserve(entry.request_ids.len());
                 }
-                entry.asked.push(ask);
+                entry.request_ids.push(request_id);
             }
-            let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::Hold { .. }));
-            let question = Ask { to, ask, deadline, request, partition, principal, horizon, caller: entry.caller };
-            if let ReplicaRequest::Watch(WatchAsk::Show { place, .. }) = &question.request
-                && !self.shows.is_first(now, &question, place, |first| self.flow.is_waiting(first))
+            let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
+            let caller = entry.caller;
+            let outgoing = OutgoingRequest { to, request_id, deadline, request, partition, principal, horizon, caller };
+            if let ReplicaRequest::Watch(WatchRequest::Show { place, .. }) = &outgoing.request
+                && !self.shows.is_first(now, &outgoing, place, |first| self.flow.is_waiting(first))
             {
                 continue;
             }
             if to == around.me {
-                self.unsent.push_back(question);
-            } else if !self.flow.sheds(&question) {
-                self.flow.send(now, question, entry.held.account().held(), &mut self.unsent);
+                self.unsent.push_back(outgoing);
+            } else if !self.flow.sheds(&outgoing) {
+                self.flow.send(now, outgoing, entry.reservation.account().held(), &mut self.unsent);
             }
         }
-        self.questions = questions;
-        out.extend(exchange.into_iter().map(|with| Effect::Exchange { with }));
-        out.extend(missed_writes.into_iter().map(Effect::MissedWrite));
+        self.requests = requests;
+        out.extend(exchange_metadata.into_iter().map(|with| Effect::ExchangeMetadata { with }));
+        out.extend(pending_handoffs.into_iter().map(Effect::PendingHandoff));
 
         if let Op::Write(write) = &entry.op
-            && write.has_answered()
+            && write.has_responded()
             && !std::mem::replace(&mut entry.lingers, true)
         {
             self.lingering_count += 1;
@@ -424,15 +425,15 @@ impl<T: Copy> Coordinator<T> {
             self.timers.insert((at, id));
         }
 
-        self.answer_once(around, id, step, out);
+        self.respond_once(around, id, step, out);
     }
 
     /// Drops an operation that has responded and waits for no more replicas.
     fn retire(&mut self, now: Instant, id: OpId) {
         let Some(entry) = self.ops.get(&id) else { return };
         // A completed read keeps its object for the repair of late replicas, and no share counts that.
-        let is_answered_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
-        if entry.op.is_finished() || (is_answered_read && self.in_flight() > LATE_READS_MAX) {
+        let is_completed_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
+        if entry.op.is_finished() || (is_completed_read && self.in_flight() > LATE_READS_MAX) {
             self.remove(now, id);
         }
     }
@@ -446,15 +447,15 @@ impl<T: Copy> Coordinator<T> {
             self.lingering_count -= usize::from(entry.lingers);
             self.watches_count -= usize::from(entry.op.is_watch());
             self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
-            entry.held.account().ended(entry.op.is_watch());
-            self.waiting.remove(entry.held.account(), id);
-            self.give_up_questions(now, &entry);
+            entry.reservation.account().ended(entry.op.is_watch());
+            self.waiting.remove(entry.reservation.account(), id);
+            self.abandon_requests(now, &entry);
         }
     }
 }
 
 const fn overloaded() -> Step {
-    Step::Answer(Err(OVERLOADED))
+    Step::Respond(Err(OVERLOADED))
 }
 
 /// The error for a client that uses all memory it may have, and for a request that could not start in time.

@@ -31,7 +31,7 @@ use crate::repair::Handoff;
 
 /// The decommission of this node, and the return of other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Departure {
+pub(crate) struct Decommission {
     is_draining: bool,
     returning: Returning,
 }
@@ -45,7 +45,7 @@ pub(crate) enum Input {
     PeerReachable(NodeId),
     PeerUnreachable(NodeId),
     /// A peer begins an anti-entropy exchange.
-    RootsAsked(NodeId),
+    RootsRequested(NodeId),
     /// Handoff may have begun or finished the delivery of pending handoffs.
     HandoffAdvanced,
 }
@@ -60,8 +60,8 @@ pub(crate) enum Effect {
     PutOff(BTreeSet<NodeId>),
 }
 
-/// The parts of the node that `Departure` reads.
-pub(crate) struct DepartureView<'a> {
+/// The parts of the node that `Decommission` reads.
+pub(crate) struct DecommissionView<'a> {
     pub(crate) me: NodeId,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(crate) rings: Option<&'a Rings>,
@@ -85,9 +85,9 @@ pub(crate) struct OwnData {
     pub(crate) has_leftovers: bool,
 }
 
-impl Departure {
+impl Decommission {
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Instant, view: &DepartureView<'_>, input: Input, out: &mut Vec<Effect>) {
+    pub(crate) fn handle(&mut self, now: Instant, view: &DecommissionView<'_>, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Drain => {
                 if !std::mem::replace(&mut self.is_draining, true) {
@@ -98,7 +98,7 @@ impl Departure {
             Input::Changed => self.announce(view, out),
             Input::PeerReachable(node) => self.returning.peer_reachable(now, node),
             Input::PeerUnreachable(node) => self.returning.peer_unreachable(node),
-            Input::RootsAsked(node) => self.returning.asks(now, node),
+            Input::RootsRequested(node) => self.returning.on_request(now, node),
             Input::HandoffAdvanced => self.returning.notify_repair(now, view, out),
         }
     }
@@ -114,7 +114,7 @@ impl Departure {
     }
 
     /// Returns whether this node stays, is draining or leaving, or may be stopped.
-    pub(crate) fn presence(&self, view: &DepartureView<'_>) -> Presence {
+    pub(crate) fn presence(&self, view: &DecommissionView<'_>) -> Presence {
         if !self.is_draining && !view.rings.is_some_and(|rings| has_left_all_layouts(rings, view.me)) {
             Presence::Stays
         } else if view.handoff.has_no_hints() && !view.data.is_searching_hints && !view.data.has_leftovers {
@@ -125,12 +125,12 @@ impl Departure {
     }
 
     /// Returns whether a peer has to begin its anti-entropy exchange again later.
-    pub(crate) fn is_put_off(&self, now: Instant, view: &DepartureView<'_>, peer: NodeId) -> bool {
+    pub(crate) fn is_put_off(&self, now: Instant, view: &DecommissionView<'_>, peer: NodeId) -> bool {
         self.returning.put_off(now, view).contains(&peer)
     }
 
     /// Passes the hints on if this node is draining or leaving, and updates its description.
-    fn announce(&self, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
+    fn announce(&self, view: &DecommissionView<'_>, out: &mut Vec<Effect>) {
         out.extend([Effect::PassHintsOn(self.presence(view) != Presence::Stays), Effect::Describe]);
     }
 }

@@ -36,21 +36,21 @@ pub(crate) use self::input::{Effect, Input};
 use self::record::Record;
 pub use self::record::RecordError;
 use self::settling::Settling;
-pub(crate) use self::view::{ForgettingView, StoreReadiness};
+pub(crate) use self::view::{GcView, StoreReadiness};
 use shoal_storage::rules::Rule;
 
 use crate::cluster::metadata::{RoundId, Stability};
 
 /// The settings of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForgettingConfig {
+pub struct GcConfig {
     /// Length of a day, in ms. Only tests make it shorter.
     pub day_ms: usize,
     /// Days for which the horizon waits for a member that does not run.
     pub away_days: usize,
 }
 
-impl Default for ForgettingConfig {
+impl Default for GcConfig {
     /// Guess: a machine that fails on a Friday is repaired by Monday.
     fn default() -> Self {
         Self { day_ms: 86_400_000, away_days: 3 }
@@ -59,8 +59,8 @@ impl Default for ForgettingConfig {
 
 /// This node's part in tombstone GC.
 #[derive(Debug)]
-pub(crate) struct Forgetting {
-    config: ForgettingConfig,
+pub(crate) struct TombstoneGc {
+    config: GcConfig,
     record: Record,
     /// The record as it was last passed to the home store, and whether that write is durable.
     written: (Record, bool),
@@ -70,9 +70,9 @@ pub(crate) struct Forgetting {
     next_at: Instant,
 }
 
-impl Forgetting {
+impl TombstoneGc {
     /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far the rows of each store go.
-    pub(crate) fn open(config: ForgettingConfig, stored: Option<&[u8]>, flushed: &[Lsn]) -> Result<Self, RecordError> {
+    pub(crate) fn open(config: GcConfig, stored: Option<&[u8]>, flushed: &[Lsn]) -> Result<Self, RecordError> {
         let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
         let written = (record.clone(), true);
         record.check_rows(flushed);
@@ -81,7 +81,7 @@ impl Forgetting {
     }
 
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, view: &ForgettingView<'_>, input: Input, out: &mut Vec<Effect>) {
+    pub(crate) fn handle(&mut self, view: &GcView<'_>, input: Input, out: &mut Vec<Effect>) {
         let is_step = match input {
             Input::HorizonKnown => {
                 self.following.begin(view, &mut self.record, out);
@@ -102,7 +102,7 @@ impl Forgetting {
             }
             Input::Equal { partition, with, is_complete } => {
                 let is_taken_over = is_complete && self.following.completed(&mut self.record, partition);
-                self.settling.compared(partition, with) | is_taken_over
+                self.settling.exchanged(partition, with) | is_taken_over
             }
             Input::NoSource(refusal) => self.following.refused(view, refusal, out),
             Input::Lost(partitions) => {
@@ -141,7 +141,7 @@ impl Forgetting {
         &self.record.complete
     }
 
-    fn check(&mut self, view: &ForgettingView<'_>, out: &mut Vec<Effect>) {
+    fn check(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let mut news = view.stability().clone();
         self.days.advance(view, self.config, &mut news);
         if !view.stability().today.is_none() {
@@ -158,7 +158,7 @@ impl Forgetting {
             out.push(Effect::Attest(Box::new(news)));
         }
 
-        let calendar = view.system.calendar();
+        let calendar = view.metadata.calendar();
         let is_busy =
             !self.is_in_step() || self.record.swept < calendar.horizon || calendar.horizon < calendar.closed();
         let period = (Duration::from_millis(self.config.day_ms as u64) / CHECKS_PER_DAY_MIN).min(IDLE_PERIOD);
@@ -166,7 +166,7 @@ impl Forgetting {
     }
 
     /// Closes and settles days, and moves the horizon.
-    fn take_part(&mut self, view: &ForgettingView<'_>, news: &mut Stability, out: &mut Vec<Effect>) {
+    fn take_part(&mut self, view: &GcView<'_>, news: &mut Stability, out: &mut Vec<Effect>) {
         if !view.own.is_proven {
             return self.settling.give_up();
         }
@@ -202,4 +202,4 @@ const BUSY_PERIOD: Duration = Duration::from_millis(500);
 /// Fewest checks in a day, however short it is.
 const CHECKS_PER_DAY_MIN: u32 = 16;
 /// Time after which anti-entropy exchanges that a step waits for are requested again.
-const COMPARE_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const ANTI_ENTROPY_RETRY: Duration = Duration::from_secs(10);

@@ -61,7 +61,7 @@ use self::cluster::ClusterState;
 use self::cluster_work::ClusterWork;
 pub use self::config::{NodeConfig, NodeLimits};
 pub use self::effect::Effect;
-use self::gc::FORGETTING_BLOB;
+use self::gc::GC_BLOB;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::LEASES_BLOB;
 use self::lookups::Lookups;
@@ -75,14 +75,16 @@ use self::writers::Writers;
 use crate::admission::Budget;
 use crate::cluster::leases::Leases;
 pub use crate::cluster::leases::LeasesError;
-use crate::decommission::Departure;
-use crate::gc::{Forgetting, RecordError};
+use crate::decommission::Decommission;
+use crate::gc::{RecordError, TombstoneGc};
 use crate::report::Gatherings;
-pub use crate::report::Measures;
+pub use crate::report::NodeMetrics;
 use shoal_storage::{CellId, Recovered, Store};
 
-use crate::cluster::metadata::{FormationConfig, StateError, System, SystemConfig, SystemInput, SystemState};
-use crate::cluster::rebalancing::Transition;
+use crate::cluster::metadata::{
+    ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, MetadataState, StateError,
+};
+use crate::cluster::rebalancing::Rebalancing;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 
@@ -102,13 +104,13 @@ pub(crate) struct PeerTag {
 }
 
 impl PeerTag {
-    const fn answer(self, response: PeerResponse) -> Effect {
-        Effect::AnswerPeer { link: self.link, request: self.request, response }
+    const fn respond(self, response: PeerResponse) -> Effect {
+        Effect::RespondToPeer { link: self.link, request: self.request, response }
     }
 
     /// Returns the origin under which the request reaches this node's replicas.
-    const fn asker(self, call: &PeerCall) -> Asker {
-        Asker::Peer {
+    const fn requester(self, call: &PeerCall) -> Requester {
+        Requester::Peer {
             link: self.link,
             request: self.request,
             principal: call.principal,
@@ -119,9 +121,9 @@ impl PeerTag {
 
 /// The origin of a request to this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     Coordinator {
-        ask: RequestId,
+        request_id: RequestId,
         principal: Option<PrincipalId>,
     },
     Peer {
@@ -131,7 +133,7 @@ pub(crate) enum Asker {
         is_repair: bool,
     },
     Proposer {
-        ask: RequestId,
+        request_id: RequestId,
         principal: Option<PrincipalId>,
     },
     Handoff(DeliveryId),
@@ -143,7 +145,7 @@ pub(crate) enum Asker {
     },
 }
 
-impl Asker {
+impl Requester {
     /// Returns whether the request names no view, and its response counts towards no quorum.
     const fn is_repair(self) -> bool {
         match self {
@@ -179,7 +181,7 @@ pub enum StoredError {
     #[error(transparent)]
     Refills(#[from] RefillsError),
     #[error(transparent)]
-    Forgetting(#[from] RecordError),
+    Gc(#[from] RecordError),
 }
 
 /// One node: its modules, and the messages between them.
@@ -212,9 +214,9 @@ pub struct Node {
     lookups: Lookups,
     repairs: Repairs,
     leases: Leases<PeerTag>,
-    transition: Transition,
-    forgetting: Forgetting,
-    departure: Departure,
+    rebalancing: Rebalancing,
+    tombstone_gc: TombstoneGc,
+    decommission: Decommission,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
     /// Whether `Effect::Traced` reports the requests to other nodes.
@@ -247,13 +249,14 @@ impl Node {
 
         // Read the node's own data from the home store.
         let home = recovered.first().expect("a node has a home store");
-        let [state, spreading] = [SYSTEM_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
-        let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
+        let [state, spreading] = [METADATA_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
+        let metadata =
+            ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
         let refills = home.blobs.get(REFILLS_BLOB).cloned();
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
-        let record = home.blobs.get(FORGETTING_BLOB).map(AsRef::as_ref);
-        let forgetting = Forgetting::open(config.limits.forgetting, record, &flushed)?;
+        let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
+        let tombstone_gc = TombstoneGc::open(config.limits.tombstone_gc, record, &flushed)?;
 
         // Open the stores.
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
@@ -275,7 +278,7 @@ impl Node {
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
         let budget = Budget::new(config.limits.client_bytes_max);
         let mut node = Self {
-            cluster: ClusterState::new(config.node, system, gossip, now),
+            cluster: ClusterState::new(config.node, metadata, gossip, now),
             cells: Cells::new(
                 config.boot_nonce,
                 stores,
@@ -290,9 +293,9 @@ impl Node {
             lookups: Lookups::default(),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
-            transition: Transition::default(),
-            forgetting,
-            departure: Departure::default(),
+            rebalancing: Rebalancing::default(),
+            tombstone_gc,
+            decommission: Decommission::default(),
             gatherings: Gatherings::new(),
             routing: Routing::default(),
             is_traced: false,
@@ -307,9 +310,9 @@ impl Node {
         let cells: Vec<CellId> = node.cells.iter().map(|(cell, _)| cell).collect();
         cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
         node.notify_leases(now, crate::cluster::leases::Input::Started, out);
-        node.system_changed(now, out);
+        node.metadata_changed(now, out);
         node.describe(now, out);
-        node.notify_system(now, SystemInput::Tick, out);
+        node.notify_metadata(now, MetadataInput::Tick, out);
         Ok(node)
     }
 
@@ -332,7 +335,7 @@ impl Node {
             Input::ClientCall { .. }
             | Input::ClientsGone { .. }
             | Input::PeerCall { .. }
-            | Input::PeerAnswer { .. }
+            | Input::PeerResponse { .. }
             | Input::Stored { .. } => {
                 self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
             }
@@ -345,13 +348,13 @@ impl Node {
                 self.gossip(now, GossipInput::Message { from, bytes }, out);
             }
             Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
-            Input::Drain => self.run_departure(now, crate::decommission::Input::Drain, out),
+            Input::Drain => self.run_decommission(now, crate::decommission::Input::Drain, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
             Input::SeedFound { seed, node } => {
                 self.cluster.peers.failed_seeds.remove(&seed);
-                self.notify_system(now, SystemInput::SeedFound { seed, node }, out);
+                self.notify_metadata(now, MetadataInput::SeedFound { seed, node }, out);
             }
-            Input::Doubled => self.notify_leases(now, crate::cluster::leases::Input::RefusedAsDouble, out),
+            Input::DuplicateNode => self.notify_leases(now, crate::cluster::leases::Input::RefusedAsDuplicate, out),
             Input::SeedFailed { seed, reason } => {
                 self.cluster.peers.failed_seeds.insert(seed, reason);
             }
@@ -366,8 +369,8 @@ impl Node {
         }
 
         // One check of rebalancing covers everything that this input has changed.
-        if self.transition.next_deadline().is_some() {
-            self.run_transition(now, crate::cluster::rebalancing::Input::Tick, out);
+        if self.rebalancing.next_deadline().is_some() {
+            self.run_rebalancing(now, crate::cluster::rebalancing::Input::Tick, out);
         }
     }
 
@@ -388,22 +391,22 @@ impl Node {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let of_workers = self.workers.iter().filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
-        of_workers.chain(self.rooms_deadline()).min()
+        of_workers.chain(self.modules_deadline()).min()
     }
 
     /// Returns when the node needs a `Tick` for something else than its workers, also while they are lent.
     #[must_use]
-    pub fn rooms_deadline(&self) -> Option<Instant> {
+    pub fn modules_deadline(&self) -> Option<Instant> {
         // Rebalancing is missing here, because `handle` checks it after each input.
         let deadlines = [
             self.lookups.next_deadline(),
-            self.cluster.system.next_deadline(),
+            self.cluster.metadata.next_deadline(),
             self.cluster.peers.gossip.next_deadline(),
             self.repairs.next_deadline(),
             self.handoff_deadline(),
             self.leases.next_deadline(),
-            Some(self.forgetting.next_deadline()),
-            self.departure.next_deadline(),
+            Some(self.tombstone_gc.next_deadline()),
+            self.decommission.next_deadline(),
             self.gatherings.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -426,11 +429,11 @@ impl Node {
         self.worker_ids().for_each(|id| self.handle_in_worker(id, now, Input::Tick, out));
         // A tick makes the cluster metadata check everything, and other modules cause many ticks. So it
         // only gets those that it asked for.
-        if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {
-            self.notify_system(now, SystemInput::Tick, out);
+        if self.cluster.metadata.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.notify_metadata(now, MetadataInput::Tick, out);
         }
-        if self.forgetting.next_deadline() <= now.instant {
-            self.run_forgetting(now, crate::gc::Input::Changed, out);
+        if self.tombstone_gc.next_deadline() <= now.instant {
+            self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_lookups(now, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
@@ -443,27 +446,27 @@ impl Node {
     }
 
     /// Creates a request to another node.
-    fn call(&self, to: NodeId, request: RequestId, left: Duration, ask: PeerRequest) -> Effect {
-        Effect::Call { to, request, call: self.with_view(left, ask) }
+    fn call(&self, to: NodeId, request: RequestId, left: Duration, body: PeerRequest) -> Effect {
+        Effect::Call { to, request, call: self.with_view(left, body) }
     }
 
-    fn with_view(&self, left: Duration, ask: PeerRequest) -> PeerCall {
+    fn with_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
         // A request to keep a hint names no view, because it is served whatever the view.
-        let is_hold = matches!(ask, PeerRequest::Replica(ReplicaRequest::Hold { .. }));
-        let view = if is_hold { None } else { Some(self.cluster.system.view()) };
-        PeerCall::new(left, view, ask)
+        let is_store_hint = matches!(request, PeerRequest::Replica(ReplicaRequest::StoreHint { .. }));
+        let view = if is_store_hint { None } else { Some(self.cluster.metadata.view()) };
+        PeerCall::new(left, view, request)
     }
 
     /// Creates a request of repair, handoff or an operator. It names no view, so it is served under any.
-    fn without_view(&self, left: Duration, ask: PeerRequest) -> PeerCall {
-        PeerCall { horizon: self.cluster.system.calendar().horizon, ..PeerCall::new(left, None, ask) }
+    fn without_view(&self, left: Duration, request: PeerRequest) -> PeerCall {
+        PeerCall { horizon: self.cluster.metadata.calendar().horizon, ..PeerCall::new(left, None, request) }
     }
 }
 
-fn system_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) -> SystemConfig {
+fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) -> MetadataConfig {
     let mut seed = [0; 32];
     rng.fill_bytes(&mut seed);
-    SystemConfig {
+    MetadataConfig {
         node: config.node,
         role: role(config.zone.clone(), config.weight),
         incarnation,
@@ -480,7 +483,7 @@ fn system_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) 
 /// Returns the digest key of the cluster, if a store's blobs contain the cluster metadata.
 #[must_use]
 pub fn stored_digest_key(blobs: &BTreeMap<String, Bytes>) -> Option<DigestKey> {
-    let state = SystemState::decode(blobs.get(SYSTEM_BLOB)?).ok()?;
+    let state = MetadataState::decode(blobs.get(METADATA_BLOB)?).ok()?;
     Some(state.keys()?.digest.clone())
 }
 
@@ -490,6 +493,6 @@ fn role(zone: String, weight: u32) -> NodeRole {
 }
 
 /// The name of the blob that holds the cluster metadata.
-pub(crate) const SYSTEM_BLOB: &str = "system";
-/// The name of the blob for `SystemEffect::NoteSpreading`.
+pub(crate) const METADATA_BLOB: &str = "system";
+/// The name of the blob for `MetadataEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";

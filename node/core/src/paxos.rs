@@ -30,12 +30,12 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use self::in_flight::OpenVotes;
-pub use self::ledger::ReceiptLimits;
+pub use self::ledger::StoredResultLimits;
 use shoal_storage::table::Table;
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
-use crate::coordinator::{ClusterView, MissedWrite};
+use crate::coordinator::{ClusterView, PendingHandoff};
 
 /// The requests for which this node proposes. `T` is the node's name for a request.
 #[derive(Debug)]
@@ -46,17 +46,17 @@ pub struct Proposer<T> {
     shares: ProposerShares,
     votes: OpenVotes,
     remembered: Remembered,
-    limits: ReceiptLimits,
+    limits: StoredResultLimits,
     rng: ChaCha8Rng,
-    figures: ProposerFigures,
+    metrics: ProposerMetrics,
 }
 
 #[derive(Debug)]
 pub enum ProposerInput<T> {
     /// A coordinator asks for a decision. It has checked the request.
     Proposed(ProposalRequest<T>),
-    /// A replica has responded to `ProposerEffect::Ask`.
-    Answered { ask: RequestId, response: PeerResponse },
+    /// A replica has responded to `ProposerEffect::Request`.
+    Response { request_id: RequestId, response: PeerResponse },
     /// A node will respond to no open request.
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
@@ -78,24 +78,24 @@ pub struct ProposalRequest<T> {
 #[derive(Debug)]
 pub enum ProposerEffect<T> {
     /// Ask a replica, which can be this node's own.
-    Ask(VoteQuestion),
-    Answer {
+    Request(OutgoingVoteRequest),
+    Respond {
         to: T,
         response: PeerResponse,
     },
     /// Note for handoff that a replica lacks an accepted state.
-    MissedWrite(MissedWrite),
+    PendingHandoff(PendingHandoff),
     /// Exchange cluster metadata, because views differ.
-    Exchange {
+    ExchangeMetadata {
         with: NodeId,
     },
 }
 
 /// A request to a replica.
 #[derive(Debug)]
-pub struct VoteQuestion {
+pub struct OutgoingVoteRequest {
     pub to: NodeId,
-    pub ask: RequestId,
+    pub request_id: RequestId,
     pub deadline: Instant,
     pub partition: Partition,
     /// The client whose shares at the replica the request counts for.
@@ -105,7 +105,7 @@ pub struct VoteQuestion {
 
 /// Counts since the process began.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ProposerFigures {
+pub struct ProposerMetrics {
     /// Rounds that have responded to their requests.
     pub rounds: u64,
     /// Epochs that were asked for. Each costs a round trip and a sync.
@@ -116,7 +116,7 @@ pub struct ProposerFigures {
     pub unknown: u64,
 }
 
-impl std::iter::Sum for ProposerFigures {
+impl std::iter::Sum for ProposerMetrics {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
             rounds: sum.rounds + one.rounds,
@@ -136,7 +136,7 @@ struct Moment<'a, T> {
 impl<T> Proposer<T> {
     /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of this node has used.
     #[must_use]
-    pub fn new(first_id: u64, limits: ReceiptLimits, seed: [u8; 32]) -> Self {
+    pub fn new(first_id: u64, limits: StoredResultLimits, seed: [u8; 32]) -> Self {
         Self {
             queues: Table::default(),
             timers: BTreeSet::new(),
@@ -145,7 +145,7 @@ impl<T> Proposer<T> {
             remembered: Remembered::new(),
             limits,
             rng: ChaCha8Rng::from_seed(seed),
-            figures: ProposerFigures::default(),
+            metrics: ProposerMetrics::default(),
         }
     }
 
@@ -154,16 +154,16 @@ impl<T> Proposer<T> {
         let mut at = Moment { around, out };
         match input {
             ProposerInput::Proposed(request) => self.enqueue(&mut at, request),
-            ProposerInput::Answered { ask, response } => self.answered(&mut at, ask, response),
+            ProposerInput::Response { request_id, response } => self.on_response(&mut at, request_id, response),
             ProposerInput::PeerDown(node) => {
-                for ask in self.votes.asked_of(node) {
-                    self.answered(&mut at, ask, PeerResponse::Refused(Refusal::Storage));
+                for request_id in self.votes.in_flight_to(node) {
+                    self.on_response(&mut at, request_id, PeerResponse::Refused(Refusal::Storage));
                 }
             }
             ProposerInput::Tick => self.tick(&mut at),
         }
 
-        while let Some((principal, place)) = self.shares.next_turn() {
+        while let Some((principal, place)) = self.shares.next_permit() {
             self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, principal));
         }
     }
@@ -175,8 +175,8 @@ impl<T> Proposer<T> {
     }
 
     #[must_use]
-    pub const fn figures(&self) -> ProposerFigures {
-        self.figures
+    pub const fn metrics(&self) -> ProposerMetrics {
+        self.metrics
     }
 
     fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
@@ -184,13 +184,13 @@ impl<T> Proposer<T> {
         let bytes = REQUEST_BYTES + proposal.written_bytes();
         if !self.shares.admit(principal, bytes) {
             let overloaded = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
-            return at.out.push(ProposerEffect::Answer { to: from, response: refused(overloaded) });
+            return at.out.push(ProposerEffect::Respond { to: from, response: refused(overloaded) });
         }
 
         // The coordinator must get the response before its own deadline.
         let now = at.around.now.instant;
         let left = deadline.since(now);
-        let deadline = now + left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
+        let deadline = now + left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
 
         let Proposal { place, write, .. } = proposal;
         let may_only_remove = may_only_remove && write.is_some();
@@ -198,26 +198,26 @@ impl<T> Proposer<T> {
             Waiter { from, deadline, principal, bytes, write, may_only_remove, was_proposed: false, outcome: None };
         let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
         if queue.must_yield_to(principal) {
-            queue.end_turn(&mut self.shares);
+            queue.release_permit(&mut self.shares);
         }
         queue.push(waiter);
         self.put_back(place, queue);
     }
 
-    fn answered(&mut self, at: &mut Moment<'_, T>, ask: RequestId, response: PeerResponse) {
+    fn on_response(&mut self, at: &mut Moment<'_, T>, request_id: RequestId, response: PeerResponse) {
         let is_granted = matches!(&response, PeerResponse::Voted(voted) if voted.vote.is_granted);
-        let Some(asked) = self.votes.end(ask) else { return };
-        at.out.extend(asked.missed.filter(|_| !is_granted).map(ProposerEffect::MissedWrite));
+        let Some(sent) = self.votes.end(request_id) else { return };
+        at.out.extend(sent.handoff.filter(|_| !is_granted).map(ProposerEffect::PendingHandoff));
 
-        if self.queues.get(&asked.place).is_some_and(|queue| queue.awaits(ask)) {
-            self.with_queue(at, &asked.place, |this, at, queue| this.count(at, queue, asked.to, response));
+        if self.queues.get(&sent.place).is_some_and(|queue| queue.awaits(request_id)) {
+            self.with_queue(at, &sent.place, |this, at, queue| this.count(at, queue, sent.to, response));
         }
     }
 
     fn tick(&mut self, at: &mut Moment<'_, T>) {
         let now = at.around.now.instant;
-        while let Some(ask) = self.votes.overdue(now) {
-            self.answered(at, ask, PeerResponse::Refused(Refusal::Overloaded));
+        while let Some(request_id) = self.votes.overdue(now) {
+            self.on_response(at, request_id, PeerResponse::Refused(Refusal::Overloaded));
         }
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
@@ -242,7 +242,7 @@ impl<T> Proposer<T> {
 
     /// Gives a queue its next permit and its timer, or drops it.
     fn put_back(&mut self, place: Place, mut queue: Box<KeyQueue<T>>) {
-        queue.wait_for_turn(&mut self.shares);
+        queue.wait_for_permit(&mut self.shares);
 
         let due = queue.next_deadline();
         if due != queue.timer {
@@ -255,16 +255,16 @@ impl<T> Proposer<T> {
         }
     }
 
-    fn answer(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
+    fn respond(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
         self.shares.release(waiter.principal, waiter.bytes);
-        at.out.push(ProposerEffect::Answer { to: waiter.from, response });
+        at.out.push(ProposerEffect::Respond { to: waiter.from, response });
     }
 
     /// Ends a request without an outcome.
     fn give_up(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, why: RequestError) {
-        self.figures.unknown += u64::from(waiter.was_proposed);
+        self.metrics.unknown += u64::from(waiter.was_proposed);
         let error = if waiter.was_proposed { RequestError::Unknown { acked: 0, needed: 1 } } else { why };
-        self.answer(at, waiter, refused(error));
+        self.respond(at, waiter, refused(error));
     }
 }
 
@@ -277,4 +277,4 @@ const REQUEST_BYTES: usize = 1 << 10;
 /// Delay suggested to a client that has too many requests waiting. Guess: some dozen rounds.
 const RETRY_AFTER_MS: u32 = 50;
 /// Time reserved for the way of a response to the coordinator.
-const ANSWER_TRAVELS: Duration = Duration::from_millis(100);
+const RESPONSE_TRANSIT: Duration = Duration::from_millis(100);

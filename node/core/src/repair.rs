@@ -33,7 +33,7 @@ use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
 
 use self::anti_entropy::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Tag};
-use self::anti_entropy::merkle_diff::{DescentQuestion, ExchangeSide};
+use self::anti_entropy::merkle_diff::{DiffRequestKind, ExchangeSide};
 use self::anti_entropy::schedule::Schedule;
 use self::anti_entropy::yielding::Yielding;
 use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
@@ -42,14 +42,14 @@ use self::rate_limit::RateLimit;
 use self::scrub::Scrub;
 
 pub use self::anti_entropy::schedule::Clean;
-pub use self::anti_entropy::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, ServeEffect, Shown};
+pub use self::anti_entropy::serve::{KEYS_BYTES_MAX, QueryId, RowServer, ServeEffect, Shown};
 pub use self::heal::Holding;
 pub use self::hinted_handoff::Handoff;
 pub use self::hinted_handoff::effect::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
 };
-pub(crate) use self::hinted_handoff::notices::{MissedWritesNotice, Notices};
-pub use self::input::{HeldData, NoSource, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
+pub(crate) use self::hinted_handoff::notices::{HandoffNotice, Notices};
+pub use self::input::{HeldData, NoSource, PullProgress, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
 pub use self::rate_limit::Moved;
 
 /// Plans and performs anti-entropy exchanges, the scrub, and the restoring of damaged rows.
@@ -72,7 +72,7 @@ pub struct Repair {
     scrub: Scrub,
     heals: Heals,
     rng: ChaCha8Rng,
-    figures: RepairFigures,
+    metrics: RepairMetrics,
     pulls: PullProgress,
     now: Instant,
 }
@@ -101,7 +101,7 @@ impl Repair {
             scrub: Scrub::new(Duration::from_secs(config.scrub_period_s as u64)),
             heals: Heals::default(),
             rng,
-            figures: RepairFigures::default(),
+            metrics: RepairMetrics::default(),
             pulls: PullProgress::default(),
             now: Instant(0),
         }
@@ -121,7 +121,7 @@ impl Repair {
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
             RepairInput::Wanted { pulls } => self.want(&pulls),
             RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
-            RepairInput::Compare(wanted) => {
+            RepairInput::AntiEntropy(wanted) => {
                 wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
             }
             RepairInput::Restart => self.restart(out),
@@ -130,8 +130,8 @@ impl Repair {
                 self.restart(out);
             }
             RepairInput::Behind(partitions) => self.states.behind = partitions,
-            RepairInput::Answered { ask, response } => self.answered(ask, response, out),
-            RepairInput::Ingested { ask } => self.ingested(ask, out),
+            RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
+            RepairInput::Ingested { request_id } => self.ingested(request_id, out),
             RepairInput::Damaged { keys } => self.damaged(keys, out),
             RepairInput::Verified { partition, report } => {
                 self.verified(partition, *report, out);
@@ -153,16 +153,16 @@ impl Repair {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let calls = self.calls.next_deadline().filter(|at| *at < NEVER);
-        let exchange = self.has_room().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
+        let exchange = self.has_capacity().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
         let others = [calls, exchange.flatten(), self.scrub.next_at(), self.heals.next_at(self.now)];
         others.into_iter().chain([self.blocked_until]).flatten().min()
     }
 
     /// Returns statistics since the process started.
     #[must_use]
-    pub fn figures(&self) -> RepairFigures {
+    pub fn metrics(&self) -> RepairMetrics {
         let (damaged_count, healed_count) = self.heals.counts();
-        RepairFigures { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.figures }
+        RepairMetrics { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.metrics }
     }
 
     /// Returns the progress of the wanted pulls.
@@ -210,7 +210,7 @@ impl Repair {
         self.yielding.lose(node);
         self.schedule.peer_unreachable(node);
         for call in self.calls.take(|call| call.to == node) {
-            self.unanswered(&call);
+            self.on_no_response(&call);
         }
         if let Some(exchange) = self.exchanges.get_mut(&node) {
             exchange.give_up();
@@ -221,7 +221,7 @@ impl Repair {
     fn store_failed(&mut self, out: &mut Vec<RepairEffect>) {
         let me = self.me;
         for call in self.calls.take(|call| call.to == me) {
-            self.unanswered(&call);
+            self.on_no_response(&call);
         }
         self.give_up_exchanges(out);
     }
@@ -243,45 +243,45 @@ impl Repair {
         }
     }
 
-    fn answered(&mut self, ask: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
-        let Some(call) = self.calls.answer(ask) else { return };
+    fn on_response(&mut self, request_id: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
+        let Some(call) = self.calls.finish(request_id) else { return };
         match call.purpose {
-            CallPurpose::Compare { with, side, tag } => {
+            CallPurpose::Exchange { with, side, tag } => {
                 // Objects are asked for many at a time.
-                if !call.purpose.waits_for_flush() && !matches!(tag, Tag::Descent(_, DescentQuestion::Object(_))) {
+                if !call.purpose.waits_for_flush() && !matches!(tag, Tag::MerkleDiff(_, DiffRequestKind::Object(_))) {
                     self.yielding.stepped(self.now, call.to, self.now.since(call.began));
                 }
                 self.yielding.ended(self.now, &call);
                 let Some(exchange) = self.open(with) else { return };
                 let is_page = matches!(response, PeerResponse::Rows { .. });
-                let moved = exchange.answered(side, tag, response);
+                let moved = exchange.on_response(side, tag, response);
                 self.moved(with.peer, tag, moved);
                 if is_page {
-                    self.figures.streamed.add(moved);
+                    self.metrics.streamed.add(moved);
                 } else {
-                    self.figures.exchanged.add(moved);
+                    self.metrics.exchanged.add(moved);
                 }
                 self.settle(with.peer, out);
             }
             CallPurpose::Fetch(key) => {
                 let mut found = None;
                 if let PeerResponse::State { object, .. } = response {
-                    self.figures.healed.bytes += object.len() as u64;
+                    self.metrics.healed.bytes += object.len() as u64;
                     found = Object::decode_shared(&object).ok();
                 }
-                self.heals.answered(call.to, &key, found);
+                self.heals.on_response(call.to, &key, found);
             }
             CallPurpose::Heal(key) => {
                 let is_healed = matches!(response, PeerResponse::Applied(_));
-                self.figures.healed.objects += u64::from(is_healed);
+                self.metrics.healed.objects += u64::from(is_healed);
                 self.heals.written(&key, is_healed);
             }
             CallPurpose::Ingest { .. } => {}
         }
     }
 
-    fn ingested(&mut self, ask: RequestId, out: &mut Vec<RepairEffect>) {
-        let call = self.calls.answer(ask);
+    fn ingested(&mut self, request_id: RequestId, out: &mut Vec<RepairEffect>) {
+        let call = self.calls.finish(request_id);
         let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, began, .. }) = call else { return };
         self.yielding.stepped(self.now, self.me, self.now.since(began));
         let Some(exchange) = self.open(with) else { return };
@@ -299,7 +299,7 @@ impl Repair {
 
     fn moved(&mut self, with: NodeId, tag: Tag, moved: Moved) {
         self.budget.spend(moved);
-        if let Tag::Descent(partition, _) = tag
+        if let Tag::MerkleDiff(partition, _) = tag
             && self.schedule.is_wanted(partition, with)
         {
             self.pulls.moved.add(moved);
@@ -311,21 +311,21 @@ impl Repair {
         let now = self.now;
         while let Some(call) = self.calls.expired(now) {
             self.yielding.ended(self.now, &call);
-            self.unanswered(&call);
-            if let CallPurpose::Compare { with, .. } = call.purpose {
+            self.on_no_response(&call);
+            if let CallPurpose::Exchange { with, .. } = call.purpose {
                 self.settle(with.peer, out);
             }
         }
     }
 
-    fn unanswered(&mut self, call: &RepairCall) {
+    fn on_no_response(&mut self, call: &RepairCall) {
         match &call.purpose {
-            CallPurpose::Compare { with, tag, .. } => {
+            CallPurpose::Exchange { with, tag, .. } => {
                 if let Some(exchange) = self.open(*with) {
-                    exchange.unanswered(*tag);
+                    exchange.on_no_response(*tag);
                 }
             }
-            CallPurpose::Fetch(key) => self.heals.answered(call.to, key, None),
+            CallPurpose::Fetch(key) => self.heals.on_response(call.to, key, None),
             CallPurpose::Heal(key) => self.heals.written(key, false),
             // These fail only with the store, and then `store_failed` ends the exchange.
             CallPurpose::Ingest { .. } => {}
@@ -354,19 +354,19 @@ impl Repair {
         if exchange.is_over() {
             self.equal.insert(node, std::mem::take(&mut exchange.equal));
             self.exchanges.remove(&node);
-            self.figures.exchanges_count += 1;
+            self.metrics.exchanges_count += 1;
         }
     }
 
     /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
     }
 
     /// Begins the exchanges, restorations and verifications that are due, and continues those that have begun.
     fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
-        while self.has_room()
+        while self.has_capacity()
             && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
         {
             self.exchanges_count += 1;
@@ -402,26 +402,27 @@ impl Repair {
 
     fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
         match action {
-            ExchangeAction::Ask { side, tag, request } => {
+            ExchangeAction::Request { side, tag, request } => {
                 let to = match side {
                     ExchangeSide::Here => self.me,
                     ExchangeSide::There => with.peer,
                 };
-                self.ask(to, CallPurpose::Compare { with, side, tag }, *request, out);
+                self.send_request(to, CallPurpose::Exchange { with, side, tag }, *request, out);
             }
             ExchangeAction::Ingest { partition, rows } => {
                 let purpose = CallPurpose::Ingest { with, partition };
                 // This needs no deadline: either the rows become durable, or the store fails.
-                let ask = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
-                out.push(RepairEffect::Ingest { ask, partition, rows });
+                let request_id =
+                    self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
+                out.push(RepairEffect::Ingest { request_id, partition, rows });
             }
         }
     }
 
-    fn ask(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
+    fn send_request(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
         let deadline = self.now + self.yielding.patience(to, &purpose);
-        let ask = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
-        out.push(RepairEffect::Ask { to, ask, deadline, request });
+        let request_id = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
+        out.push(RepairEffect::Request { to, request_id, deadline, request });
     }
 }
 

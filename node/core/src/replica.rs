@@ -1,16 +1,17 @@
 //! A replica: the code that responds to requests for the partitions of one store.
 //!
-//! The replica checks the operations of clients (`Admit`), merges deltas, binds operations of clients without
+//! The replica checks the operations of clients (`Validate`), merges deltas, binds operations of clients without
 //! a session, and serves reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
 //! (`store_mut`), but only between calls of the replica. So nothing comes between a check and its change, and no lock
 //! is needed.
-//! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append responses
-//! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
+//! Shape: `handle_request` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append
+//! responses to `out`. After each call, the node fetches the work for the engine with `store_effects`.
 //! Invariants:
 //! - Every request is served or reported as dropped, because its connection counts it as open until then.
 //! - An ack, or a response that shows an object, leaves only when the store has synced everything in it.
 //! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
-//!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized object.
+//!   Only `Validate`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized
+//!   object.
 //!   Repair is never refused for that (docs/design/data-model.md#limits).
 
 mod authors;
@@ -40,7 +41,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 use shoal_protocol::member::StoreLease;
-use shoal_protocol::object::{Limits, Object, admit, floors_known};
+use shoal_protocol::object::{Limits, Object, floors_known, validate};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Calendar, Hlc, Instant, Now, WallTime};
 
@@ -50,27 +51,27 @@ pub use self::voting::vote;
 
 use self::authors::Authors;
 use self::backpressure::growth::Growth;
-use self::backpressure::wal_shares::LogShares;
+use self::backpressure::wal_shares::WalShares;
 use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::rules::Rule;
 use shoal_storage::{
-    PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
-    StoreFailure, Visible, slowdown,
+    PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent, StoreFailure,
+    Visible, slowdown,
 };
 
-use self::backpressure::amplification::Surplus;
-use self::backpressure::delayed_acks::Slowed;
+use self::backpressure::amplification::WriteAmplification;
+use self::backpressure::delayed_acks::Backpressure;
 use self::backpressure::space::LastSpace;
-use self::scheduler::Turns;
+use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
-use self::watching::WatchAskers;
+use self::watching::Watchers;
 
 /// Output of a replica. `T` is the caller's name for a request.
 #[derive(Debug)]
 pub enum ReplicaEffect<T> {
-    Answer {
+    Respond {
         to: T,
         response: PeerResponse,
     },
@@ -96,7 +97,7 @@ pub enum ReplicaEffect<T> {
         to: T,
     },
     /// A blob that the node asked the store to keep is durable.
-    Persisted(PersistTicket),
+    Persisted(PersistId),
     /// A lease is durable, and with it the incarnation that it names.
     Leased,
     /// The store has failed. The outcome of every write that was not acknowledged is unknown.
@@ -118,7 +119,7 @@ pub enum ReplicaEffect<T> {
 
 /// A request to this replica.
 #[derive(Debug)]
-pub struct Question<T> {
+pub struct IncomingRequest<T> {
     /// The caller's name for the request.
     pub from: T,
     /// When the caller stops waiting. Work that has not begun by then is dropped.
@@ -139,7 +140,7 @@ pub struct Replica<T> {
     calendar: Calendar,
     refills: Refills,
     authors: Authors,
-    surplus: Surplus,
+    amplification: WriteAmplification,
     /// The bytes and the client of the largest request since `take_heaviest`, counted with its object.
     heaviest: Option<(usize, PrincipalId)>,
     repaired: Repaired,
@@ -147,19 +148,19 @@ pub struct Replica<T> {
     repaired_when_full: usize,
     writes_near_limits: u64,
     growth: Growth,
-    log_shares: LogShares,
+    wal_shares: WalShares,
     /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
     samples: ChaCha8Rng,
     last_space: LastSpace,
     oversize: Oversize,
-    turns: Turns<T>,
+    scheduler: Scheduler<T>,
     parked: Parked<T>,
     unsynced: Unsynced<T>,
-    slowed: Slowed<T>,
+    backpressure: Backpressure<T>,
     scans: BTreeMap<ScanId, (T, Option<PrincipalId>)>,
-    watches: WatchAskers<T>,
+    watches: Watchers<T>,
     /// Mints that wait for a lease of dots.
-    unleased: Vec<Question<T>>,
+    unleased: Vec<IncomingRequest<T>>,
     /// Work for the storage engine that the node has not fetched yet.
     store_effects: Vec<StoreEffect>,
 }
@@ -178,22 +179,22 @@ impl<T: Clone> Replica<T> {
             calendar: Calendar::default(),
             refills: Refills::open(refills)?,
             authors: Authors::new(process),
-            surplus: Surplus::default(),
+            amplification: WriteAmplification::default(),
             heaviest: None,
             repaired: Repaired::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),
-            log_shares: LogShares::default(),
+            wal_shares: WalShares::default(),
             samples: ChaCha8Rng::seed_from_u64(!process),
             last_space: LastSpace::default(),
             oversize: Oversize::new(process),
-            turns: Turns::new(),
+            scheduler: Scheduler::new(),
             parked: Parked::default(),
             unsynced: Unsynced::default(),
-            slowed: Slowed::default(),
+            backpressure: Backpressure::default(),
             scans: BTreeMap::new(),
-            watches: WatchAskers::default(),
+            watches: Watchers::default(),
             unleased: Vec::new(),
             store_effects: Vec::new(),
         })
@@ -218,14 +219,14 @@ impl<T: Clone> Replica<T> {
     /// Returns how many requests wait for their quantum, a row, a sync, an author, a lease, a page or a delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
-        let unserved = self.turns.len() + self.parked.len() + self.unleased.len();
-        unserved + self.unsynced.len() + self.slowed.len() + self.scans.len()
+        let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len();
+        unserved + self.unsynced.len() + self.backpressure.len() + self.scans.len()
     }
 
     /// Returns how many requests of a principal wait in its queue.
     #[must_use]
     pub fn queued_count(&self, principal: PrincipalId) -> usize {
-        self.turns.len_of(principal)
+        self.scheduler.len_of(principal)
     }
 
     /// Returns how many writes went to objects that have used more than three quarters of a limit.
@@ -241,8 +242,8 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Lets the waiting requests of a principal rest until a time.
-    pub fn pause(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
-        self.turns.pause(now, principal, until);
+    pub fn throttle(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
+        self.scheduler.throttle(now, principal, until);
     }
 
     /// Returns whether responses wait for the disk, and it has synced nothing for long.
@@ -254,28 +255,28 @@ impl<T: Clone> Replica<T> {
     /// Returns whether requests wait only for the next `tick`.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
-        self.turns.is_behind()
+        self.scheduler.is_behind()
     }
 
     /// Returns when `tick` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let unleased = self.unleased.iter().map(|question| question.deadline + PAST);
-        let queues = [self.slowed.next_deadline(), self.watches.next_deadline(), self.parked.next_deadline()];
-        queues.into_iter().flatten().chain(self.turns.next_deadline()).chain(unleased).min()
+        let unleased = self.unleased.iter().map(|incoming| incoming.deadline + PAST);
+        let queues = [self.backpressure.next_deadline(), self.watches.next_deadline(), self.parked.next_deadline()];
+        queues.into_iter().flatten().chain(self.scheduler.next_deadline()).chain(unleased).min()
     }
 
     /// Sends the acks that were delayed to slow down writers, ends watches and mints that have waited long enough, and
     /// serves the requests that are due.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        let expired = self.unleased.extract_if(.., |question| question.deadline < now.instant);
+        let expired = self.unleased.extract_if(.., |incoming| incoming.deadline < now.instant);
         let expired = expired.chain(self.parked.take_expired(now.instant));
-        out.extend(expired.map(|question| ReplicaEffect::Dropped { to: question.from }));
-        for (lsn, ack) in self.slowed.due(now.instant) {
+        out.extend(expired.map(|incoming| ReplicaEffect::Dropped { to: incoming.from }));
+        for (lsn, ack) in self.backpressure.due(now.instant) {
             self.leave_at(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
-        self.take_turns(now, out);
+        self.serve_round_robin(now, out);
     }
 
     /// Continues the mints that waited, now that other members have confirmed the lease.
@@ -294,17 +295,17 @@ impl<T: Clone> Replica<T> {
     /// had to arrive before the change. A vote must be given before it. Read repair may be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
         let unleased = std::mem::take(&mut self.unleased).into_iter();
-        let is_write = |question: &Question<T>| {
+        let is_write = |incoming: &IncomingRequest<T>| {
             matches!(
-                question.request,
-                ReplicaRequest::Admit { .. }
+                incoming.request,
+                ReplicaRequest::Validate { .. }
                     | ReplicaRequest::Mint { .. }
                     | ReplicaRequest::Vote { .. }
                     | ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. }
             )
         };
-        let writes = unleased.chain(self.parked.take_if(is_write)).chain(self.turns.take_if(is_write));
-        out.extend(writes.map(|question| refuse(question.from, Refusal::UnknownView)));
+        let writes = unleased.chain(self.parked.take_if(is_write)).chain(self.scheduler.take_if(is_write));
+        out.extend(writes.map(|incoming| refuse(incoming.from, Refusal::UnknownView)));
     }
 
     /// Handles a completion of the storage engine.
@@ -321,7 +322,7 @@ impl<T: Clone> Replica<T> {
         for event in events {
             self.event(now, event, out);
         }
-        self.take_turns(now, out);
+        self.serve_round_robin(now, out);
     }
 
     fn event(&mut self, now: Now, event: StoreEvent, out: &mut Vec<ReplicaEffect<T>>) {
@@ -334,8 +335,8 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Damaged { keys } => {
                 for key in &keys {
-                    for question in self.parked.take(key) {
-                        out.push(refuse(question.from, Refusal::NotSynced));
+                    for incoming in self.parked.take(key) {
+                        out.push(refuse(incoming.from, Refusal::NotSynced));
                     }
                 }
                 out.push(ReplicaEffect::Damaged(keys));
@@ -343,18 +344,18 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
                     Some((from, principal)) => {
-                        principal.into_iter().for_each(|principal| self.turns.scan_ended(principal));
-                        ReplicaEffect::Answer { to: from, response: rows(page) }
+                        principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
+                        ReplicaEffect::Respond { to: from, response: rows(page) }
                     }
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
                 });
             }
             StoreEvent::Changed(found) => self.watch_found(found, out),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
-            StoreEvent::Room => self.repaired_when_full = 0,
-            StoreEvent::Persisted { ticket } => {
-                let is_refills = self.refills.persisted(ticket);
-                out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(ticket) });
+            StoreEvent::FreeSpace => self.repaired_when_full = 0,
+            StoreEvent::Persisted { persist_id } => {
+                let is_refills = self.refills.persisted(persist_id);
+                out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(persist_id) });
             }
             StoreEvent::Leased => {
                 out.push(ReplicaEffect::Leased);
@@ -373,19 +374,19 @@ impl<T: Clone> Replica<T> {
     /// Refuses all requests that were not applied. Writes that were applied but not synced get no response,
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
-        for answer in self.unsynced.take_all().chain(self.slowed.take_all()) {
-            if let ReplicaEffect::Answer { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
-                answer
+        for response in self.unsynced.take_all().chain(self.backpressure.take_all()) {
+            if let ReplicaEffect::Respond { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
+                response
             {
                 out.push(ReplicaEffect::Dropped { to });
             }
         }
         self.authors.replace();
-        self.log_shares = LogShares::default();
-        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|question| question.from);
+        self.wal_shares = WalShares::default();
+        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
         let parked =
-            self.parked.take_if(|_| true).into_iter().chain(self.turns.take_all()).map(|question| question.from);
+            self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
         let watches = self.watches.take_all();
         out.extend(unleased.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
         out.push(ReplicaEffect::Failed(failure));
@@ -400,21 +401,21 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Sends a response once everything up to `lsn` is synced.
-    fn leave_at(&mut self, lsn: Lsn, answer: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    fn leave_at(&mut self, lsn: Lsn, response: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
         if lsn <= self.store.synced() {
-            out.push(answer);
+            out.push(response);
         } else {
-            self.unsynced.push(lsn, answer);
+            self.unsynced.push(lsn, response);
         }
     }
 
     /// Sends the ack of a client's write like `leave_at`, but later while the store is short of memory.
-    fn leave_slowed(&mut self, now: Now, lsn: Lsn, ack: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    fn leave_with_backpressure(&mut self, now: Now, lsn: Lsn, ack: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
         let wait = slowdown(self.store.pressure());
         if wait.is_zero() {
             self.leave_at(lsn, ack, out);
         } else {
-            self.slowed.push(now.instant + wait, lsn, ack);
+            self.backpressure.push(now.instant + wait, lsn, ack);
         }
     }
 }
@@ -426,7 +427,7 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, cale
     if !floors_known(current, delta, calendar.horizon) {
         return Err(Refusal::Behind);
     }
-    admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+    validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
 }
 
 /// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
@@ -453,7 +454,7 @@ fn rows(mut page: ScanPage) -> PeerResponse {
         Some(0) => {
             let Place { collection, key, .. } = page.rows[0].key.place();
             let bytes = u32::try_from(page.rows[0].object.len()).unwrap_or(u32::MAX);
-            return PeerResponse::TooLong { key, bytes, collection };
+            return PeerResponse::TooLarge { key, bytes, collection };
         }
         Some(count) => {
             page.rows.truncate(count);
@@ -470,7 +471,7 @@ fn rows(mut page: ScanPage) -> PeerResponse {
 }
 
 fn refuse<T>(to: T, refusal: Refusal) -> ReplicaEffect<T> {
-    ReplicaEffect::Answer { to, response: PeerResponse::Refused(refusal) }
+    ReplicaEffect::Respond { to, response: PeerResponse::Refused(refusal) }
 }
 
 /// The clock's resolution. A deadline has passed only when the clock shows more than it.

@@ -24,13 +24,13 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
 
 use self::key_reads::KeyReads;
-pub use self::metrics::Measures;
+pub use self::metrics::NodeMetrics;
 pub(crate) use self::status::formation_progress;
-use self::topic::{Answers, Respondent};
 pub(crate) use self::topic::{NodeQuery, Topic};
-pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreFigures};
+use self::topic::{Respondent, Responses};
+pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreMetrics};
 use crate::admission::Audit;
-use crate::admission::{Hold, LeakyBuckets};
+use crate::admission::{LeakyBuckets, Reservation};
 
 /// Requests that wait for the responses of nodes. `T` is the caller's name for a request.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Gatherings<T> {
     key_reads: KeyReads,
     confirmations: LeakyBuckets,
     /// The number of the last request to a node.
-    asks_count: u64,
+    requests_count: u64,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(crate) enum Input<T> {
     /// The time of `Gatherings::next_deadline` has come, or the peer requests of a new request were sent.
     Tick,
     Gather(GatherRequest<T>),
-    Answered {
+    Response {
         from: NodeId,
         number: u64,
         response: PeerResponse,
@@ -58,10 +58,10 @@ pub(crate) enum Input<T> {
 
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
-    /// Ask a node, which can be this one. `Input::Answered` follows with this number.
-    Ask { to: NodeId, number: u64, deadline: Instant, principal: Option<PrincipalId>, query: NodeQuery },
+    /// Ask a node, which can be this one. `Input::Response` follows with this number.
+    Request { to: NodeId, number: u64, deadline: Instant, principal: Option<PrincipalId>, query: NodeQuery },
     /// Respond to a client.
-    Answer { to: T, response: ClientResponse, held: Option<Hold> },
+    Respond { to: T, response: ClientResponse, reservation: Option<Reservation> },
 }
 
 /// A client's request to ask all nodes about a topic.
@@ -71,7 +71,7 @@ pub(crate) struct GatherRequest<T> {
     pub(crate) deadline: Instant,
     pub(crate) topic: Topic,
     /// The memory that the objects in the responses take of the client's share; `None` if they contain no objects.
-    pub(crate) held: Option<Hold>,
+    pub(crate) reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ struct Gathering<T> {
     request: GatherRequest<T>,
     until: Instant,
     waiting: BTreeMap<u64, Respondent>,
-    answers: Answers,
+    responses: Responses,
 }
 
 impl<T> Gatherings<T> {
@@ -88,7 +88,7 @@ impl<T> Gatherings<T> {
             open: Vec::new(),
             key_reads: KeyReads::new(),
             confirmations: LeakyBuckets::new(CONFIRMATIONS_BURST),
-            asks_count: 0,
+            requests_count: 0,
         }
     }
 
@@ -97,14 +97,14 @@ impl<T> Gatherings<T> {
         match input {
             Input::Tick => {}
             Input::Gather(request) => return self.gather(now, view, request, out),
-            Input::Answered { from, number, response } => self.answered(from, number, response),
+            Input::Response { from, number, response } => self.on_response(from, number, response),
             Input::PeerDown(node) => self.lose(node),
         }
 
         // Respond to the requests that have all responses, or have waited long enough.
         for done in self.open.extract_if(.., |open| open.waiting.is_empty() || open.until <= now) {
-            let GatherRequest { tag, topic, held, .. } = done.request;
-            out.push(Effect::Answer { to: tag, response: view.combine(&topic, &done.answers), held });
+            let GatherRequest { tag, topic, reservation, .. } = done.request;
+            out.push(Effect::Respond { to: tag, response: view.combine(&topic, &done.responses), reservation });
         }
     }
 
@@ -135,14 +135,14 @@ impl<T> Gatherings<T> {
     fn gather(&mut self, now: Instant, view: &OperatorView<'_>, request: GatherRequest<T>, out: &mut Vec<Effect<T>>) {
         // The response must reach the client before the deadline.
         let until = now + request.deadline.since(now) / 2;
-        let principal = request.held.as_ref().map(|held| held.account().id());
+        let principal = request.reservation.as_ref().map(|reservation| reservation.account().id());
         let mut waiting = BTreeMap::new();
         for respondent in view.respondents(&request.topic) {
             let to = respondent.node;
             if to == view.own.node || view.alive.contains(&to) {
-                self.asks_count += 1;
-                let number = self.asks_count;
-                out.push(Effect::Ask {
+                self.requests_count += 1;
+                let number = self.requests_count;
+                out.push(Effect::Request {
                     to,
                     number,
                     deadline: until,
@@ -152,30 +152,30 @@ impl<T> Gatherings<T> {
                 waiting.insert(number, respondent);
             }
         }
-        if let Some(held) = &request.held {
-            self.key_reads.began(now, until, held.account(), waiting.keys().copied().collect());
+        if let Some(reservation) = &request.reservation {
+            self.key_reads.began(now, until, reservation.account(), waiting.keys().copied().collect());
         }
-        self.open.push(Gathering { request, until, waiting, answers: Answers::new() });
+        self.open.push(Gathering { request, until, waiting, responses: Responses::new() });
     }
 
     /// Notes a response, if it belongs to one of these peer requests.
-    fn answered(&mut self, from: NodeId, number: u64, response: PeerResponse) {
-        self.key_reads.answered(number);
-        let is_asked = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|asked| asked.node == from);
-        let Some(open) = self.open.iter_mut().find(is_asked) else { return };
+    fn on_response(&mut self, from: NodeId, number: u64, response: PeerResponse) {
+        self.key_reads.on_response(number);
+        let is_requested = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|sent| sent.node == from);
+        let Some(open) = self.open.iter_mut().find(is_requested) else { return };
         let respondent = open.waiting.remove(&number);
-        open.answers.extend(respondent.map(|respondent| (respondent, response)));
+        open.responses.extend(respondent.map(|respondent| (respondent, response)));
     }
 
     /// Gives up the requests to a node that cannot be reached any more.
     fn lose(&mut self, node: NodeId) {
         for gathering in &mut self.open {
-            gathering.waiting.retain(|_, asked| asked.node != node);
+            gathering.waiting.retain(|_, sent| sent.node != node);
         }
     }
 
     pub(crate) fn audit(&self, audit: &mut Audit) {
-        for reservation in self.open.iter().filter_map(|open| open.request.held.as_ref()) {
+        for reservation in self.open.iter().filter_map(|open| open.request.reservation.as_ref()) {
             audit.add_reservation(reservation);
         }
     }

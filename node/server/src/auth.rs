@@ -142,7 +142,11 @@ impl PresentedCredentials {
     pub(crate) fn holder(&self) -> ClientKey {
         match self.principal() {
             Some(principal) => ClientKey::Principal(principal.name.as_str().into()),
-            None => self.shown.permit.as_ref().map_or(ClientKey::Stranger(None, 0), |permit| permit.stranger()),
+            None => self
+                .shown
+                .permit
+                .as_ref()
+                .map_or(ClientKey::Unauthenticated(None, 0), |permit| permit.unauthenticated()),
         }
     }
 

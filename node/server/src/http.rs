@@ -215,28 +215,28 @@ fn set_options(socket: &SockRef<'_>) {
 async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender: EventSender) {
     while let Some((_slot, command)) = receiver.recv().await {
         match command {
-            RouteCommand::Status(answer) => {
-                if sender.send(Event::Status { answer }).await.is_err() {
+            RouteCommand::Status(reply_to) => {
+                if sender.send(Event::Status { reply_to }).await.is_err() {
                     return;
                 }
             }
-            RouteCommand::Measures(answer) => {
-                if sender.send(Event::Measures { answer }).await.is_err() {
+            RouteCommand::Metrics(reply_to) => {
+                if sender.send(Event::Metrics { reply_to }).await.is_err() {
                     return;
                 }
             }
-            RouteCommand::Ask { credentials, call, name, answer } => {
-                if sender.send(Event::Ask { credentials, call: *call, name, answer }).await.is_err() {
+            RouteCommand::Request { credentials, call, name, reply_to } => {
+                if sender.send(Event::Request { credentials, call: *call, name, reply_to }).await.is_err() {
                     return;
                 }
             }
-            RouteCommand::Grant { credentials, answer } => {
-                if sender.send(Event::Grant { credentials, answer }).await.is_err() {
+            RouteCommand::Grant { credentials, reply_to } => {
+                if sender.send(Event::Grant { credentials, reply_to }).await.is_err() {
                     return;
                 }
             }
-            RouteCommand::Authorize { credentials, right, answer } => {
-                if sender.send(Event::Authorize { credentials, right, answer }).await.is_err() {
+            RouteCommand::Authorize { credentials, right, reply_to } => {
+                if sender.send(Event::Authorize { credentials, right, reply_to }).await.is_err() {
                     return;
                 }
             }

@@ -306,9 +306,9 @@ impl Dialer {
         // The other end checks this node's certificate after this end has accepted the other's. Its verdict
         // is the reason for which it closes the connection.
         let end = connection.close_reason().as_ref().and_then(refused).unwrap_or(end);
-        if matches!(end, LinkEnd::Dismissed(RequestError::Doubled { .. })) {
+        if matches!(end, LinkEnd::Dismissed(RequestError::DuplicateNode { .. })) {
             // The send fails only if the node is stopping, which needs no handling.
-            let _ = self.sender.send(Event::Input(Input::Doubled)).await;
+            let _ = self.sender.send(Event::Input(Input::DuplicateNode)).await;
         }
         close(&connection, &end).await;
         end
@@ -335,7 +335,7 @@ impl Complaint {
         let is_lasting = match end {
             LinkEnd::Untrusted(_) => true,
             LinkEnd::Refused(error) | LinkEnd::Dismissed(error) => {
-                matches!(error, RequestError::Incompatible { .. } | RequestError::Doubled { .. })
+                matches!(error, RequestError::Incompatible { .. } | RequestError::DuplicateNode { .. })
             }
             LinkEnd::Closed
             | LinkEnd::Failed(_)

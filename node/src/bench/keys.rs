@@ -120,10 +120,10 @@ impl Keys {
                 elements.map(|element| Operation::SetAdd { element }).collect()
             }
         };
-        let lane_count = self.first.len().div_ceil(LANES).max(1);
-        let lanes =
-            self.first.chunks(lane_count).zip(self.versions.chunks(lane_count)).map(async |(lane, versions)| {
-                for (key, version) in lane.iter().zip(versions) {
+        let keys_per_task = self.first.len().div_ceil(CONCURRENCY).max(1);
+        let tasks =
+            self.first.chunks(keys_per_task).zip(self.versions.chunks(keys_per_task)).map(async |(chunk, versions)| {
+                for (key, version) in chunk.iter().zip(versions) {
                     for operation in &content {
                         match operation.value().filter(|_| self.keyspace.info().spec.is_consistent()) {
                             Some(value) => {
@@ -135,10 +135,10 @@ impl Keys {
                 }
                 Ok::<(), Error>(())
             });
-        try_join_all(lanes).await?;
+        try_join_all(tasks).await?;
         Ok(())
     }
 }
 
 /// Concurrent requests while the initial keys are written.
-const LANES: usize = 64;
+const CONCURRENCY: usize = 64;

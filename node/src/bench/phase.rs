@@ -77,7 +77,7 @@ impl Phase {
         let mut rng = ChaCha8Rng::seed_from_u64(round << 32 | u64::from(number));
         let mut bytes = vec![0; self.args.value_bytes as usize];
         rng.fill_bytes(&mut bytes);
-        while let Some(begin) = self.turn().await {
+        while let Some(begin) = self.next_start().await {
             let action = self.mix.choose(&mut rng);
             let done = if action == BenchAction::Replace {
                 keys.replace(self.own_key(number, &mut rng), value::bytes(bytes.clone())).await
@@ -96,7 +96,7 @@ impl Phase {
     }
 
     /// Waits until the next operation is due and returns its start time; `None` at the end of the phase.
-    async fn turn(&self) -> Option<Instant> {
+    async fn next_start(&self) -> Option<Instant> {
         let number = self.begun.get();
         let end = self.start + self.args.seconds;
         if self.args.count.is_some_and(|count| number >= count) || Instant::now() >= end {

@@ -37,8 +37,8 @@ impl Usage {
             ..Self::default()
         };
         for node in nodes {
-            let figures = node.status().await?.figures;
-            usage.nodes_allocations += figures.iter().find(|(name, _)| name == "allocations").map_or(0, |(_, n)| *n);
+            let metrics = node.status().await?.metrics;
+            usage.nodes_allocations += metrics.iter().find(|(name, _)| name == "allocations").map_or(0, |(_, n)| *n);
         }
         for pid in pids {
             let process = format!("/proc/{pid}");

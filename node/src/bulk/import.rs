@@ -120,12 +120,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
     }
     import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
-    let tally = import.run(input.lines).await?;
+    let counts = import.run(input.lines).await?;
     import.finish()?;
     if let Some(survey) = &import.survey {
         survey.borrow().notes().iter().for_each(note);
     }
-    report(&args, &tally, out)
+    report(&args, &counts, out)
 }
 
 /// Checks that a user's rows, which name no collection, get one if the keyspace needs it.
@@ -149,8 +149,8 @@ fn scope(connect: &Connect, keyspace: &Keyspace) -> Result<String, Failure> {
     Ok(format!("{} {}", connect.url()?.ca, keyspace.info().id))
 }
 
-fn report(args: &Args, tally: &LineCounts, out: &mut Output) -> Result<(), Failure> {
-    let LineCounts { lines, imported, skipped, failed } = *tally;
+fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Failure> {
+    let LineCounts { lines, imported, skipped, failed } = *counts;
     if out.is_json() {
         out.document(&json!({ "lines": lines, "imported": imported, "skipped": skipped, "failed": failed }))?;
     } else if args.if_absent {
@@ -232,13 +232,13 @@ impl<'a> Import<'a> {
     pub(crate) async fn run(&self, bytes: impl Read) -> Result<LineCounts, Failure> {
         let mut lines = Lines::new(bytes);
         let resumed = self.applier.ledger().progress();
-        let mut tally = resumed.map(LineCounts::from).unwrap_or_default();
+        let mut counts = resumed.map(LineCounts::from).unwrap_or_default();
         if let Some(progress) = resumed {
             lines.skip(&progress)?;
         }
-        let done = self.rest(lines, &mut tally).await;
+        let done = self.rest(lines, &mut counts).await;
         self.bar.finish_and_clear();
-        done.map(|()| tally)
+        done.map(|()| counts)
     }
 
     /// Ends the import: the same content would start from its beginning again. The counter increments stay
@@ -247,7 +247,7 @@ impl<'a> Import<'a> {
         self.applier.ledger().finish()
     }
 
-    async fn rest<R: Read>(&self, mut lines: Lines<R>, tally: &mut LineCounts) -> Result<(), Failure> {
+    async fn rest<R: Read>(&self, mut lines: Lines<R>, counts: &mut LineCounts) -> Result<(), Failure> {
         let mut flight = FuturesOrdered::new();
         let mut keys_in_flight = VecDeque::new();
         loop {
@@ -262,7 +262,7 @@ impl<'a> Import<'a> {
                 && let Some(outcomes) = flight.next().await
             {
                 keys_in_flight.pop_front();
-                self.settle(outcomes, tally)?;
+                self.settle(outcomes, counts)?;
             }
 
             if is_last {
@@ -308,7 +308,7 @@ impl<'a> Import<'a> {
     fn settle(
         &self,
         outcomes: Result<(ImportProgress, Vec<LineOutcome>), Failure>,
-        tally: &mut LineCounts,
+        counts: &mut LineCounts,
     ) -> Result<(), Failure> {
         let (mut progress, outcomes) = outcomes.map_err(|failure| match failure.code() {
             "config" => failure,
@@ -316,10 +316,10 @@ impl<'a> Import<'a> {
         })?;
         for (line, outcome) in outcomes {
             match outcome {
-                Ok(LineEffect::Imported) => tally.imported += 1,
-                Ok(LineEffect::Skipped) => tally.skipped += 1,
+                Ok(LineEffect::Imported) => counts.imported += 1,
+                Ok(LineEffect::Skipped) => counts.skipped += 1,
                 Err(reason) => {
-                    tally.failed += 1;
+                    counts.failed += 1;
                     self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
                     if self.is_strict {
                         return Err(Failure::new(IMPORT, format!("{} {line} was not imported", self.form.unit)));
@@ -327,10 +327,10 @@ impl<'a> Import<'a> {
                 }
             }
         }
-        tally.lines = progress.line;
-        progress.imported = tally.imported;
-        progress.skipped = tally.skipped;
-        progress.failed = tally.failed;
+        counts.lines = progress.line;
+        progress.imported = counts.imported;
+        progress.skipped = counts.skipped;
+        progress.failed = counts.failed;
         self.bar.set_position(progress.offset);
         self.applier.ledger().advance(&progress)
     }

@@ -66,7 +66,7 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
         out.line(format_args!("... and {}", plural(live_count - live.len(), "more piece")))?;
     }
 
-    if !known.gone.is_empty() || !known.hints.is_empty() || !known.owed.is_empty() {
+    if !known.gone.is_empty() || !known.hints.is_empty() || !known.pending_handoffs.is_empty() {
         out.line("")?;
     }
     if !known.gone.is_empty() {
@@ -83,7 +83,7 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
         let (holder, target) = (known.name(hint.holder), known.name(hint.target));
         out.line(format_args!("hint      {holder} keeps for {target}: {}", kept(known, delta)))?;
     }
-    known.owed.iter().try_for_each(|(target, by)| {
+    known.pending_handoffs.iter().try_for_each(|(target, by)| {
         out.line(format_args!("handoff   {target} missed writes of partition {index} and receives them from {by}"))
     })
 }
@@ -193,7 +193,7 @@ const RANGES_COUNT_MAX: usize = 16;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::healing::{Explanation, Held, HintView, ReplicaRole};
-    use shoal_protocol::id::{Class, NodeId, Partition};
+    use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
     use shoal_protocol::object::{Digest, Mint, Operation, Value, bind};
     use shoal_protocol::time::{Hlc, WallTime};
 
@@ -226,7 +226,7 @@ mod tests {
 
         let hint = HintView { holder: NodeId(4), target: NodeId(2), delta: other.encode() };
         let explanation = Explanation {
-            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![replica(1, Ok(&whole)), replica(2, Ok(&behind)), replica(3, Err("no response"))],
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
@@ -255,7 +255,7 @@ mod tests {
         let mut whole = first.clone();
         whole.merge_into(&write(SESSION, 1, "2", &first));
         let explanation = |whole: &Object| Explanation {
-            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![replica(1, Ok(whole)), replica(2, Ok(&first))],
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],
@@ -276,7 +276,7 @@ mod tests {
         let mint = Mint { dot: Dot { actor: NODE, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let object = bind(&Operation::Replace { value }, &mint, &Object::default()).unwrap();
         let explanation = Explanation {
-            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![replica(1, Ok(&object))],
             hints: Vec::new(),
             stores: Vec::new(),
@@ -289,7 +289,7 @@ mod tests {
     fn a_long_list_of_writes_ends_after_the_first_ones() {
         let context = (0..100).map(|at| Dot { actor: NODE, n: 2 * at + 1 }).collect();
         let explanation = Explanation {
-            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![replica(1, Ok(&Object::of_context(context)))],
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],

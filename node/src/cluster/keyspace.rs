@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_server::json::reports::KeyspaceDocument;
 
@@ -126,7 +126,7 @@ impl QuorumArg {
 impl CreateArgs {
     fn spec(&self) -> KeyspaceSpec {
         KeyspaceSpec {
-            class: Class { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
+            class: ReplicationClass { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
             layout: match self.layout {
                 LayoutArg::Collection => KeyspaceLayout::Collection,
                 LayoutArg::Key => KeyspaceLayout::Key,
@@ -234,5 +234,5 @@ fn ttl(text: &str) -> Result<Ttl, String> {
     }
 }
 
-/// The value that stands for a majority in `Class`.
+/// The value that stands for a majority in `ReplicationClass`.
 const MAJORITY: u8 = 0;

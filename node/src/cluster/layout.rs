@@ -210,8 +210,9 @@ async fn settled(client: &Client) -> Result<Layouts, Failure> {
 fn lacks_partitions(views: &[RepairView]) -> bool {
     let runs = |node: NodeId| views.iter().any(|view| view.node == node && view.report.is_some());
     views.iter().filter_map(|view| view.report.as_ref()).any(|report| {
-        let equal: BTreeSet<_> = report.compared.iter().filter_map(|one| one.clean_s.map(|_| one.partition)).collect();
-        report.compared.iter().any(|one| runs(one.peer) && !equal.contains(&one.partition))
+        let equal: BTreeSet<_> =
+            report.anti_entropy.iter().filter_map(|one| one.clean_s.map(|_| one.partition)).collect();
+        report.anti_entropy.iter().any(|one| runs(one.peer) && !equal.contains(&one.partition))
     })
 }
 
@@ -357,18 +358,22 @@ const DOWN_WITHIN: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::healing::{Compared, RepairReport};
-    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::healing::{ExchangeStatus, RepairReport};
+    use shoal_protocol::id::{Partition, ReplicationClass};
 
     use super::*;
 
     #[test]
     fn data_has_moved_when_each_holder_was_equal_to_one_that_runs() {
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
         let lacks = |peers: [(bool, Option<u64>); 2]| {
-            let compared =
-                (2..).zip(peers).map(|(n, (_, clean_s))| Compared { partition, peer: NodeId(n), clean_s, held_s: 0 });
-            let own = Some(RepairReport { compared: compared.collect(), ..RepairReport::default() });
+            let compared = (2..).zip(peers).map(|(n, (_, clean_s))| ExchangeStatus {
+                partition,
+                peer: NodeId(n),
+                clean_s,
+                held_s: 0,
+            });
+            let own = Some(RepairReport { anti_entropy: compared.collect(), ..RepairReport::default() });
             let reports = [own].into_iter().chain(peers.map(|(runs, _)| runs.then(RepairReport::default)));
             let views =
                 (1..).zip(reports).map(|(n, report)| RepairView { node: NodeId(n), name: String::new(), report });

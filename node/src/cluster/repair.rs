@@ -6,7 +6,7 @@
 //! because the layout changed (*pulling*).
 
 use indicatif::HumanBytes;
-use shoal_protocol::healing::{Amount, Compared, Owed, RepairCause, RepairReport, RepairView};
+use shoal_protocol::healing::{Amount, ExchangeStatus, HandoffBacklog, RepairCause, RepairReport, RepairView};
 use shoal_server::json::reports::{self, Names, Transfer};
 
 use super::transfer::line;
@@ -44,12 +44,12 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     }
 
     out.table(&nodes_table(&views))?;
-    let owed = owed_table(&views, &names);
+    let pending = handoff_table(&views, &names);
     out.line("")?;
-    if owed.len() > 1 {
-        out.table(&owed)?
+    if pending.len() > 1 {
+        out.table(&pending)?
     } else {
-        out.line(nothing_owed(&views))?
+        out.line(nothing_pending(&views))?
     }
 
     out.line("")?;
@@ -66,7 +66,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 }
 
 /// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not respond.
-fn nothing_owed(views: &[RepairView]) -> String {
+fn nothing_pending(views: &[RepairView]) -> String {
     let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
     let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
     match (unsettled, &silent[..]) {
@@ -90,10 +90,10 @@ fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
         let Some(report) = &view.report else {
             return vec![view.name.clone(), "no response".to_owned()];
         };
-        let clean = report.compared.iter().filter_map(|compared| compared.clean_s);
+        let clean = report.anti_entropy.iter().filter_map(|exchange| exchange.clean_s);
         vec![
             view.name.clone(),
-            format!("{} of {}", clean.clone().count(), report.compared.len()),
+            format!("{} of {}", clean.clone().count(), report.anti_entropy.len()),
             clean.max().map_or_else(|| "-".to_owned(), span),
             report.damaged_rows.to_string(),
         ]
@@ -101,9 +101,9 @@ fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
     with_head(&head, views.iter().map(row))
 }
 
-fn owed_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
-    let row = |by: &str, owed: &Owed| {
-        let Owed { target, hints, hints_oldest_s, partitions } = owed;
+fn handoff_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
+    let row = |by: &str, pending: &HandoffBacklog| {
+        let HandoffBacklog { target, hints, hints_oldest_s, partitions } = pending;
         let oldest = if hints.keys > 0 { span(*hints_oldest_s) } else { "-".to_owned() };
         let missed = match partitions.len() {
             0 => "-".to_owned(),
@@ -111,7 +111,8 @@ fn owed_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
         };
         vec![names.name(*target), by.to_owned(), missed, counted(*hints), oldest]
     };
-    let rows = reports(views).flat_map(|(by, report)| report.owed.iter().map(move |owed| row(by, owed)));
+    let rows =
+        reports(views).flat_map(|(by, report)| report.pending_handoffs.iter().map(move |pending| row(by, pending)));
     with_head(&["HANDOFF TO", "BY", "PENDING", "HINTS", "OLDEST HINT"], rows)
 }
 
@@ -126,12 +127,12 @@ fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
 }
 
 fn partitions_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
-    let row = |name: &str, compared: &Compared| {
-        let Compared { partition, peer, clean_s, held_s } = compared;
+    let row = |name: &str, exchange: &ExchangeStatus| {
+        let ExchangeStatus { partition, peer, clean_s, held_s } = exchange;
         let clean = clean_s.map_or_else(|| format!("not in {}", span(*held_s)), |ago| format!("{} ago", span(ago)));
         vec![name.to_owned(), names.name(*peer), partition.class.to_string(), partition.index.to_string(), clean]
     };
-    let rows = reports(views).flat_map(|(name, report)| report.compared.iter().map(move |one| row(name, one)));
+    let rows = reports(views).flat_map(|(name, report)| report.anti_entropy.iter().map(move |one| row(name, one)));
     with_head(&["NODE", "WITH", "REPLICATION CLASS", "PARTITION", "LAST EQUAL"], rows)
 }
 
@@ -145,19 +146,19 @@ fn counted(amount: Amount) -> String {
 
 /// The causes in the order of the table's columns.
 const CAUSES: [RepairCause; 5] =
-    [RepairCause::ReadRepair, RepairCause::Handoff, RepairCause::Exchange, RepairCause::Transfer, RepairCause::Heal];
+    [RepairCause::ReadRepair, RepairCause::Handoff, RepairCause::AntiEntropy, RepairCause::Transfer, RepairCause::Heal];
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, NodeId, Partition};
+    use shoal_protocol::id::{NodeId, Partition, ReplicationClass};
 
     use super::*;
 
     #[test]
     fn partitions_that_were_never_equal_and_silent_nodes_are_marked() {
-        let partition = Partition { class: Class { n: 3, r: 0, w: 2 }, index: 7 };
-        let one = |clean_s| Compared { partition, peer: NodeId(2), clean_s, held_s: 40 };
-        let report = RepairReport { compared: vec![one(Some(5)), one(None)], ..RepairReport::default() };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 2 }, index: 7 };
+        let one = |clean_s| ExchangeStatus { partition, peer: NodeId(2), clean_s, held_s: 40 };
+        let report = RepairReport { anti_entropy: vec![one(Some(5)), one(None)], ..RepairReport::default() };
         let view = |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
         let views = [view(1, "a", Some(report)), view(2, "b", None)];
         let names = Names::of(&views);
@@ -165,7 +166,7 @@ mod tests {
         let table = partitions_table(&views, &names);
         assert_eq!(table[1], ["a", "b", "n=3 r=majority w=2", "7", "5 s ago"]);
         assert_eq!(table[2][4], "not in 40 s");
-        assert_eq!(owed_table(&views, &names).len(), 1);
+        assert_eq!(handoff_table(&views, &names).len(), 1);
         assert_eq!(reports::repair(&views)[1]["responded"], false);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
         Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
-    out.line(format_args!("purged    {}", reports::forgotten(&status)))?;
+    out.line(format_args!("purged    {}", reports::purged(&status)))?;
 
     out.line("")?;
     out.table(&members::table(status.node, &status.members))?;
@@ -58,8 +58,8 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
         return Ok(());
     }
     out.line("")?;
-    let figures = status.figures.iter().map(|(name, value)| vec![name.clone(), value.to_string()]);
-    out.table(&figures.collect::<Vec<_>>())
+    let metrics = status.metrics.iter().map(|(name, value)| vec![name.clone(), value.to_string()]);
+    out.table(&metrics.collect::<Vec<_>>())
 }
 
 pub(crate) async fn healthcheck(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

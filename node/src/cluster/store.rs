@@ -12,7 +12,7 @@ use shoal_storage::CellPlace;
 use shoal_storage::engine::cells::{directory, directory_name};
 use shoal_storage::engine::inspect::{IdentityReport, Inspection, StoppedStore, Verification};
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
-use shoal_storage::engine::{LogMode, OpenError};
+use shoal_storage::engine::{OpenError, WalMode};
 
 use crate::terminal::failure::{DAMAGED, Failure};
 use crate::terminal::output::{Output, plural, plural_as};
@@ -86,8 +86,8 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
         "incarnation": identity.leases.incarnation.to_string(),
         "files": files.collect::<Vec<_>>(),
         "wal": {
-            "mode": log_mode(inspection.log_mode),
-            "records": inspection.log_records_count,
+            "mode": wal_mode(inspection.wal_mode),
+            "records": inspection.wal_records_count,
             "segments": inspection.segments.iter().map(|info| segment(identity, info)).collect::<Vec<_>>(),
         },
         "replay_from": inspection.at.replay_from.0,
@@ -108,9 +108,9 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
         plural(inspection.partitions_count, "partition")
     ))?;
     out.line(format_args!("digests      {}", plural(inspection.buckets_count, "bucket")))?;
-    let records = plural(inspection.log_records_count, "record");
+    let records = plural(inspection.wal_records_count, "record");
     let after = inspection.at.replay_from.0;
-    let mode = log_mode(inspection.log_mode);
+    let mode = wal_mode(inspection.wal_mode);
     out.line(format_args!("wal          {records} after lsn {after}, written {mode}"))?;
     let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
     for (name, bytes) in &inspection.files {
@@ -138,10 +138,10 @@ fn path(identity: &IdentityReport, name: &str) -> String {
     if cell.is_home() { name.to_owned() } else { format!("{}/{name}", directory_name(cell)) }
 }
 
-const fn log_mode(mode: LogMode) -> &'static str {
+const fn wal_mode(mode: WalMode) -> &'static str {
     match mode {
-        LogMode::Direct => "direct",
-        LogMode::Synced => "fdatasync",
+        WalMode::Direct => "direct",
+        WalMode::Synced => "fdatasync",
     }
 }
 
@@ -209,8 +209,8 @@ fn verdict(found: &Verification) -> Value {
         "digests_wrong": rows.digests_wrong.len() + rows.counts_wrong.len(),
         "feed_entries": rows.feed_entries,
         "feed_wrong": rows.feed_damaged + rows.feed_missing,
-        "wal_records": found.log_records_count,
-        "wal_damage": found.log_damage.len() as u64 + found.log_records_wrong,
+        "wal_records": found.wal_records_count,
+        "wal_damage": found.wal_damage.len() as u64 + found.wal_records_wrong,
     })
 }
 
@@ -230,10 +230,10 @@ fn print_verdict(
     let feed_wrong = rows.feed_damaged + rows.feed_missing;
     let entries = plural_as(rows.feed_entries, "entry", "entries");
     out.line(format_args!("feed     {entries}, {feed_wrong} damaged or missing"))?;
-    let log_wrong = found.log_damage.len() as u64 + found.log_records_wrong;
+    let wal_wrong = found.wal_damage.len() as u64 + found.wal_records_wrong;
     out.line(format_args!(
         "wal      {}, {} damaged",
-        plural(found.log_records_count, "record"),
-        plural(log_wrong, "place")
+        plural(found.wal_records_count, "record"),
+        plural(wal_wrong, "place")
     ))
 }

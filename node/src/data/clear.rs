@@ -47,12 +47,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 fn confirm(count: u64) -> Result<(), Failure> {
-    let mut answer = String::new();
+    let mut response = String::new();
     if std::io::stdin().is_terminal() {
         note(format_args!("Delete {}? [y/N]", plural(count, "key")));
-        std::io::stdin().read_line(&mut answer)?;
+        std::io::stdin().read_line(&mut response)?;
     }
-    if matches!(answer.trim(), "y" | "Y" | "yes") {
+    if matches!(response.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
     let matches = plural_as(count, "key matches", "keys match");

@@ -108,9 +108,9 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
     loop {
         tokio::select! {
             status = child.wait() => if is_stopping { break } else { return Ok(status?) },
-            () = stop_ordered() => is_stopping |= family.stop(&mut child, Some(Force::Ask)),
+            () = stop_ordered() => is_stopping |= family.stop(&mut child, Some(Force::Terminate)),
             () = &mut lost => {
-                family.stop(&mut child, Some(Force::Ask));
+                family.stop(&mut child, Some(Force::Terminate));
                 break;
             }
         }

@@ -75,7 +75,7 @@ impl DevControl {
 
         let (sender, orders) = mpsc::channel(ORDERS_COUNT_MAX);
         let routes = Router::new()
-            .route("/", post(answer).options(answer))
+            .route("/", post(respond).options(respond))
             .layer(DefaultBodyLimit::max(ORDER_BYTES_MAX))
             .with_state((access.clone(), sender));
         tokio::spawn(async move {
@@ -112,10 +112,10 @@ pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Ve
     // HTTP/1.0 has no chunks, and ends the connection after the response.
     let mut stream = TcpStream::connect(address).await.map_err(|_| dev_does_not_run())?;
     stream.write_all(format!("POST / HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
 
-    match answer.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok()) {
+    match response.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok()) {
         Some(OrderOutcome::Nodes(nodes)) => Ok(nodes),
         Some(OrderOutcome::Failed { code, message }) => {
             let known = [USAGE, NOT_FOUND, PORT_IN_USE, LISTEN, ENDED].into_iter().find(|known| known.name() == code);
@@ -125,7 +125,7 @@ pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Ve
     }
 }
 
-async fn answer(
+async fn respond(
     State((access, orders)): State<(ControlAccess, mpsc::Sender<OpenOrder>)>,
     method: Method,
     headers: HeaderMap,
@@ -142,7 +142,7 @@ async fn answer(
     if method == Method::OPTIONS {
         return (StatusCode::NO_CONTENT, allowed).into_response();
     }
-    let order = match admit(&access, &headers, &body) {
+    let order = match authorize(&access, &headers, &body) {
         Ok(order) => order,
         Err((status, reason)) => return (status, allowed, reason).into_response(),
     };
@@ -173,7 +173,11 @@ fn is_local(access: &ControlAccess, headers: &HeaderMap) -> bool {
 }
 
 /// Returns the order of a request that has the secret and may give that order.
-fn admit(access: &ControlAccess, headers: &HeaderMap, body: &[u8]) -> Result<NodeOrder, (StatusCode, &'static str)> {
+fn authorize(
+    access: &ControlAccess,
+    headers: &HeaderMap,
+    body: &[u8],
+) -> Result<NodeOrder, (StatusCode, &'static str)> {
     let shown = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
     let has = |secret: &str| shown.is_some_and(|shown| constant_time_eq(shown, secret.as_bytes()));
     if !has(&access.secret) && !has(&page_secret(access)) {

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_secret_and_size_and_admits_one_cluster() {
+    fn a_directory_keeps_its_secret_and_size_and_allows_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let first = DevDirectory::open(dir.path(), Some(3)).unwrap();
         let url = first.url(std::iter::empty()).unwrap();

@@ -28,18 +28,20 @@ pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<
     let is_default = !is_auth_set && config.access == AccessConfig { auth: Auth::On, ..AccessConfig::open() };
 
     if !is_dev {
-        let answers = ask_seeds(config, &secrets.first().operator_token()).await?;
-        if answers.iter().any(|answer| answer.as_ref().is_ok_and(|cluster| *cluster == dev)) {
+        let responses = query_seeds(config, &secrets.first().operator_token()).await?;
+        if responses.iter().any(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev)) {
             let message = format!("the seeds belong to a development cluster, not to `{}`", config.cluster);
             return Err(Failure::new(CONFIG, message)
                 .hint(format_args!("add --cluster {CLUSTER_NAME}, or let `shoal dev add` start the node")));
         }
     } else if is_default {
-        let answers = ask_seeds(config, INVALID_TOKEN).await?;
-        if !answers.is_empty() && answers.iter().all(|answer| answer.as_ref().is_ok_and(|cluster| *cluster == dev)) {
+        let responses = query_seeds(config, INVALID_TOKEN).await?;
+        if !responses.is_empty()
+            && responses.iter().all(|response| response.as_ref().is_ok_and(|cluster| *cluster == dev))
+        {
             warn!("access control is off, as at the seeds; --auth on overrides this");
             config.access.auth = Auth::Off;
-        } else if answers.is_empty() {
+        } else if responses.is_empty() {
             warn!("access control stays on, because no seed says that it is off; --auth off overrides this");
         }
     }
@@ -47,9 +49,9 @@ pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<
 }
 
 /// Asks each seed for its cluster with this token. Seeds that do not respond are left out.
-async fn ask_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<ClusterId, Error>>, Failure> {
+async fn query_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<ClusterId, Error>>, Failure> {
     let ca = &config.ca_pin()?;
-    let ask = async |seed: &String| {
+    let send = async |seed: &String| {
         // A closed TCP port is noticed at once, and a closed UDP port only by the deadline.
         TcpStream::connect(seed)
             .await
@@ -58,11 +60,11 @@ async fn ask_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<Clus
         let client = Client::builder().access_token(token).connect(&format!("shoal://{seed}/?ca={ca}")).await;
         Some(async { Ok(client?.status().await?.cluster) }.await)
     };
-    let answers = join_all(config.seeds.iter().map(|seed| timeout(ANSWER_WITHIN, ask(seed)))).await;
-    Ok(answers.into_iter().flatten().flatten().collect())
+    let responses = join_all(config.seeds.iter().map(|seed| timeout(RESPONSE_TIMEOUT, send(seed)))).await;
+    Ok(responses.into_iter().flatten().flatten().collect())
 }
 
 /// Only a node without access control accepts this token. With no token at all, the client would use `SHOAL_TOKEN`.
 const INVALID_TOKEN: &str = "shoal_none";
 /// Guess: a multiple of what a busy machine needs.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

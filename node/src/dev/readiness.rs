@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Client, Error};
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,7 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str) -> Result<(), Fail
     }
 
     let client = Client::builder().access_token(token).connect(&url.to_string()).await?;
-    let class = Class { n: 3, r: 0, w: 0 };
+    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     for (name, layout, conflict) in [
         ("app", KeyspaceLayout::Collection, Conflict::Siblings),
         ("cache", KeyspaceLayout::Key, Conflict::Lww),
@@ -62,7 +62,7 @@ pub(super) async fn of_node(
 /// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A node that
 /// has just restarted serves before it has found the others, and would then respond from one replica.
 async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<String>, Error> {
-    let client = Client::builder().deadline(ASK_WITHIN).access_token(token).connect(url).await?;
+    let client = Client::builder().deadline(REQUEST_TIMEOUT).access_token(token).connect(url).await?;
     let status = client.status().await?;
     let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
     let alone =
@@ -72,4 +72,4 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
 
 /// From the start of a process until its node serves.
 const SERVE_WITHIN: Duration = Duration::from_secs(60);
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

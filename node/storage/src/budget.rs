@@ -10,7 +10,7 @@ pub struct StoreBudget {
     pub bytes: usize,
     /// Bytes of the WAL. When half of it is used the memtable is flushed, however small it is: each write
     /// takes at least one block of the WAL.
-    pub log_bytes: usize,
+    pub wal_bytes: usize,
 }
 
 impl StoreBudget {
@@ -18,7 +18,7 @@ impl StoreBudget {
     #[must_use]
     pub fn shared_by(self, count: u8) -> Self {
         let share = |whole: usize| (whole / usize::from(count.max(1))).max(1);
-        Self { bytes: share(self.bytes), log_bytes: share(self.log_bytes) }
+        Self { bytes: share(self.bytes), wal_bytes: share(self.wal_bytes) }
     }
 
     /// Size at which the active memtable is frozen. A larger memtable writes fewer pages per row.
@@ -41,8 +41,8 @@ impl StoreBudget {
     }
 
     /// Flush debt at which the active memtable is frozen. Objects that fit into the cache together never reach it.
-    pub(crate) fn flush_work_max(self) -> usize {
-        self.bytes.max(FLUSH_WORK_MIN)
+    pub(crate) fn flush_debt_max(self) -> usize {
+        self.bytes.max(FLUSH_DEBT_MIN)
     }
 
     /// Size of a flushed piece, which is also the memory that its flush frees.
@@ -53,7 +53,7 @@ impl StoreBudget {
 
 impl Default for StoreBudget {
     fn default() -> Self {
-        Self { bytes: 256 << 20, log_bytes: 512 << 20 }
+        Self { bytes: 256 << 20, wal_bytes: 512 << 20 }
     }
 }
 
@@ -66,7 +66,7 @@ pub fn slowdown(pressure: f32) -> Duration {
 }
 
 /// Least flush debt of a full memtable: sixteen objects of the largest size.
-const FLUSH_WORK_MIN: usize = 64 << 20;
+const FLUSH_DEBT_MIN: usize = 64 << 20;
 /// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed of a
 /// flush.
 const SLOWDOWN_MAX: Duration = Duration::from_millis(50);
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writers_are_slowed_smoothly() {
+    fn write_backpressure_rises_smoothly() {
         assert_eq!(slowdown(0.0), Duration::ZERO);
         assert!(slowdown(1.0).abs_diff(SLOWDOWN_MAX) < Duration::from_micros(1));
         let delays: Vec<Duration> = (0..=100_u8).map(|percent| slowdown(f32::from(percent) / 100.0)).collect();

@@ -29,7 +29,7 @@ use crate::rowset::{
 #[derive(Clone, Debug)]
 pub enum StoreEffect {
     /// Work of the I/O thread that writes the WAL and the meta file.
-    Log(LogEffect),
+    Wal(WalEffect),
     /// Work of the I/O thread that writes rows.
     Rows(RowsEffect),
     /// Work of the I/O thread that reads rows.
@@ -41,10 +41,10 @@ pub enum StoreEffect {
 
 /// Work on the WAL and the meta file.
 #[derive(Clone, Debug)]
-pub enum LogEffect {
+pub enum WalEffect {
     /// Write this record to the WAL, after those before it, and sync. `Synced` follows, once for all records
     /// synced together.
-    Append(LogRecord),
+    Append(WalRecord),
     /// Drop WAL records that are in the rows. There is no response.
     Trim {
         /// Records up to here are not needed any more.
@@ -55,7 +55,7 @@ pub enum LogEffect {
     /// Store a small named blob in the meta file. `Persisted` follows.
     Persist {
         /// Repeated in the response.
-        ticket: PersistTicket,
+        persist_id: PersistId,
         name: String,
         bytes: Bytes,
     },
@@ -102,7 +102,7 @@ pub enum ReadEffect {
 
 /// One delta in the WAL, as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogRecord {
+pub struct WalRecord {
     pub lsn: Lsn,
     pub key: RowKey,
     /// The delta in canonical bytes.
@@ -126,7 +126,7 @@ pub struct Flush {
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
-    pub room: DiskSpace,
+    pub free_space: DiskSpace,
 }
 
 /// Sorted objects that go into the rows without the WAL: transfers and restores.
@@ -141,7 +141,7 @@ pub struct Ingest {
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
-    pub room: DiskSpace,
+    pub free_space: DiskSpace,
 }
 
 /// Identifies an `Ingest` of one store.
@@ -171,7 +171,7 @@ pub struct ScanId(pub u64);
 
 /// Identifies a `Persist` of one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PersistTicket(pub u64);
+pub struct PersistId(pub u64);
 
 /// A request for a page of rows.
 #[derive(Clone, Debug)]
@@ -195,7 +195,7 @@ pub enum StoreDone {
         through: Lsn,
         /// Bytes written to the WAL since it was opened. The size of the WAL decides when a memtable is
         /// frozen.
-        log_end: u64,
+        wal_end: u64,
     },
     /// Rows were read.
     Loaded {
@@ -245,7 +245,7 @@ pub enum StoreDone {
     /// The lease is durable.
     Leased(StoreLeases),
     /// The blob is durable.
-    Persisted { ticket: PersistTicket },
+    Persisted { persist_id: PersistId },
     /// The engine failed. Unfinished work may or may not be on disk. No other completion follows before
     /// `Reopened`.
     Failed(StoreFailure),
@@ -274,14 +274,14 @@ pub enum StoreEvent {
     /// The blob is durable.
     Persisted {
         /// The id that `persist` returned.
-        ticket: PersistTicket,
+        persist_id: PersistId,
     },
     /// A watched key or collection changed.
     Changed(Changed),
     /// An event that the replica passes on unchanged.
     Repair(RepairEvent),
-    /// `room()` changed.
-    Room,
+    /// `free_space()` changed.
+    FreeSpace,
     /// A lease became durable: `leases()` changed, and `mint` may succeed now.
     Leased,
     /// The store acknowledges and serves nothing until `Reopened`. Pending loads, scans, persists and leases
@@ -427,7 +427,7 @@ pub struct Recovered {
     /// The replayed WAL.
     pub memtable: Memtable,
     /// The free space left on the disk.
-    pub room: DiskSpace,
+    pub free_space: DiskSpace,
     pub rows: RowsAt,
     pub blobs: BTreeMap<String, Bytes>,
     /// WAL records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a

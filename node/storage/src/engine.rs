@@ -27,16 +27,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 
-pub use disk::{Disk, LogMode};
-pub use io_threads::{Lane, LogLane, ReadLane, Rest, RowsLane};
+pub use disk::{Disk, WalMode};
+pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
 pub use open::{Doubt, META_FILE, OpenError, OpenOptions, check_format};
 
 /// An open store, as its I/O threads.
 #[derive(Debug)]
 pub struct Engine<D: Disk> {
-    pub log: LogLane<D>,
-    pub rows: RowsLane,
-    pub reads: ReadLane,
+    pub wal: WalThread<D>,
+    pub rows: RowsThread,
+    pub reads: ReadThread,
     is_dead: bool,
 }
 
@@ -45,10 +45,10 @@ impl<D: Disk> Engine<D> {
     /// completion; after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must
     /// drop it and open another one.
     pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
-        let (mut log, mut rows, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut wal, mut rows, mut reads) = (Vec::new(), Vec::new(), Vec::new());
         for effect in effects {
             match effect {
-                StoreEffect::Log(effect) => log.push(effect),
+                StoreEffect::Wal(effect) => wal.push(effect),
                 StoreEffect::Rows(effect) => rows.push(effect),
                 StoreEffect::Reads(effect) => reads.push(effect),
                 StoreEffect::Reopen => {}
@@ -57,7 +57,7 @@ impl<D: Disk> Engine<D> {
 
         let mut done = Vec::new();
         if !self.is_dead {
-            done = self.log.perform(log);
+            done = self.wal.perform(wal);
         }
         if !failed_in(&done) && !self.is_dead {
             done.extend(self.rows.perform(rows));
@@ -71,8 +71,8 @@ impl<D: Disk> Engine<D> {
 
     /// Returns the I/O threads, so that they can run in parallel.
     #[must_use]
-    pub fn into_lanes(self) -> (LogLane<D>, RowsLane, ReadLane) {
-        (self.log, self.rows, self.reads)
+    pub fn into_io_threads(self) -> (WalThread<D>, RowsThread, ReadThread) {
+        (self.wal, self.rows, self.reads)
     }
 
     /// Returns whether a failure was reported.

@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Class, KeyspaceId, NodeId, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerScan;
 
 use crate::key::{Extent, RowKey, RowRange};
@@ -81,13 +81,13 @@ impl HintGroup {
 /// Returns the partition that stores the hints of `partition`.
 #[must_use]
 pub const fn hint_partition(partition: Partition) -> Partition {
-    Partition { class: Class { n: partition.class.n | HINT, ..partition.class }, ..partition }
+    Partition { class: ReplicationClass { n: partition.class.n | HINT, ..partition.class }, ..partition }
 }
 
 /// Returns the partition that the hints in `partition` belong to. Any other partition is returned unchanged.
 #[must_use]
 pub const fn data_partition(partition: Partition) -> Partition {
-    Partition { class: Class { n: partition.class.n & !HINT, ..partition.class }, ..partition }
+    Partition { class: ReplicationClass { n: partition.class.n & !HINT, ..partition.class }, ..partition }
 }
 
 /// Returns whether this is a partition of hints.
@@ -134,7 +134,7 @@ mod tests {
             n in 1u8..=15
         ) {
             let place = Place { keyspace: KeyspaceId(keyspace), collection: collection.into(), key: key.into() };
-            let partition = Partition { class: Class { n, r: 2, w: 2 }, index };
+            let partition = Partition { class: ReplicationClass { n, r: 2, w: 2 }, index };
             let at = hint_partition(partition);
             let group = |target| HintGroup { target: NodeId(target), partition: at };
             let row = HintKey { target: NodeId(target), place: &place }.row_key(at);

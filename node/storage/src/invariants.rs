@@ -70,7 +70,7 @@ impl Store {
 pub(crate) mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Context;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, Partition};
+    use shoal_protocol::id::{Actor, KeyspaceId, Lsn, Partition, ReplicationClass};
     use shoal_protocol::object::Object;
 
     use super::*;
@@ -80,7 +80,7 @@ pub(crate) mod tests {
 
     pub(crate) fn row_key(name: &'static str) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: name.into() };
-        RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
     }
 
     fn delta(n: u64) -> Object {
@@ -96,13 +96,13 @@ pub(crate) mod tests {
             cluster: None,
             leases: StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 },
             memtable: Memtable::default(),
-            room: DiskSpace::Enough,
+            free_space: DiskSpace::Enough,
             rows: RowsAt::default(),
             blobs: [].into(),
             damaged_records: 0,
         };
         let out = &mut Vec::new();
-        let mut store = Store::new(StoreBudget { bytes: 1 << 20, log_bytes: 1 << 20 }, recovered, out);
+        let mut store = Store::new(StoreBudget { bytes: 1 << 20, wal_bytes: 1 << 20 }, recovered, out);
         store.visible(&row_key("a"), out);
         let rows = vec![LoadedRow { key: row_key("a"), row: Some(RowRead::Absent), wasted_bytes: 0 }];
         store.handle(StoreDone::Loaded { rows, at: RowsAt::default() }, out, &mut Vec::new());

@@ -14,7 +14,7 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Object, merge};
 
 use crate::Store;
-use crate::effect::{LogEffect, LogRecord, StoreEffect};
+use crate::effect::{StoreEffect, WalEffect, WalRecord};
 use crate::key::RowKey;
 use crate::memtable::Delta;
 use crate::read::cache::CacheJoin;
@@ -24,7 +24,7 @@ impl Store {
     /// may be acknowledged, once `synced()` has reached the returned lsn. While the store does not serve,
     /// nothing is stored and the returned lsn is never reached.
     pub fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {
-        self.join(key, delta, Logged { bytes, heals: false }, out)
+        self.join(key, delta, WalPayload { bytes, heals: false }, out)
     }
 
     /// Returns whether `key` has so many deltas that it must take no more until the running flush has ended.
@@ -36,12 +36,18 @@ impl Store {
     /// Repairs a damaged row. `whole` must be joined from enough other replicas to contain every write
     /// acknowledged so far. Afterwards the object can be shown again.
     pub fn heal(&mut self, key: &RowKey, whole: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {
-        let lsn = self.join(key, whole, Logged { bytes, heals: true }, out);
+        let lsn = self.join(key, whole, WalPayload { bytes, heals: true }, out);
         self.cache.remove(key);
         lsn
     }
 
-    pub(crate) fn join(&mut self, key: &RowKey, delta: &Object, logged: Logged, out: &mut Vec<StoreEffect>) -> Lsn {
+    pub(crate) fn join(
+        &mut self,
+        key: &RowKey,
+        delta: &Object,
+        appended: WalPayload,
+        out: &mut Vec<StoreEffect>,
+    ) -> Lsn {
         if !self.progress.serving {
             return NEVER;
         }
@@ -49,10 +55,10 @@ impl Store {
         let lsn = self.leases.lsn();
         self.progress.append(lsn);
 
-        let Logged { bytes, heals } = logged;
+        let WalPayload { bytes, heals } = appended;
         let is_lww = self.rules.lww.contains(key.keyspace());
         let cached = self.cache.join(key, delta, lsn, is_lww);
-        self.count_flush_work(key, cached.as_ref().map(|joined| joined.weight_before), delta.weight(), bytes.len());
+        self.count_flush_debt(key, cached.as_ref().map(|joined| joined.weight_before), delta.weight(), bytes.len());
         let bytes = match cached {
             Some(CacheJoin { whole: Some(whole), lost, .. }) => {
                 let was_whole = self.memtables.hold(key, &whole, lsn, heals);
@@ -66,9 +72,9 @@ impl Store {
 
         self.watches.joined(key, lsn);
         self.sweeper.joined(delta, self.spare_if_tight().is_some());
-        let record = LogRecord { lsn, key: key.clone(), delta: bytes, heals };
+        let record = WalRecord { lsn, key: key.clone(), delta: bytes, heals };
         self.memtables.appended(&record);
-        out.push(StoreEffect::Log(LogEffect::Append(record)));
+        out.push(StoreEffect::Wal(WalEffect::Append(record)));
 
         self.renew_leases(out);
         self.flush_when_big(out);
@@ -98,7 +104,7 @@ impl Store {
 }
 
 /// The bytes to log for a delta.
-pub(crate) struct Logged {
+pub(crate) struct WalPayload {
     pub(crate) bytes: Bytes,
     pub(crate) heals: bool,
 }

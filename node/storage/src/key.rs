@@ -11,7 +11,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Class, KeyspaceId, Partition};
+use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerScan;
 use smallvec::SmallVec;
 
@@ -210,7 +210,7 @@ pub(crate) fn encode_partition(partition: Partition) -> [u8; PARTITION_BYTES] {
 /// Returns the partition with this prefix.
 pub(crate) fn decode_partition(bytes: [u8; PARTITION_BYTES]) -> Partition {
     let [n, r, w, high, low] = bytes;
-    Partition { class: Class { n, r, w }, index: u16::from_be_bytes([high, low]) }
+    Partition { class: ReplicationClass { n, r, w }, index: u16::from_be_bytes([high, low]) }
 }
 
 fn push_head(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, partition: Partition, keyspace: KeyspaceId) {
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     fn partition(index: u16) -> Partition {
-        Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
     }
 
     fn keys() -> impl Strategy<Value = (Partition, Place)> {
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn a_range_has_exactly_the_rows_that_the_scan_asks_for(
+        fn a_range_has_exactly_the_rows_that_the_scan_requests(
             rows in proptest::collection::vec(keys(), 0..20), named in keys(), all in any::<bool>(),
             prefix in proptest::collection::vec(any::<u8>(), 0..2), after in proptest::option::of(keys()), reverse in any::<bool>(),
         ) {

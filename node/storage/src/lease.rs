@@ -29,7 +29,7 @@ pub struct StoreLeases {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseBook {
     durable: StoreLeases,
-    asked: StoreLeases,
+    requested: StoreLeases,
     /// The lease that a majority confirmed: no other process mints as this incarnation below its end.
     confirmed: Option<StoreLease>,
     dot_next: u64,
@@ -42,7 +42,7 @@ impl LeaseBook {
     pub(crate) fn new(durable: StoreLeases, last: Lsn) -> Self {
         let dot_next = durable.dots_end.max(1);
         let lsn_next = durable.lsns_end.max(last.0 + 1);
-        Self { durable, asked: durable, confirmed: None, dot_next, lsn_next }
+        Self { durable, requested: durable, confirmed: None, dot_next, lsn_next }
     }
 
     pub(crate) fn durable(&self) -> StoreLeases {
@@ -54,7 +54,7 @@ impl LeaseBook {
     pub(crate) fn peek_dot(&self) -> Option<u64> {
         let confirmed = self.confirmed.filter(|store| store.incarnation == self.durable.incarnation)?;
         let end = self.durable.dots_end.min(confirmed.lease_end);
-        (self.asked.incarnation == self.durable.incarnation && self.dot_next < end).then_some(self.dot_next)
+        (self.requested.incarnation == self.durable.incarnation && self.dot_next < end).then_some(self.dot_next)
     }
 
     /// Uses up the dot that `peek_dot` returns.
@@ -78,20 +78,20 @@ impl LeaseBook {
     }
 
     pub(crate) fn change_incarnation(&mut self, incarnation: Actor) -> StoreLeases {
-        self.asked.incarnation = incarnation;
-        self.asked
+        self.requested.incarnation = incarnation;
+        self.requested
     }
 
     /// Returns the lease to write next, if less than half a block is left.
     pub(crate) fn wanted(&mut self) -> Option<StoreLeases> {
-        let dots = wanted(self.dot_next, self.asked.dots_end, DOTS_BLOCK);
-        let lsns = wanted(self.lsn_next, self.asked.lsns_end, LSNS_BLOCK);
+        let dots = wanted(self.dot_next, self.requested.dots_end, DOTS_BLOCK);
+        let lsns = wanted(self.lsn_next, self.requested.lsns_end, LSNS_BLOCK);
         if dots.is_none() && lsns.is_none() {
             return None;
         }
-        self.asked.dots_end = dots.unwrap_or(self.asked.dots_end);
-        self.asked.lsns_end = lsns.unwrap_or(self.asked.lsns_end);
-        Some(self.asked)
+        self.requested.dots_end = dots.unwrap_or(self.requested.dots_end);
+        self.requested.lsns_end = lsns.unwrap_or(self.requested.lsns_end);
+        Some(self.requested)
     }
 
     pub(crate) fn leased(&mut self, leases: StoreLeases) {
@@ -109,7 +109,8 @@ impl LeaseBook {
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         ensure("minted dots are durably leased", self.dot_next <= self.durable.dots_end.max(1))?;
-        let is_behind = self.asked.dots_end < self.durable.dots_end || self.asked.lsns_end < self.durable.lsns_end;
+        let is_behind =
+            self.requested.dots_end < self.durable.dots_end || self.requested.lsns_end < self.durable.lsns_end;
         ensure("leases never shrink", !is_behind)
     }
 }
@@ -149,20 +150,20 @@ mod tests {
     use crate::invariants::tests::broken;
 
     /// Makes the lease durable and confirmed.
-    fn grant(book: &mut LeaseBook, asked: StoreLeases) {
-        book.leased(asked);
-        book.confirmed(StoreLease { incarnation: asked.incarnation, lease_end: asked.dots_end });
+    fn grant(book: &mut LeaseBook, requested: StoreLeases) {
+        book.leased(requested);
+        book.confirmed(StoreLease { incarnation: requested.incarnation, lease_end: requested.dots_end });
     }
 
     #[test]
     fn dots_are_minted_only_below_the_end_confirmed_for_this_incarnation() {
         let mut book = fresh();
         assert!(!book.is_own());
-        let asked = book.wanted().expect("a first lease");
-        book.leased(asked);
+        let requested = book.wanted().expect("a first lease");
+        book.leased(requested);
         assert!(book.is_own());
         assert_eq!(book.dot(), None);
-        book.confirmed(StoreLease { incarnation: Actor(2), lease_end: asked.dots_end });
+        book.confirmed(StoreLease { incarnation: Actor(2), lease_end: requested.dots_end });
         assert_eq!(book.dot(), None);
         book.confirmed(StoreLease { incarnation: Actor(1), lease_end: 3 });
         assert_eq!((book.dot(), book.dot(), book.dot()), (Some(1), Some(2), None));
@@ -178,33 +179,33 @@ mod tests {
     fn no_dot_is_minted_before_its_lease_is_durable_or_twice_after_a_restart() {
         let mut book = fresh();
         assert_eq!(book.dot(), None);
-        let asked = book.wanted().expect("a first lease");
+        let requested = book.wanted().expect("a first lease");
         assert_eq!((book.dot(), book.wanted()), (None, None));
-        grant(&mut book, asked);
+        grant(&mut book, requested);
         assert_eq!((book.dot(), book.dot()), (Some(1), Some(2)));
         let mut again = LeaseBook::new(book.durable(), Lsn(7));
-        let asked = again.wanted().expect("the next lease");
-        grant(&mut again, asked);
-        assert_eq!(again.dot(), Some(asked.dots_end - DOTS_BLOCK));
+        let requested = again.wanted().expect("the next lease");
+        grant(&mut again, requested);
+        assert_eq!(again.dot(), Some(requested.dots_end - DOTS_BLOCK));
     }
 
     #[test]
     fn minting_stops_at_the_end_of_the_lease() {
         let mut book = fresh();
-        let asked = book.wanted().expect("a first lease");
-        grant(&mut book, asked);
-        assert_eq!(std::iter::from_fn(|| book.dot()).last(), Some(asked.dots_end - 1));
+        let requested = book.wanted().expect("a first lease");
+        grant(&mut book, requested);
+        assert_eq!(std::iter::from_fn(|| book.dot()).last(), Some(requested.dots_end - 1));
         assert!(book.wanted().is_some());
     }
 
     #[test]
     fn a_new_incarnation_mints_only_after_it_is_durable() {
         let mut book = fresh();
-        let asked = book.wanted().expect("a first lease");
-        grant(&mut book, asked);
-        let asked = book.change_incarnation(Actor(2));
+        let requested = book.wanted().expect("a first lease");
+        grant(&mut book, requested);
+        let requested = book.change_incarnation(Actor(2));
         assert_eq!(book.dot(), None);
-        grant(&mut book, asked);
+        grant(&mut book, requested);
         assert_eq!((book.durable().incarnation, book.dot()), (Actor(2), Some(1)));
     }
 

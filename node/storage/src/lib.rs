@@ -63,11 +63,11 @@ use read::scan::{ScanMemtables, Scans, join_page};
 pub use budget::{StoreBudget, slowdown};
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use effect::{
-    DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, LogEffect, LogRecord, PersistTicket, ReadEffect,
-    Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent,
-    StoreFailure,
+    DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId, ReadEffect, Recovered, RepairEvent,
+    RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect,
+    WalRecord,
 };
-pub use feed::watching::{Changed, WatchId, WatchRequest};
+pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
 pub use key::{Extent, RowKey, RowRange};
 pub use lease::{DOTS_BLOCK, StoreLeases};
@@ -76,7 +76,7 @@ pub use maintenance::census::{Census, SizedCollection};
 pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::repair::{KeysId, KeysRequest};
-pub use maintenance::row_counts::{Compaction, RowTally, Stock};
+pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
 pub use maintenance::sweeping::{FLUSH_DELAY, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
@@ -113,7 +113,7 @@ pub struct Store {
     feeds: Feeds,
     watches: FeedWatches,
     sweeper: Sweeper,
-    room: DiskSpace,
+    free_space: DiskSpace,
     /// See `StoreDone::Spare`.
     spare_bytes: Option<u64>,
     /// Totals written by flushes and ingests since this store was created.
@@ -150,7 +150,7 @@ impl Store {
             feeds: Feeds::default(),
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
-            room: DiskSpace::default(),
+            free_space: DiskSpace::default(),
             spare_bytes: None,
             written: WriteVolume::default(),
             persists_count: 0,
@@ -281,19 +281,19 @@ impl Store {
     /// none are minted until then. If the engine fails before that, call this again.
     pub fn begin_incarnation(&mut self, incarnation: Actor, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
-            out.push(StoreEffect::Log(LogEffect::Lease(self.leases.change_incarnation(incarnation))));
+            out.push(StoreEffect::Wal(WalEffect::Lease(self.leases.change_incarnation(incarnation))));
         }
     }
 
     /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this id. The last blob of
     /// a name is kept.
-    pub fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<StoreEffect>) -> PersistTicket {
-        let ticket = PersistTicket(self.persists_count);
+    pub fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<StoreEffect>) -> PersistId {
+        let persist_id = PersistId(self.persists_count);
         self.persists_count += 1;
         if self.progress.serving {
-            out.push(StoreEffect::Log(LogEffect::Persist { ticket, name: name.into(), bytes }));
+            out.push(StoreEffect::Wal(WalEffect::Persist { persist_id, name: name.into(), bytes }));
         }
-        ticket
+        persist_id
     }
 
     /// Returns the write backpressure (see `slowdown`): 0 until the memtables or the WAL are
@@ -301,7 +301,7 @@ impl Store {
     /// from peers.
     #[must_use]
     pub fn pressure(&self) -> f32 {
-        self.memtables.pressure(self.room())
+        self.memtables.pressure(self.free_space())
     }
 
     /// Returns the memory of the WAL's records that wait for the disk.
@@ -319,8 +319,8 @@ impl Store {
     /// Returns the free space left on the disk. Below `Enough`, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]
-    pub fn room(&self) -> DiskSpace {
-        self.room
+    pub fn free_space(&self) -> DiskSpace {
+        self.free_space
     }
 
     /// Returns the spare bytes of the disk if it is *tight*: they would not suffice if all rows doubled their space.
@@ -349,10 +349,10 @@ impl Store {
                 events.push(StoreEvent::Reopened { damaged_records: damaged_count.max(is_earlier.into()) });
             }
             StoreDone::Failed(failure) => self.fail(failure, out, events),
-            StoreDone::Synced { through, log_end } => {
+            StoreDone::Synced { through, wal_end } => {
                 self.progress.synced(through);
                 self.memtables.synced(through);
-                self.memtables.log_ends(log_end);
+                self.memtables.wal_ends(wal_end);
                 self.flush_when_big(out);
                 self.flush_frozen(out);
                 self.reveal(events);
@@ -391,15 +391,15 @@ impl Store {
             }
             StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
-            StoreDone::Persisted { ticket } => events.push(StoreEvent::Persisted { ticket }),
+            StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
             StoreDone::Spare { bytes } => self.spare_bytes = Some(bytes),
-            StoreDone::Space(room) => {
+            StoreDone::Space(free_space) => {
                 // Only a flush shows how much space the memtables need.
-                if (self.room, room) == (DiskSpace::Enough, DiskSpace::Scarce) {
+                if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
                     self.flush_all(out);
                 }
-                self.room = room;
-                events.push(StoreEvent::Room);
+                self.free_space = free_space;
+                events.push(StoreEvent::FreeSpace);
             }
         }
 
@@ -441,7 +441,7 @@ impl Store {
 
     /// Starts again from what is on disk. New lsns and dots are higher than all that may have been used.
     fn recover(&mut self, recovered: Recovered, out: &mut Vec<StoreEffect>) {
-        let Recovered { leases, memtable, rows, room, .. } = recovered;
+        let Recovered { leases, memtable, rows, free_space, .. } = recovered;
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
         self.progress = StoreProgress::new(last, rows);
@@ -451,14 +451,14 @@ impl Store {
         self.loads.clear();
         self.scans.clear();
         self.feeds.clear();
-        self.room = room;
-        out.push(StoreEffect::Log(LogEffect::Trim { replay_from: rows.replay_from }));
+        self.free_space = free_space;
+        out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));
         self.renew_leases(out);
         self.renew_barrier(out);
         self.flush_when_big(out);
     }
 
     fn renew_leases(&mut self, out: &mut Vec<StoreEffect>) {
-        out.extend(self.leases.wanted().map(|leases| StoreEffect::Log(LogEffect::Lease(leases))));
+        out.extend(self.leases.wanted().map(|leases| StoreEffect::Wal(WalEffect::Lease(leases))));
     }
 }

@@ -327,7 +327,7 @@ pub(crate) const DECODED_BYTES: usize = size_of::<Object>() + 208 + 400;
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
     use shoal_protocol::object::{Element, Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
@@ -336,7 +336,7 @@ mod tests {
 
     pub(super) fn key(number: u64) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: number.to_string().into() };
-        RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
     }
 
     fn delta(n: u64) -> Object {

@@ -22,7 +22,7 @@ pub(crate) enum SealedKind {
     Digests = 5,
     Feed = 6,
     Counts = 7,
-    Tally = 8,
+    RowCounts = 8,
 }
 
 /// Joins the parts of a body and puts their checksum first.

@@ -42,7 +42,7 @@ pub enum Rule {
     /// A store closes a day only when it has delivered the hints from before.
     HintsFirst,
     /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
-    SettlesByComparing,
+    SettlesByAntiEntropy,
     /// A round has enough holders of every partition.
     EnoughHolders,
     /// A store that was not in the round of the horizon shows no row before it has taken over.
@@ -68,11 +68,11 @@ pub enum Rule {
     /// The vote of a store that was replaced since does not count.
     ReplacedStoresDoNotVote,
     /// A write that finds its stored result is not made again.
-    ReceiptsAreRead,
+    StoredResultsAreRead,
     /// A refused write gets a stored result, too.
-    RefusalsGetReceipts,
+    RefusalsAreStored,
     /// A write is not made if its stored result may have been dropped.
-    DroppedReceiptsCount,
+    DroppedResultsCount,
     /// The age of a lease counts from its latest renewal.
     RenewalsResetAges,
 }
@@ -86,17 +86,17 @@ impl Rule {
         Self::CopiesAreNoVotes,
         Self::ReadsNeedVotes,
         Self::ReplacedStoresDoNotVote,
-        Self::ReceiptsAreRead,
-        Self::RefusalsGetReceipts,
-        Self::DroppedReceiptsCount,
+        Self::StoredResultsAreRead,
+        Self::RefusalsAreStored,
+        Self::DroppedResultsCount,
         Self::RenewalsResetAges,
     ];
 
     /// The rules of tombstone GC.
-    pub const FORGETTING: [Self; 9] = [
+    pub const GC: [Self; 9] = [
         Self::ActorsEnd,
         Self::HintsFirst,
-        Self::SettlesByComparing,
+        Self::SettlesByAntiEntropy,
         Self::EnoughHolders,
         Self::BehindWaits,
         Self::TakesOver,

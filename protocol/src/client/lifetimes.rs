@@ -91,12 +91,12 @@ mod tests {
     use super::*;
     use crate::causality::Dot;
     use crate::client::{KeyspaceLayout, QuorumMode};
-    use crate::id::{Actor, Class};
+    use crate::id::{Actor, ReplicationClass};
     use crate::object::{Conflict, Mint, bind};
     use crate::time::Hlc;
 
     const SPEC: KeyspaceSpec = KeyspaceSpec {
-        class: Class { n: 3, r: 0, w: 0 },
+        class: ReplicationClass { n: 3, r: 0, w: 0 },
         layout: KeyspaceLayout::Key,
         conflict: Conflict::Lww,
         quorum: QuorumMode::Strict,

@@ -10,7 +10,7 @@ use crate::access::Credential;
 use crate::address::{KeyspaceName, Place};
 use crate::cluster::LayoutChange;
 use crate::conditional::Proposal;
-use crate::id::{Class, CredentialId, NodeId};
+use crate::id::{CredentialId, NodeId, ReplicationClass};
 use crate::watch::Watch;
 
 /// A request of a client.
@@ -117,7 +117,7 @@ pub enum ClusterRequest {
     /// Return the holders of every partition of a replication class. Response: `Routes`.
     Routes {
         /// The replication class.
-        class: Class,
+        class: ReplicationClass,
     },
     /// Return the node's status and its view of the other nodes. Response: `Status`.
     Status,

@@ -3,7 +3,7 @@
 //! Shape: a type without content is an empty store, and is left out of the encoding. Several types have content at
 //! one place only after concurrent writes (a type conflict).
 //! A function that concerns all stores names each field, so it does not compile until it knows a new data type.
-//! Invariant: a store disappears with its last dot. A counter stays until its cells are purged (`forgetting`).
+//! Invariant: a store disappears with its last dot. A counter stays until its cells are purged (`gc`).
 
 use crate::causality::{Context, Dot};
 use crate::id::Actor;

@@ -32,14 +32,14 @@ use crate::object::{Object, Path};
 use crate::sorted::SortedMap;
 use crate::time::{Hlc, WallTime};
 
-/// Greatest depth of nested maps that can be encoded and decoded. `admit` allows far less.
+/// Greatest depth of nested maps that can be encoded and decoded. `validate` allows far less.
 pub const DEPTH_MAX: usize = 16;
 /// Most parts (elements, fields, dots, cells) in the content of a client's delta. One operation makes fewer
 /// than ten; the rest is a margin for clients that merge several operations into one delta.
 pub const DELTA_PARTS_MAX: usize = 4 << 10;
 /// Most places from which a client's delta says that something is gone. One operation names one.
 const DELTA_PLACES_MAX: usize = 1;
-/// Most fields in the path of that place. `admit` allows far fewer, with a clearer error.
+/// Most fields in the path of that place. `validate` allows far fewer, with a clearer error.
 const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
 /// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs that empties
 /// an object of the greatest size.

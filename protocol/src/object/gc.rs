@@ -1,8 +1,8 @@
 //! Tombstone garbage collection: drops what an object remembers of actors that have ended.
 //!
-//! Shape: `forget` raises the floor of the context, which replaces the entries of the ended actors, and sums their counter
-//! cells. The result is an ordinary state of the object. It claims to have all writes of these actors, so a merge with it
-//! removes those that it lacks.
+//! Shape: `purge` raises the floor of the context, which replaces the entries of the ended actors, and sums their
+//! counter cells. The result is an ordinary state of the object. It claims to have all writes of these actors, so a
+//! merge with it removes those that it lacks.
 //! Source: docs/design/tombstone-gc.md#floors.
 //! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may purge them.
 
@@ -19,7 +19,7 @@ use crate::time::Day;
 
 /// What becomes of a row when the actors that have ended by some day are purged.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Forgotten {
+pub enum Purged {
     /// Too little would be gained to write the row again.
     Unchanged,
     /// This object replaces it.
@@ -30,7 +30,7 @@ pub enum Forgotten {
 
 impl Object {
     /// Purges the actors that have ended by `horizon`.
-    pub fn forget(&mut self, horizon: Day) {
+    pub fn purge(&mut self, horizon: Day) {
         if horizon <= self.context.floor() {
             return;
         }
@@ -38,23 +38,23 @@ impl Object {
         drop_emptied(&mut self.body, &mut join, horizon);
         self.weight = join.finish(self.weight);
         if self.has_ended_cells(horizon) {
-            self.change_counters(&Body::default(), &|counter, _| counter.forgotten(horizon));
+            self.change_counters(&Body::default(), &|counter, _| counter.purged(horizon));
         }
         self.context.raise(horizon);
         self.gone.settle(&self.context);
     }
 
-    /// Returns what `forget` makes of this object's row. A key that only one actor has written stays as it is.
+    /// Returns what `purge` makes of this object's row. A key that only one actor has written stays as it is.
     #[must_use]
-    pub fn forgotten(mut self, horizon: Day) -> Forgotten {
+    pub fn purged(mut self, horizon: Day) -> Purged {
         let weight = self.weight();
-        self.forget(horizon);
+        self.purge(horizon);
         if self.body.is_empty() && self.gone.is_empty() && self.context.after(horizon).is_empty() {
-            Forgotten::Gone
+            Purged::Gone
         } else if self.weight() + CONTEXT_RANGE_WEIGHT < weight {
-            Forgotten::Smaller(Box::new(self))
+            Purged::Smaller(Box::new(self))
         } else {
-            Forgotten::Unchanged
+            Purged::Unchanged
         }
     }
 
@@ -63,12 +63,12 @@ impl Object {
     pub fn is_gone_at(&self, horizon: Day) -> bool {
         let has_ended = || self.context.actors().all(|actor| actor.has_ended_by(horizon));
         let shows_nothing = || self.is_vacant() || self.is_emptied();
-        !horizon.is_none() && has_ended() && shows_nothing() && self.clone().forgotten(horizon) == Forgotten::Gone
+        !horizon.is_none() && has_ended() && shows_nothing() && self.clone().purged(horizon) == Purged::Gone
     }
 
     /// Returns whether a replica that holds `other` lacks this object only because nothing is left of it at `horizon`.
     #[must_use]
-    pub fn is_forgotten_by(&self, other: &Self, horizon: Day) -> bool {
+    pub fn is_purged_by(&self, other: &Self, horizon: Day) -> bool {
         other.context.is_empty() && self.is_gone_at(horizon)
     }
 
@@ -100,7 +100,7 @@ impl Object {
 
     /// Removes from a client's copy the content of ended actors that `current`, the response of a read quorum, does not
     /// know. The replicas have purged its removal.
-    pub fn drop_forgotten(&mut self, current: &Self, horizon: Day) {
+    pub fn drop_purged(&mut self, current: &Self, horizon: Day) {
         if horizon.is_none() {
             return;
         }
@@ -240,7 +240,7 @@ mod tests {
         let add = |day| bind(&Operation::CounterAdd { by: 5 }, &mint(day, total), &Object::default()).unwrap();
         let whole = merge(&add(2), &add(3));
         let mut summed = whole.clone();
-        summed.forget(Day(3));
+        summed.purge(Day(3));
         (whole, summed)
     }
 
@@ -263,21 +263,21 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_its_sum_if_an_answer_still_has_the_single_cells() {
+    fn a_copy_keeps_its_sum_if_a_response_still_has_the_single_cells() {
         let (whole, mut copy) = counter();
-        copy.drop_forgotten(&whole, Day(3));
+        copy.drop_purged(&whole, Day(3));
         assert_eq!(view(&merge(&copy, &whole)), View::Counter(10));
-        copy.drop_forgotten(&Object::default(), Day(3));
+        copy.drop_purged(&Object::default(), Day(3));
         assert_eq!(view(&copy), View::Absent);
     }
 
     #[test]
-    fn a_copy_drops_its_sum_if_an_answer_has_only_a_late_reset_of_a_part() {
+    fn a_copy_drops_its_sum_if_a_response_has_only_a_late_reset_of_a_part() {
         let total = Totals::default().plus(5);
         let part = bind(&Operation::CounterAdd { by: 5 }, &mint(2, total), &Object::default()).unwrap();
         let late = bind(&Operation::CounterReset, &mint(20, None), &part).unwrap();
         let (_, mut copy) = counter();
-        copy.drop_forgotten(&late, Day(15));
+        copy.drop_purged(&late, Day(15));
         assert_eq!(view(&merge(&copy, &late)), View::Absent);
     }
 

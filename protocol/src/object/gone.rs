@@ -104,20 +104,20 @@ impl Gone {
     /// `NAMES_BYTES_MAX`.
     fn settle_within(&mut self, seen: &Context, splits_max: usize) {
         self.has_unsplit = false;
-        let (mut room, mut names_room) = (Some(RANGES_MAX), NAMES_BYTES_MAX);
+        let (mut capacity, mut names_capacity) = (Some(RANGES_MAX), NAMES_BYTES_MAX);
         self.spots.retain(|spot, context| {
-            room = room.and_then(|room| {
-                match context.minus_within(seen, &mut splits_max.min(room)) {
+            capacity = capacity.and_then(|capacity| {
+                match context.minus_within(seen, &mut splits_max.min(capacity)) {
                     Some(unseen) => *context = unseen,
-                    None if splits_max < room => self.has_unsplit = true,
+                    None if splits_max < capacity => self.has_unsplit = true,
                     None => return None,
                 }
                 if !context.is_empty() {
-                    names_room = names_room.checked_sub(spot.names_bytes())?;
+                    names_capacity = names_capacity.checked_sub(spot.names_bytes())?;
                 }
-                room.checked_sub(context.ranges_count())
+                capacity.checked_sub(context.ranges_count())
             });
-            room.is_some() && !context.is_empty()
+            capacity.is_some() && !context.is_empty()
         });
         self.weight = self.iter().map(|(spot, context)| spot.weight(context)).sum();
         self.ranges_count = self.iter().map(|(_, context)| context.ranges_count()).sum();
@@ -270,7 +270,7 @@ mod tests {
     use crate::object::Object;
 
     #[test]
-    fn long_removals_cannot_grow_an_object_without_end_at_a_replica_that_has_missed_a_write() {
+    fn large_removals_cannot_grow_an_object_without_end_at_a_replica_that_has_missed_a_write() {
         let (mut object, mut missed) = (Object::default(), Context::default());
         missed.insert_range(Actor(1), 0, 1);
         for number in 0..20 {

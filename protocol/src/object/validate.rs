@@ -71,7 +71,7 @@ impl Limits {
 /// operations that make it smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum AdmitError {
+pub enum ValidationError {
     /// The place has live content of another type. Delete that first.
     #[error("wrong type: this is a {live}, not a {wanted}")]
     WrongType {
@@ -150,9 +150,9 @@ pub enum AdmitError {
 ///
 /// # Errors
 /// The first limit that it breaks.
-pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), AdmitError> {
-    let admission = Admission { seen: &current.context, delta, limits, wall };
-    admit_splits(current, delta, limits)?;
+pub fn validate(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), ValidationError> {
+    let admission = Validation { seen: &current.context, delta, limits, wall };
+    validate_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
@@ -165,27 +165,27 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
     // Content that this replica has removed already is new at a replica that has missed its dot.
     let one_write = limits.value_bytes_max.saturating_add(PATH_WEIGHT_MAX);
     if delta.weight > limit(limits.object_bytes_max, true).max(current.weight).max(one_write) {
-        return Err(AdmitError::ObjectTooLarge { bytes: delta.weight, bytes_max: limits.object_bytes_max });
+        return Err(ValidationError::ObjectTooLarge { bytes: delta.weight, bytes_max: limits.object_bytes_max });
     }
     // The outline cannot tell what such a delta frees, so it must fit beside the object.
     let bytes = current.weight() + delta.weight();
     if bytes > limit(limits.object_bytes_max, true) && current.is_reshaped_by(delta) {
-        return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
+        return Err(ValidationError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
     let adds = TypeTag::ALL.into_iter().any(|tag| admission.adds(tag, &current.body, &delta.body))
         || replaces_value(&current.body, &delta.body);
-    admit_joined(current, delta, limits, adds)
+    validate_joined(current, delta, limits, adds)
 }
 
 /// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen, and a merge would not show that.
 /// But each replica has to read all its ranges, and the response to the write would seal them.
-fn admit_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
+fn validate_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<(), ValidationError> {
     let count =
         delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>() + delta.context.all_gaps_count();
     // The client may have read the object with gaps that are closed by now.
     let closed_max = limits.gaps_max.saturating_mul(2 * OBJECT_GAPS_FACTOR).max(CLOSED_GAPS_MIN);
     let count_max = current.context.all_gaps_count().saturating_add(closed_max);
-    if count > count_max { Err(AdmitError::TooManyGaps { count, count_max }) } else { Ok(()) }
+    if count > count_max { Err(ValidationError::TooManyGaps { count, count_max }) } else { Ok(()) }
 }
 
 /// Returns whether the delta reuses the dot of a live value, here or below, for a greater value. A merge keeps that one.
@@ -195,10 +195,10 @@ fn replaces_value(current: &Body, delta: &Body) -> bool {
 }
 
 /// Checks what a merge would make of the object. `adds` says whether the delta brings new content.
-fn admit_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool) -> Result<(), AdmitError> {
+fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool) -> Result<(), ValidationError> {
     // Finding the removed content can cost as much as the object holds. A delta that is refused can be sent again and
     // again, so the other checks come first.
-    admit_history(current, delta, &current.history_with(delta), limits, true)?;
+    validate_history(current, delta, &current.history_with(delta), limits, true)?;
 
     let joined = current.outline_with(delta);
     let cells =
@@ -211,9 +211,9 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool) -
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
     let grows = bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight();
     if grows || (adds && bytes > limit(limits.object_bytes_max, true)) {
-        return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
+        return Err(ValidationError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
-    if removes { Ok(()) } else { admit_history(current, delta, &joined, limits, false) }
+    if removes { Ok(()) } else { validate_history(current, delta, &joined, limits, false) }
 }
 
 /// Returns a limit, with the reserve for a delta that `removes` content.
@@ -222,13 +222,13 @@ const fn limit(max: usize, removes: bool) -> usize {
 }
 
 /// Checks the context and the waiting removals of `joined`, which has those parts of the merge that `delta` changes.
-fn admit_history(
+fn validate_history(
     current: &Object,
     delta: &Object,
     joined: &Object,
     limits: &Limits,
     removes: bool,
-) -> Result<(), AdmitError> {
+) -> Result<(), ValidationError> {
     let with_reserve = |max| limit(max, removes);
     let known = current.context.of_actors(joined.context.actors());
 
@@ -238,7 +238,7 @@ fn admit_history(
     let bytes_max = limits.object_bytes_max / GONE_DIVISOR;
     let adds = || !joined.gone.unknown_to(&current.gone).is_empty();
     if (bytes > with_reserve(bytes_max) && bytes > before) || (bytes > limit(bytes_max, true) && adds()) {
-        return Err(AdmitError::TooManyRemovals { bytes, bytes_max });
+        return Err(ValidationError::TooManyRemovals { bytes, bytes_max });
     }
 
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
@@ -247,7 +247,7 @@ fn admit_history(
     if added > 0 && current.context.ranges_count() + added > sessions_max {
         let count = sessions(&current.context) + added;
         if count > sessions_max {
-            return Err(AdmitError::TooManySessions { count, count_max: limits.session_actors_max });
+            return Err(ValidationError::TooManySessions { count, count_max: limits.session_actors_max });
         }
     }
 
@@ -258,7 +258,7 @@ fn admit_history(
         let count_max = if is_crowded && actor.is_session() { CROWDED_GAPS_MAX } else { limits.gaps_max };
         let count = joined.context.gaps_count(actor);
         if count > with_reserve(count_max) && (count > known.gaps_count(actor) || opens_gap(&known, delta, actor)) {
-            return Err(AdmitError::TooManyGaps { count, count_max });
+            return Err(ValidationError::TooManyGaps { count, count_max });
         }
     }
     Ok(())
@@ -272,11 +272,11 @@ fn opens_gap(known: &Context, delta: &Object, actor: Actor) -> bool {
 }
 
 /// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays usable.
-fn admit_path(bytes: usize) -> Result<(), AdmitError> {
-    if bytes > PATH_BYTES_MAX { Err(AdmitError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX }) } else { Ok(()) }
+fn validate_path(bytes: usize) -> Result<(), ValidationError> {
+    if bytes > PATH_BYTES_MAX { Err(ValidationError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX }) } else { Ok(()) }
 }
 
-struct Admission<'a> {
+struct Validation<'a> {
     /// The current object's context. Content of the delta under these dots is not new.
     seen: &'a Context,
     delta: &'a Object,
@@ -285,9 +285,9 @@ struct Admission<'a> {
     wall: WallTime,
 }
 
-impl<'a> Admission<'a> {
+impl<'a> Validation<'a> {
     /// Checks the places of the removals. Another replica may have to keep one that this object need not keep.
-    fn gone(&self, current: &Body) -> Result<(), AdmitError> {
+    fn gone(&self, current: &Body) -> Result<(), ValidationError> {
         for (spot, context) in self.delta.gone.iter() {
             let here = current.at(&spot.path);
             if let Part::Element(element) = &spot.part
@@ -300,23 +300,23 @@ impl<'a> Admission<'a> {
             }
             if !self.seen.covers_all(context) && here.is_none() {
                 if spot.path.len() > DEPTH_MAX {
-                    return Err(AdmitError::TooDeep { depth: spot.path.len(), depth_max: DEPTH_MAX });
+                    return Err(ValidationError::TooDeep { depth: spot.path.len(), depth_max: DEPTH_MAX });
                 }
-                admit_path(spot.path.iter().map(String::len).sum())?;
+                validate_path(spot.path.iter().map(String::len).sum())?;
             }
         }
         Ok(())
     }
 
     /// Checks the place to which `path` leads, and all below it.
-    fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), AdmitError> {
+    fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), ValidationError> {
         for wanted in TypeTag::ALL.into_iter().filter(|tag| self.adds(*tag, current, delta)) {
             if wanted == TypeTag::Map && path.len() >= self.limits.map_depth_max {
-                return Err(AdmitError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
+                return Err(ValidationError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
             }
             for live in TypeTag::ALL.into_iter().filter(|tag| *tag != wanted) {
                 if self.outlives(live, current, delta, path) {
-                    return Err(AdmitError::WrongType { live, wanted });
+                    return Err(ValidationError::WrongType { live, wanted });
                 }
             }
         }
@@ -329,7 +329,7 @@ impl<'a> Admission<'a> {
             self.bytes(field.len())?;
             path.push(field);
             if current.map.get(field).is_none() {
-                admit_path(path.iter().map(|field| field.len()).sum())?;
+                validate_path(path.iter().map(|field| field.len()).sum())?;
             }
             self.body(current.map.get(field).unwrap_or(&absent), inner, path)?;
             path.pop();
@@ -384,24 +384,24 @@ impl<'a> Admission<'a> {
         store.dots().any(|dot| !self.seen.covers(dot))
     }
 
-    fn values(&self, delta: &Body) -> Result<(), AdmitError> {
+    fn values(&self, delta: &Body) -> Result<(), ValidationError> {
         let Body { register, flag: _, set, counter: _, map: _ } = delta;
         register.iter().try_for_each(|(_, entry)| {
             self.bytes(entry.value.bytes.len())?;
-            let too_deep = |depth| Err(AdmitError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
+            let too_deep = |depth| Err(ValidationError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
         set.iter().try_for_each(|(element, _)| self.bytes(element.bytes_count()))
     }
 
-    fn bytes(&self, bytes: usize) -> Result<(), AdmitError> {
+    fn bytes(&self, bytes: usize) -> Result<(), ValidationError> {
         let bytes_max = self.limits.value_bytes_max;
-        if bytes > bytes_max { Err(AdmitError::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
+        if bytes > bytes_max { Err(ValidationError::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
     /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones,
     /// too.
-    fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), AdmitError> {
+    fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), ValidationError> {
         let added = delta.register.iter().filter(|(dot, _)| !self.seen.covers(*dot)).count();
         if added == 0 || current.register.len() + added <= self.limits.siblings_max {
             return Ok(());
@@ -415,7 +415,7 @@ impl<'a> Admission<'a> {
         for ((before, kept), count_max) in [(shown, count_max), (all, count_max * EXPIRED_FACTOR)] {
             let count = kept + added;
             if count > count_max && (count > before || count > count_max * SIBLINGS_EXCHANGE_FACTOR) {
-                return Err(AdmitError::TooManySiblings { count, count_max });
+                return Err(ValidationError::TooManySiblings { count, count_max });
             }
         }
         Ok(())
@@ -490,12 +490,12 @@ mod tests {
         state
     }
 
-    fn check(state: &Object, operation: &Operation) -> Result<(), AdmitError> {
+    fn check(state: &Object, operation: &Operation) -> Result<(), ValidationError> {
         check_at(state, operation, WallTime(0))
     }
 
-    fn check_at(state: &Object, operation: &Operation, wall: WallTime) -> Result<(), AdmitError> {
-        admit(state, &delta(2, 1, operation, state), &Limits::default(), wall)
+    fn check_at(state: &Object, operation: &Operation, wall: WallTime) -> Result<(), ValidationError> {
+        validate(state, &delta(2, 1, operation, state), &Limits::default(), wall)
     }
 
     fn sibling(byte: &str) -> Operation {
@@ -511,20 +511,23 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_of_a_long_element_that_is_absent_is_refused() {
+    fn a_removal_of_a_large_element_that_is_absent_is_refused() {
         let (set, text) = (state(&[element(1)]), "e".repeat(Limits::default().value_bytes_max + 1));
         let removal = Operation::SetRemove { element: Element::Text(text.clone()) };
-        assert!(matches!(check(&set, &removal), Err(AdmitError::ValueTooLarge { .. })));
+        assert!(matches!(check(&set, &removal), Err(ValidationError::ValueTooLarge { .. })));
         assert_eq!(check(&state(&[element(text.len())]), &removal), Ok(()));
     }
 
     #[test]
     fn a_delta_above_the_limit_is_refused_even_if_its_content_was_removed() {
         let limits = Limits { object_bytes_max: 1_000, value_bytes_max: 1_000, ..Limits::default() };
-        let long = state(&(900..1_000).map(element).collect::<Vec<_>>());
-        let emptied = Object::of_context(long.context.clone());
-        assert!(matches!(admit(&emptied, &long, &limits, WallTime(0)), Err(AdmitError::ObjectTooLarge { .. })));
-        assert_eq!(admit(&long, &long, &limits, WallTime(0)), Ok(()));
+        let large = state(&(900..1_000).map(element).collect::<Vec<_>>());
+        let emptied = Object::of_context(large.context.clone());
+        assert!(matches!(
+            validate(&emptied, &large, &limits, WallTime(0)),
+            Err(ValidationError::ObjectTooLarge { .. })
+        ));
+        assert_eq!(validate(&large, &large, &limits, WallTime(0)), Ok(()));
     }
 
     #[test]
@@ -532,7 +535,7 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
-        let wrong = Err(AdmitError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
+        let wrong = Err(ValidationError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
         assert_eq!(check(&set, &add), wrong);
         assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong);
         assert!(check(&set, &add_in_field).is_err());
@@ -548,12 +551,12 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_operation_is_admitted_even_if_its_place_has_another_type_now() {
+    fn a_repeated_operation_passes_validation_even_if_its_place_has_another_type_now() {
         let first = delta(1, 1, &sibling("1"), &Object::default());
         let mut state = first.clone();
         state.merge_into(&delta(1, 2, &Operation::Delete, &state));
         state.merge_into(&delta(1, 3, &element(1), &state));
-        assert_eq!(admit(&state, &first, &Limits::default(), WallTime(0)), Ok(()));
+        assert_eq!(validate(&state, &first, &Limits::default(), WallTime(0)), Ok(()));
     }
 
     #[test]
@@ -564,20 +567,20 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         for (there, operation) in [(until(100), add.clone()), (field(until(100)), field(add.clone()))] {
             let register = state(std::slice::from_ref(&there));
-            assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(AdmitError::WrongType { .. })));
+            assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(ValidationError::WrongType { .. })));
             assert_eq!(check_at(&register, &operation, WallTime(100)), Ok(()));
         }
 
         let field_of_a_map = field(add.clone());
         assert_eq!(check_at(&state(&[until(100)]), &field_of_a_map, WallTime(100)), Ok(()));
         let one_lives = state(&[until(100), until(101)]);
-        assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(AdmitError::WrongType { .. })));
+        assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(ValidationError::WrongType { .. })));
 
         let full = state(&(0..64).map(|_| until(100)).collect::<Vec<_>>());
-        assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(AdmitError::TooManySiblings { .. })));
+        assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(ValidationError::TooManySiblings { .. })));
         assert_eq!(check_at(&full, &until(200), WallTime(100)), Ok(()));
         let many = state(&(0..1_024).map(|_| until(100)).collect::<Vec<_>>());
-        let refused = Err(AdmitError::TooManySiblings { count: 1_025, count_max: 1_024 });
+        let refused = Err(ValidationError::TooManySiblings { count: 1_025, count_max: 1_024 });
         assert_eq!(check_at(&many, &until(200), WallTime(100)), refused);
         assert_eq!(check_at(&many, &Operation::Replace { value: Value::json("1") }, WallTime(100)), Ok(()));
     }
@@ -597,17 +600,17 @@ mod tests {
     fn values_and_siblings_and_depth_have_limits() {
         let limits = Limits::default();
         let large = "v".repeat(limits.value_bytes_max + 1);
-        assert!(matches!(check(&Object::default(), &sibling(&large)), Err(AdmitError::ValueTooLarge { .. })));
-        assert!(matches!(check(&Object::default(), &element(large.len())), Err(AdmitError::ValueTooLarge { .. })));
+        assert!(matches!(check(&Object::default(), &sibling(&large)), Err(ValidationError::ValueTooLarge { .. })));
+        assert!(matches!(check(&Object::default(), &element(large.len())), Err(ValidationError::ValueTooLarge { .. })));
         let full = state(&(0..64).map(|n| sibling(&n.to_string())).collect::<Vec<_>>());
-        assert_eq!(check(&full, &sibling("x")), Err(AdmitError::TooManySiblings { count: 65, count_max: 64 }));
+        assert_eq!(check(&full, &sibling("x")), Err(ValidationError::TooManySiblings { count: 65, count_max: 64 }));
         assert_eq!(check(&full, &Operation::Replace { value: Value::json("x") }), Ok(()));
         let nested = |depth| (0..depth).fold(Operation::Enable, |inner, _| field(inner));
         assert_eq!(check(&Object::default(), &nested(8)), Ok(()));
-        assert_eq!(check(&Object::default(), &nested(9)), Err(AdmitError::TooDeep { depth: 9, depth_max: 8 }));
+        assert_eq!(check(&Object::default(), &nested(9)), Err(ValidationError::TooDeep { depth: 9, depth_max: 8 }));
         let list = |depth: usize| sibling(&["[".repeat(depth), "]".repeat(depth)].concat());
         assert_eq!(check(&Object::default(), &field(list(128))), Ok(()));
-        let refused = Err(AdmitError::TooDeep { depth: 129, depth_max: 128 });
+        let refused = Err(ValidationError::TooDeep { depth: 129, depth_max: 128 });
         assert_eq!(check(&Object::default(), &list(129)), refused);
         assert_eq!(check(&Object::default(), &field(list(129))), refused);
     }
@@ -636,7 +639,7 @@ mod tests {
     #[test]
     fn an_object_over_its_limits_takes_what_shrinks_it() {
         let full = state(&(0..5).map(|n| element((1 << 20) - n)).collect::<Vec<_>>());
-        assert!(matches!(check(&full, &element(1)), Err(AdmitError::ObjectTooLarge { .. })));
+        assert!(matches!(check(&full, &element(1)), Err(ValidationError::ObjectTooLarge { .. })));
         let remove = Operation::SetRemove { element: Element::Text("e".repeat(1 << 20)) };
         assert_eq!(check(&full, &remove), Ok(()));
         assert_eq!(check(&full, &Operation::SetClear), Ok(()));
@@ -647,11 +650,12 @@ mod tests {
     fn grow_concurrently(mut object: Object, limits: &Limits, next: impl Fn(&Object, u64) -> Object) -> Object {
         for round in 1..1_000 {
             let deltas = (0..3).map(|replica| next(&object, 3 * round + replica));
-            let admitted: Vec<_> = deltas.filter(|delta| admit(&object, delta, limits, WallTime(0)).is_ok()).collect();
-            if admitted.is_empty() {
+            let validated: Vec<_> =
+                deltas.filter(|delta| validate(&object, delta, limits, WallTime(0)).is_ok()).collect();
+            if validated.is_empty() {
                 return object;
             }
-            admitted.iter().for_each(|delta| object.merge_into(delta));
+            validated.iter().for_each(|delta| object.merge_into(delta));
         }
         panic!("the object grows without end");
     }
@@ -662,7 +666,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_admit_exchanges_at_the_same_time_cannot_grow_an_object_without_end() {
+    fn replicas_that_validate_swaps_at_the_same_time_cannot_grow_an_object_without_end() {
         let limits = Limits { object_bytes_max: 64 << 10, siblings_max: 4, gaps_max: 4, ..Limits::default() };
         let nothing = Object::default();
 
@@ -670,7 +674,7 @@ mod tests {
             exchange(object, delta(n, 1, &element(10_000 - n as usize), &nothing))
         });
         assert!(set.weight() < 2 * limits.object_bytes_max);
-        assert_eq!(admit(&set, &delta(2, 1, &Operation::SetClear, &set), &limits, WallTime(0)), Ok(()));
+        assert_eq!(validate(&set, &delta(2, 1, &Operation::SetClear, &set), &limits, WallTime(0)), Ok(()));
 
         let register = grow_concurrently(state(&[sibling("1")]), &limits, |object, n| {
             exchange(object, delta(n, 1, &sibling("1"), &nothing))
@@ -714,7 +718,7 @@ mod tests {
         let grown = grow_concurrently(object, &limits, |object, n| exchange(object, write(n - 1, 10_000)));
         assert!(grown.weight() < 2 * limits.object_bytes_max);
         let last = grown.body.dots().next().unwrap();
-        assert_eq!(admit(&grown, &write(last.n, 10_000), &limits, WallTime(0)), Ok(()), "a repeat adds nothing");
+        assert_eq!(validate(&grown, &write(last.n, 10_000), &limits, WallTime(0)), Ok(()), "a repeat adds nothing");
     }
 
     #[test]
@@ -733,7 +737,7 @@ mod tests {
             let parts = [reset(day, day + 1), reset(day, 1_000), reset(day - 1, day)];
             let delta = parts.iter().fold(Object::default(), |all, part| merge(&all, part));
             let delta = Object::new(Context::of_floor(Day(day)), delta.body);
-            if admit(&object, &delta, &limits, WallTime(0)).is_ok() {
+            if validate(&object, &delta, &limits, WallTime(0)).is_ok() {
                 object.merge_into(&delta);
             }
         }
@@ -741,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_removals_cannot_be_exchanged_for_more_of_them_without_end() {
+    fn waiting_removals_cannot_be_swapped_for_more_of_them_without_end() {
         let limits = Limits { object_bytes_max: 64 << 10, ..Limits::default() };
         let actor = Actor::session(20_000, 1);
         let removal = |n: u64| {
@@ -767,7 +771,7 @@ mod tests {
         for session in 10..10 + 4_096 {
             many.merge_into(&delta(session, 1, &Operation::Enable, &many));
         }
-        let refused = Err(AdmitError::TooManySessions { count: 4_097, count_max: 4_096 });
+        let refused = Err(ValidationError::TooManySessions { count: 4_097, count_max: 4_096 });
         assert_eq!(check(&many, &Operation::Enable), refused);
         assert_eq!(check(&many, &Operation::Disable), Ok(()));
         many.merge_into(&delta(10, 2, &Operation::Disable, &many));
@@ -776,12 +780,12 @@ mod tests {
         let gapped = |n: u64| delta(2, 2 * n, &Operation::Enable, &Object::default());
         let mut object = Object::default();
         for n in 1..=64 {
-            assert_eq!(admit(&object, &gapped(n), &Limits::default(), WallTime(0)), Ok(()));
+            assert_eq!(validate(&object, &gapped(n), &Limits::default(), WallTime(0)), Ok(()));
             object.merge_into(&gapped(n));
         }
-        let refused = Err(AdmitError::TooManyGaps { count: 65, count_max: 64 });
-        assert_eq!(admit(&object, &gapped(65), &Limits::default(), WallTime(0)), refused);
-        assert_eq!(admit(&object, &gapped(64), &Limits::default(), WallTime(0)), Ok(()));
+        let refused = Err(ValidationError::TooManyGaps { count: 65, count_max: 64 });
+        assert_eq!(validate(&object, &gapped(65), &Limits::default(), WallTime(0)), refused);
+        assert_eq!(validate(&object, &gapped(64), &Limits::default(), WallTime(0)), Ok(()));
     }
 
     #[test]
@@ -791,7 +795,7 @@ mod tests {
         for n in 0..15 {
             let remove = Operation::SetRemove { element: Element::Text("e".repeat(n)) };
             let removal = delta(10 + n as u64, 1, &remove, &object);
-            if admit(&object, &removal, &limits, WallTime(0)).is_ok() {
+            if validate(&object, &removal, &limits, WallTime(0)).is_ok() {
                 object.merge_into(&removal);
             }
         }
@@ -800,7 +804,7 @@ mod tests {
         let mint =
             Mint { dot: Dot { actor: Actor::incarnation(7), n: 1 }, prev: 0, hlc: object.hlc_max(), total: None };
         let delete = bind(&Operation::Delete, &mint, &object).unwrap();
-        assert_eq!(admit(&object, &delete, &limits, WallTime(0)), Ok(()));
+        assert_eq!(validate(&object, &delete, &limits, WallTime(0)), Ok(()));
     }
 
     #[test]
@@ -808,11 +812,11 @@ mod tests {
         let write =
             |bytes| field(Operation::MapUpdate { field: "n".repeat(bytes), operation: Box::new(Operation::Enable) });
         let remove = field(Operation::MapRemove { field: "n".repeat(4_096) });
-        let refused = Err(AdmitError::PathTooLong { bytes: 4_097, bytes_max: 4_096 });
+        let refused = Err(ValidationError::PathTooLong { bytes: 4_097, bytes_max: 4_096 });
         let (empty, stored) = (Object::default(), state(&[write(4_096)]));
         assert_eq!(check(&empty, &write(4_095)), Ok(()));
         assert_eq!(check(&empty, &write(4_096)), refused);
-        assert_eq!(admit(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);
+        assert_eq!(validate(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);
         assert_eq!(check(&stored, &write(4_096)), Ok(()));
         assert_eq!(check(&stored, &remove), Ok(()));
     }
@@ -828,30 +832,30 @@ mod tests {
         let mut seen = Context::default();
         seen.insert_range(Actor::session(20_000, 1), 0, 1 << 30);
         let object = Object::of_context(seen);
-        let refused = Err(AdmitError::TooManyGaps { count: 4_097, count_max: 4_096 });
+        let refused = Err(ValidationError::TooManyGaps { count: 4_097, count_max: 4_096 });
 
         let split = |count| with_gaps(Object::default(), 1, count);
-        assert_eq!(admit(&object, &split(4_096), &Limits::default(), WallTime(0)), Ok(()));
-        assert_eq!(admit(&object, &split(4_097), &Limits::default(), WallTime(0)), refused);
+        assert_eq!(validate(&object, &split(4_096), &Limits::default(), WallTime(0)), Ok(()));
+        assert_eq!(validate(&object, &split(4_097), &Limits::default(), WallTime(0)), refused);
         let clear = delta(2, 1, &Operation::SetClear, &split(4_097));
-        assert_eq!(admit(&object, &clear, &Limits::default(), WallTime(0)), refused);
+        assert_eq!(validate(&object, &clear, &Limits::default(), WallTime(0)), refused);
     }
 
     #[test]
-    fn a_shorter_value_does_not_pay_for_gaps() {
+    fn a_smaller_value_does_not_pay_for_gaps() {
         let object = state(&[sibling(&"1".repeat(10_000))]);
         let shorter = delta(2, 1, &Operation::Replace { value: Value::json("1") }, &object);
-        let with = |count| admit(&object, &with_gaps(shorter.clone(), 2, count), &Limits::default(), WallTime(0));
+        let with = |count| validate(&object, &with_gaps(shorter.clone(), 2, count), &Limits::default(), WallTime(0));
         assert_eq!(with(80), Ok(()));
-        assert_eq!(with(81), Err(AdmitError::TooManyGaps { count: 81, count_max: 64 }));
+        assert_eq!(with(81), Err(ValidationError::TooManyGaps { count: 81, count_max: 64 }));
     }
 
     #[test]
     fn an_object_with_many_gaps_takes_one_gap_of_each_further_session() {
         let object = (10..42).fold(Object::default(), |object, session| with_gaps(object, session, 64));
-        let with = |count| admit(&object, &with_gaps(Object::default(), 2, count), &Limits::default(), WallTime(0));
+        let with = |count| validate(&object, &with_gaps(Object::default(), 2, count), &Limits::default(), WallTime(0));
         assert_eq!(with(1), Ok(()));
-        assert_eq!(with(2), Err(AdmitError::TooManyGaps { count: 2, count_max: 1 }));
+        assert_eq!(with(2), Err(ValidationError::TooManyGaps { count: 2, count_max: 1 }));
     }
 
     #[test]
@@ -861,8 +865,8 @@ mod tests {
         for n in 1..=5 {
             let remove = Operation::SetRemove { element: Element::Text(n.to_string().repeat(1 << 20)) };
             let removal = delta(3, n, &remove, &missing);
-            let verdict = admit(&object, &removal, &Limits::default(), WallTime(0));
-            assert_eq!(matches!(verdict, Err(AdmitError::TooManyRemovals { .. })), n > 1);
+            let verdict = validate(&object, &removal, &Limits::default(), WallTime(0));
+            assert_eq!(matches!(verdict, Err(ValidationError::TooManyRemovals { .. })), n > 1);
             object.merge_into(&removal);
         }
         assert_eq!(check(&object, &sibling("1")), Ok(()));
@@ -873,7 +877,7 @@ mod tests {
     fn a_new_session_can_delete_a_full_object_of_counters() {
         let full = state(&[field(Operation::CounterAdd { by: 1 })]);
         let limits = Limits { object_bytes_max: full.weight(), session_actors_max: 1, ..Limits::default() };
-        assert_eq!(admit(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)), Ok(()));
+        assert_eq!(validate(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)), Ok(()));
     }
 
     #[test]
@@ -901,7 +905,7 @@ mod tests {
 
         let mut object = Object::default();
         for write in removals.chain(gaps) {
-            if admit(&object, &write, &limits, WallTime(0)).is_ok() {
+            if validate(&object, &write, &limits, WallTime(0)).is_ok() {
                 object.merge_into(&write);
             }
         }
@@ -922,7 +926,7 @@ mod tests {
         let mut whole = row.clone();
         let mut joined = Object::default();
         for write in &writes {
-            assert_eq!(admit(&whole, write, &Limits::default(), WallTime(0)), Ok(()));
+            assert_eq!(validate(&whole, write, &Limits::default(), WallTime(0)), Ok(()));
             whole.merge_into(write);
             joined.merge_into(write);
         }

@@ -15,7 +15,7 @@ use super::register::Entry;
 use super::{ContentType, Object, Value};
 use crate::causality::{Context, Dot};
 use crate::codec;
-use crate::conditional::{Ballot, Epoch, Outcome, Stamp, Standing, Ticket, Version};
+use crate::conditional::{Ballot, Epoch, IdempotencyKey, Outcome, Stamp, Standing, Version};
 use crate::id::Actor;
 use crate::time::{Day, Hlc, WallTime};
 
@@ -42,7 +42,7 @@ pub struct Ledger {
     /// The greatest fencing token with which the key was written.
     pub fence: Version,
     /// The outcome of the latest write of each sequence slot, in the order of the stamps.
-    pub receipts: Vec<Receipt>,
+    pub stored_results: Vec<StoredResult>,
     /// The greatest stamp of all stored results that were dropped.
     pub dropped: Stamp,
 }
@@ -58,9 +58,9 @@ pub struct LeaseTerms {
 
 /// The outcome of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct StoredResult {
     /// The write.
-    pub ticket: Ticket,
+    pub idempotency_key: IdempotencyKey,
     /// See `ConditionalWrite::digest`.
     pub digest: u32,
     /// Its outcome.
@@ -100,7 +100,7 @@ impl Versioned {
     /// Returns the object for a client, which has no stored results.
     #[must_use]
     pub fn shown(&self) -> Object {
-        self.with_ledger(&Ledger { receipts: Vec::new(), ..self.ledger })
+        self.with_ledger(&Ledger { stored_results: Vec::new(), ..self.ledger })
     }
 
     fn with_ledger(&self, ledger: &Ledger) -> Object {
@@ -175,7 +175,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::object::{Conflict, Forgotten, View, merge};
+    use crate::object::{Conflict, Purged, View, merge};
 
     fn state(ballot: u64) -> Versioned {
         let value = (!ballot.is_multiple_of(3)).then(|| Value::json(ballot.to_string()));
@@ -208,10 +208,10 @@ mod tests {
     }
 
     #[test]
-    fn neither_sweeps_nor_forgetting_take_a_ledger_or_a_promise() {
+    fn neither_sweeps_nor_tombstone_gc_take_a_ledger_or_a_promise() {
         for object in [state(10_001).object(), state(10_002).object(), Epoch(3).promise()] {
             assert_eq!(object.expiring(), []);
-            assert_eq!(object.forgotten(Day::LAST), Forgotten::Unchanged);
+            assert_eq!(object.purged(Day::LAST), Purged::Unchanged);
         }
     }
 

@@ -6,7 +6,7 @@ use crate::causality::{Context, Dot};
 use crate::id::Actor;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::{
-    Element, Limits, Mint, Object, Operation, Path, Totals, TypeTag, Value, admit, bind, bind_seen, floors_known,
+    Element, Limits, Mint, Object, Operation, Path, Totals, TypeTag, Value, bind, bind_seen, floors_known, validate,
 };
 use crate::sorted::steps;
 use crate::time::{Day, Hlc, WallTime};
@@ -38,7 +38,7 @@ fn deep() -> Path {
 fn contents(n: u64) -> Vec<(&'static str, Operation)> {
     let element = || Operation::SetAdd { element: Element::Int(n as i64) };
     let field = format!("f{n}");
-    let turns: Path = (0..8).map(|at| format!("{}", n >> at & 1)).collect();
+    let branches: Path = (0..8).map(|at| format!("{}", n >> at & 1)).collect();
     vec![
         ("set", element()),
         ("flag", Operation::Enable),
@@ -49,7 +49,7 @@ fn contents(n: u64) -> Vec<(&'static str, Operation)> {
         ("deep flag", within(&deep(), Operation::Enable)),
         ("deep set", within(&deep(), element())),
         ("deep fields", within(&deep()[..7], in_field(&field, Operation::Enable))),
-        ("deep flags by turns", within(&turns, Operation::Enable)),
+        ("deep flags by turns", within(&branches, Operation::Enable)),
     ]
 }
 
@@ -114,7 +114,7 @@ fn work(object: &Object, delta: &Object, object_bytes_max: usize) -> (u64, u64) 
     let mut copy = object.clone();
     let limits = Limits { object_bytes_max, ..Limits::default() };
     let steps = steps(|| {
-        if admit(&copy, delta, &limits, NOW).is_ok() && floors_known(&copy, delta, Day::NONE) {
+        if validate(&copy, delta, &limits, NOW).is_ok() && floors_known(&copy, delta, Day::NONE) {
             copy.merge_into(delta);
         }
     });
@@ -127,8 +127,8 @@ fn a_delete_that_is_refused_for_its_gaps_does_not_look_at_the_content() {
     let mut context = set.context().clone();
     (1..100).for_each(|n| context.insert(Dot { actor: OTHER, n: 2 * n }));
     let delete = Object::of_context(context);
-    let many = steps(|| assert!(admit(&set, &delete, &Limits::default(), NOW).is_err()));
-    let few = steps(|| assert!(admit(&Object::default(), &delete, &Limits::default(), NOW).is_err()));
+    let many = steps(|| assert!(validate(&set, &delete, &Limits::default(), NOW).is_err()));
+    let few = steps(|| assert!(validate(&Object::default(), &delete, &Limits::default(), NOW).is_err()));
     assert!(many < few + 1_000, "{many} steps instead of {few}");
 }
 
@@ -197,7 +197,7 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
                     .merge_into(&bind(&in_field(&field, removal.clone()), &mint(CLIENT, 2 * n + 1), &written).unwrap());
             }
         }
-        steps(|| assert_eq!(admit(&object, &flag, &Limits::default(), NOW), Ok(())))
+        steps(|| assert_eq!(validate(&object, &flag, &Limits::default(), NOW), Ok(())))
     };
 
     let expired = Operation::AddSibling { value: Value { expires_at: Some(NOW), ..Value::json("1") } };

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Mint, Object, Totals, admit, bind, bind_seen, floors_known, merge};
+use shoal_protocol::object::{Limits, Mint, Object, Totals, bind, bind_seen, floors_known, merge, validate};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::history::{config, history, history_and_parts, shown};
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn an_applied_delta_is_admitted_again(history in history()) {
+    fn an_applied_delta_passes_validation_again(history in history()) {
         let none = Limits {
             value_bytes_max: 1, siblings_max: 0, map_depth_max: 8, object_bytes_max: 0, session_actors_max: 0, gaps_max: 0,
             crowd_sessions_max: 0,
@@ -98,7 +98,7 @@ proptest! {
         let state = history.deltas.iter().fold(Object::default(), |all, made| merge(&all, &made.delta));
         for made in &history.deltas {
             let limits = Limits { value_bytes_max: 8, ..none };
-            prop_assert_eq!(admit(&state, &made.delta, &limits, WallTime(0)), Ok(()));
+            prop_assert_eq!(validate(&state, &made.delta, &limits, WallTime(0)), Ok(()));
         }
     }
 

@@ -22,9 +22,9 @@ struct Request {
 /// One operation of the client: some requests without a response, then one that two replicas acknowledge. At the
 /// end, the request of an earlier operation is repeated.
 #[derive(Clone, Debug)]
-struct Turn {
+struct Step {
     operation: Operation,
-    unanswered: Vec<Request>,
+    lost: Vec<Request>,
     acknowledged: (usize, usize),
     copy: (usize, Request),
 }
@@ -38,7 +38,7 @@ struct World {
 }
 
 impl World {
-    fn ask(&mut self, number: usize, operation: &Operation, request: &Request) {
+    fn send_request(&mut self, number: usize, operation: &Operation, request: &Request) {
         self.requests_count += 1;
         let read = self.replicas.iter().enumerate().filter(|(at, _)| *at != request.unread);
         let found = read.fold(Object::default(), |all, (_, replica)| merge(&all, replica));
@@ -64,29 +64,29 @@ fn request() -> impl Strategy<Value = Request> {
     (0..3_usize, any::<[bool; 3]>(), delay).prop_map(|(unread, reached, delay)| Request { unread, reached, delay })
 }
 
-fn turn() -> impl Strategy<Value = Turn> {
+fn step() -> impl Strategy<Value = Step> {
     (operation(), vec(request(), 0..3), (0..3_usize, 0..3_usize), (0..9_usize, request()))
-        .prop_map(|(operation, unanswered, acknowledged, copy)| Turn { operation, unanswered, acknowledged, copy })
+        .prop_map(|(operation, lost, acknowledged, copy)| Step { operation, lost, acknowledged, copy })
 }
 
 proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn numbered_writes_have_the_same_result_as_if_each_was_sent_once(turns in vec(turn(), 1..10)) {
+    fn numbered_writes_have_the_same_result_as_if_each_was_sent_once(steps in vec(step(), 1..10)) {
         let mut world = World::default();
         let mut once = World::default();
-        for (at, turn) in turns.iter().enumerate() {
+        for (at, step) in steps.iter().enumerate() {
             let number = at + 1;
-            for request in &turn.unanswered {
-                world.ask(number, &turn.operation, request);
+            for request in &step.lost {
+                world.send_request(number, &step.operation, request);
             }
-            let (unread, unreached) = turn.acknowledged;
-            world.ask(number, &turn.operation, &Request { unread, reached: [0, 1, 2].map(|replica| replica != unreached), delay: 0 });
-            once.ask(number, &turn.operation, &Request { unread, reached: [true; 3], delay: 0 });
-            let (back, copy) = &turn.copy;
+            let (unread, unreached) = step.acknowledged;
+            world.send_request(number, &step.operation, &Request { unread, reached: [0, 1, 2].map(|replica| replica != unreached), delay: 0 });
+            once.send_request(number, &step.operation, &Request { unread, reached: [true; 3], delay: 0 });
+            let (back, copy) = &step.copy;
             if let Some(earlier) = at.checked_sub(*back) {
-                world.ask(earlier + 1, &turns[earlier].operation, copy);
+                world.send_request(earlier + 1, &steps[earlier].operation, copy);
             }
         }
         let left = world.on_the_way.iter().map(|(_, _, delta)| delta);

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_client::{Class, Conflict, Counter, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_client::{Conflict, Counter, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
 use shoal_e2e::requests::Outcome;
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
@@ -56,7 +56,7 @@ async fn add_until(counter: Counter, end: Instant) -> Outcome<Vec<Duration>> {
 }
 
 const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Collection,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

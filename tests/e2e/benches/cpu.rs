@@ -6,7 +6,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use shoal_e2e::requests::{Requests, Turn, median};
+use shoal_e2e::requests::{Requests, Workload, median};
 
 /// Parses a table into the name and the numbers of each row.
 fn figures(table: &str) -> Vec<(&str, Vec<f64>)> {
@@ -25,8 +25,8 @@ async fn main() {
     let mut rounds = Vec::new();
     for _ in 0..ROUNDS_COUNT {
         let mut cpu_us = Vec::new();
-        for (turn, count) in [(Turn::Echo, 1_500), (Turn::Put, 150), (Turn::Get, 400)] {
-            cpu_us.push(requests.take(turn, IN_FLIGHT, count).await.unwrap().cpu_us());
+        for (workload, count) in [(Workload::Echo, 1_500), (Workload::Put, 150), (Workload::Get, 400)] {
+            cpu_us.push(requests.take(workload, IN_FLIGHT, count).await.unwrap().cpu_us());
         }
         rounds.push(cpu_us);
     }

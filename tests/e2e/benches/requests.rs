@@ -5,7 +5,7 @@
 //!
 //! Rounds in which each is measured once; ratios are formed inside a round, all results are medians over rounds.
 
-use shoal_e2e::requests::{Outcome, Requests, Spent, Turn, median};
+use shoal_e2e::requests::{Outcome, Requests, Spent, Workload, median};
 
 fn main() -> Outcome<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run())
@@ -20,8 +20,8 @@ async fn run() -> Outcome<()> {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS_COUNT {
             let mut round = Vec::new();
-            for (turn, count) in TURNS {
-                round.push(requests.take(turn, in_flight, count).await?);
+            for (workload, count) in WORKLOADS {
+                round.push(requests.take(workload, in_flight, count).await?);
             }
             rounds.push(round);
         }
@@ -53,7 +53,7 @@ const ECHO: usize = 0;
 const GET: usize = 1;
 const SYNC: usize = 2;
 const PUT: usize = 3;
-const TURNS: [(Turn, u64); 4] =
-    [(Turn::Echo, 500_000), (Turn::Get, 50_000), (Turn::Sync, 100_000), (Turn::Put, 25_000)];
+const WORKLOADS: [(Workload, u64); 4] =
+    [(Workload::Echo, 500_000), (Workload::Get, 50_000), (Workload::Sync, 100_000), (Workload::Put, 25_000)];
 const KEYS_COUNT: u64 = 10_000;
 const ROUNDS_COUNT: usize = 5;

@@ -22,7 +22,7 @@ use std::fmt;
 use std::path::Path;
 
 use futures_util::future::{join_all, join3};
-use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, QuorumMode};
+use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, QuorumMode, ReplicationClass};
 use shoal_sim::cluster::dice::Dice;
 use shoal_sim::cluster::stage::CONSISTENT;
 
@@ -36,7 +36,7 @@ use crate::programs::beside;
 #[derive(Clone, Debug)]
 pub struct Report {
     /// Number of events by name.
-    pub figures: BTreeMap<String, usize>,
+    pub metrics: BTreeMap<String, usize>,
     /// The broken promises.
     pub findings: Vec<String>,
 }
@@ -122,9 +122,9 @@ async fn live_through(
         }
     }))
     .await;
-    let (mut figures, calls) = (work.history().figures(), shared.calls.into_inner().unwrap());
-    calls.endings().for_each(|ending| *figures.entry(ending.into()).or_default() += 1);
-    let report = Report { figures, findings: [work.findings(), calls.findings()].concat() };
+    let (mut metrics, calls) = (work.history().metrics(), shared.calls.into_inner().unwrap());
+    calls.endings().for_each(|ending| *metrics.entry(ending.into()).or_default() += 1);
+    let report = Report { metrics, findings: [work.findings(), calls.findings()].concat() };
     if !report.findings.is_empty() {
         println!("data and logs of the nodes are in {}", servers.keep_files().display());
     }
@@ -153,8 +153,8 @@ async fn until_whole(probes: &[Client], work: &Work) {
 
 /// Checks whether all nodes have recovered. The error names the first condition that does not hold.
 async fn is_whole(probes: &[Client]) -> Result<(), String> {
-    let asked = join_all(probes.iter().map(Client::status)).await;
-    let statuses = asked.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let statuses = join_all(probes.iter().map(Client::status)).await;
+    let statuses = statuses.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
     for viewer in &statuses {
         viewer.serving.clone().map_err(|why| format!("{}: {why}", viewer.name))?;
         for other in &statuses {
@@ -176,7 +176,7 @@ async fn is_whole(probes: &[Client]) -> Result<(), String> {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (what, times) in &self.figures {
+        for (what, times) in &self.metrics {
             writeln!(f, "  {times:>7} {what}")?;
         }
         self.findings.iter().try_for_each(|finding| writeln!(f, "BROKEN {finding}"))
@@ -194,7 +194,7 @@ const CALLERS_COUNT: usize = 4;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
 const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Collection,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

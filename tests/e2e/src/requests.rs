@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use rustix::time::{ClockId, clock_gettime};
-use shoal_client::{Class, Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, value};
+use shoal_client::{Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, value};
 use shoal_protocol::object::Operation;
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
@@ -28,7 +28,7 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The operation to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Workload {
     /// Durable puts.
     Put,
     /// Gets from two replicas.
@@ -66,7 +66,7 @@ impl Spent {
 pub struct Requests {
     keys: Vec<Key>,
     echo: Echo,
-    log: Syncing,
+    wal: Syncing,
     _cluster: Cluster,
 }
 
@@ -81,8 +81,8 @@ impl Requests {
         client.create_keyspace("requests", KEYSPACE).await?;
         let keyspace = client.keyspace("requests").await?;
         let keys = (0..keys_count).map(|number| keyspace.key(format!("key-{number:08}"))).collect::<Result<_, _>>()?;
-        let mut requests = Self { keys, echo: Echo::start().await?, log: Syncing::open()?, _cluster: cluster };
-        requests.take(Turn::Put, 64, keys_count).await?;
+        let mut requests = Self { keys, echo: Echo::start().await?, wal: Syncing::open()?, _cluster: cluster };
+        requests.take(Workload::Put, 64, keys_count).await?;
         Ok(requests)
     }
 
@@ -90,22 +90,22 @@ impl Requests {
     ///
     /// # Errors
     /// An operation failed.
-    pub async fn take(&mut self, turn: Turn, in_flight: u64, count: u64) -> Outcome<Spent> {
+    pub async fn take(&mut self, workload: Workload, in_flight: u64, count: u64) -> Outcome<Spent> {
         let start = Instant::now();
         let cpu = process_cpu();
-        match turn {
-            Turn::Put | Turn::Get => self.ask(turn, in_flight, count).await?,
-            Turn::Echo => self.echo.run(in_flight, count).await?,
-            Turn::Sync => self.log.run(in_flight, count)?,
+        match workload {
+            Workload::Put | Workload::Get => self.request(workload, in_flight, count).await?,
+            Workload::Echo => self.echo.run(in_flight, count).await?,
+            Workload::Sync => self.wal.run(in_flight, count)?,
         }
         Ok(Spent { count, time: start.elapsed(), cpu: process_cpu() - cpu })
     }
 
-    async fn ask(&self, turn: Turn, in_flight: u64, count: u64) -> Result<(), shoal_client::Error> {
+    async fn request(&self, workload: Workload, in_flight: u64, count: u64) -> Result<(), shoal_client::Error> {
         let one_after_the_other = async |first: u64| {
             for number in (first..count).step_by(in_flight as usize) {
                 let key = &self.keys[number as usize % self.keys.len()];
-                if turn == Turn::Put {
+                if workload == Workload::Put {
                     key.operate(Operation::Put { value: value::bytes(vec![0; VALUE_BYTES]) }).await?;
                 } else {
                     key.read().await?;
@@ -124,14 +124,14 @@ fn process_cpu() -> Duration {
 
 /// Returns the middle of an odd number of values.
 #[must_use]
-pub fn median(figures: impl Iterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
+pub fn median(metrics: impl Iterator<Item = f64>) -> f64 {
+    let mut metrics: Vec<f64> = metrics.collect();
+    metrics.sort_by(f64::total_cmp);
+    metrics.get(metrics.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Lww,
     quorum: QuorumMode::Strict,

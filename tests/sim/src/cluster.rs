@@ -92,7 +92,7 @@ pub struct Report {
     /// Duration in virtual time.
     pub lasted: Duration,
     /// Number of events by name.
-    pub figures: BTreeMap<&'static str, u64>,
+    pub metrics: BTreeMap<&'static str, u64>,
     /// The trace as text, if it was kept.
     pub trace: Vec<String>,
 }
@@ -103,14 +103,14 @@ pub fn run(seed: u64, options: Options) -> Report {
     Rule::break_only(options.mutant.and_then(Mutant::rule));
     let mut sim = Sim::new(seed, options);
     sim.play(options);
-    let World { findings, trace, figures, now, .. } = sim.world;
+    let World { findings, trace, metrics, now, .. } = sim.world;
     Report {
         scenario: sim.scenario,
         findings,
         hash: trace.hash(),
         events: trace.events(),
         lasted: now.since(Instant(0)),
-        figures,
+        metrics,
         trace: trace.into_lines(),
     }
 }
@@ -240,12 +240,12 @@ impl Sim {
         let world = &mut self.world;
         let history = &mut self.history;
         match outside {
-            Outside::Answer { client, attempt, outcome } if client > self.clients.len() => {
-                self.watchers[client - self.clients.len() - 1].answered(world, attempt, *outcome);
+            Outside::Response { client, attempt, outcome } if client > self.clients.len() => {
+                self.watchers[client - self.clients.len() - 1].on_response(world, attempt, *outcome);
             }
-            Outside::Answer { client, attempt, outcome } => match self.clients.get_mut(client) {
-                Some(client) => client.answered(world, history, attempt, *outcome),
-                None => self.admin.answered(attempt, *outcome),
+            Outside::Response { client, attempt, outcome } => match self.clients.get_mut(client) {
+                Some(client) => client.on_response(world, history, attempt, *outcome),
+                None => self.admin.on_response(attempt, *outcome),
             },
             Outside::Wake(Wake::Client(client)) => self.clients[client].woken(world, history),
             Outside::Wake(Wake::Watcher(index, attempt)) => self.watchers[index].woken(world, attempt),

@@ -13,16 +13,16 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
 use shoal_protocol::object::{DigestKey, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::Hlc;
 use shoal_storage::engine::inspect::StoppedStore;
-use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions};
 use shoal_storage::invariants::Violation;
 use shoal_storage::{
-    CellPlace, LwwKeyspaces, PersistTicket, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone, StoreEffect,
+    CellPlace, LwwKeyspaces, PersistId, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone, StoreEffect,
     StoreEvent, StoreFailure, Visible,
 };
 
@@ -32,7 +32,7 @@ pub const LWW: KeyspaceId = KeyspaceId(2);
 const SESSION: Actor = Actor::session(30_000, 1);
 
 /// Small enough for several flushes during a hundred deltas.
-pub const BUDGET: StoreBudget = StoreBudget { bytes: 16 << 10, log_bytes: 256 << 10 };
+pub const BUDGET: StoreBudget = StoreBudget { bytes: 16 << 10, wal_bytes: 256 << 10 };
 
 pub fn options() -> OpenOptions {
     OpenOptions {
@@ -41,7 +41,7 @@ pub fn options() -> OpenOptions {
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(77),
         cache_bytes: 1 << 20,
-        log: LogOptions { segment_bytes: 32 << 10, secret: 0 },
+        wal: WalOptions { segment_bytes: 32 << 10, secret: 0 },
         reserve_bytes: 0,
         compaction_bytes_min: 1 << 20,
         doubt: Doubt::Nothing,
@@ -49,7 +49,7 @@ pub fn options() -> OpenOptions {
 }
 
 pub const fn partition() -> Partition {
-    Partition { class: Class { n: 3, r: 0, w: 0 }, index: 9 }
+    Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 9 }
 }
 
 /// Twelve keys in two keyspaces, the first of which has two collections.
@@ -90,7 +90,7 @@ impl Rig {
     }
 
     /// Performs all requested effects.
-    pub fn turn(&mut self) {
+    pub fn step(&mut self) {
         let effects = std::mem::take(&mut self.out);
         for done in self.engine.perform(effects) {
             self.take_in(done);
@@ -108,7 +108,7 @@ impl Rig {
     /// Performs effects until there are none left.
     pub fn settle(&mut self) {
         while !self.out.is_empty() && !self.engine.is_dead() {
-            self.turn();
+            self.step();
         }
     }
 
@@ -170,10 +170,10 @@ pub struct History {
     /// How many of `applied` were reported as synced.
     pub synced_count: usize,
     pub dots: BTreeSet<u64>,
-    pub blobs_asked: u64,
+    pub blobs_requested: u64,
     pub blobs_persisted: u64,
     /// The ids of the blobs given to the store that is open now.
-    tickets: BTreeMap<PersistTicket, u64>,
+    persist_ids: BTreeMap<PersistId, u64>,
     previous: BTreeMap<RowKey, u64>,
     session_dot: u64,
     /// The first invariant that the store has broken. `check` reports it, because it knows the seed and the fault.
@@ -229,9 +229,9 @@ impl History {
         lsn
     }
 
-    /// Performs random operations until `turns` are done or the store fails.
-    pub fn go_on(&mut self, rig: &mut Rig, random: &mut ChaCha8Rng, turns: usize) {
-        for _ in 0..turns {
+    /// Performs random operations until `iterations` are done or the store fails.
+    pub fn go_on(&mut self, rig: &mut Rig, random: &mut ChaCha8Rng, iterations: usize) {
+        for _ in 0..iterations {
             if rig.has_failed() {
                 break;
             }
@@ -242,10 +242,10 @@ impl History {
             match below(random, 6) {
                 0 => rig.store.flush(&mut rig.out),
                 1 => {
-                    self.blobs_asked += 1;
-                    let blob = Bytes::copy_from_slice(&self.blobs_asked.to_be_bytes());
-                    let ticket = rig.store.persist("state", blob, &mut rig.out);
-                    self.tickets.insert(ticket, self.blobs_asked);
+                    self.blobs_requested += 1;
+                    let blob = Bytes::copy_from_slice(&self.blobs_requested.to_be_bytes());
+                    let persist_id = rig.store.persist("state", blob, &mut rig.out);
+                    self.persist_ids.insert(persist_id, self.blobs_requested);
                 }
                 2 => self.dots.extend(rig.store.mint(&mut rig.out)),
                 3 => {
@@ -254,7 +254,7 @@ impl History {
                 _ => {}
             }
 
-            rig.turn();
+            rig.step();
             self.note(rig);
         }
     }
@@ -262,7 +262,7 @@ impl History {
     /// Removes the deltas that a reopened store has lost.
     pub fn forget_lost(&mut self, rig: &mut Rig, what: &str) {
         rig.settle();
-        self.tickets.clear();
+        self.persist_ids.clear();
         self.applied.truncate(check_objects(rig, self, what));
     }
 
@@ -278,19 +278,19 @@ impl History {
         self.violation = self.violation.or_else(|| rig.store.check_invariants().err());
         self.note_synced(rig.store.synced());
         for event in &rig.events {
-            if let StoreEvent::Persisted { ticket } = event {
-                self.blobs_persisted = self.blobs_persisted.max(self.tickets.get(ticket).copied().unwrap_or(0));
+            if let StoreEvent::Persisted { persist_id } = event {
+                self.blobs_persisted = self.blobs_persisted.max(self.persist_ids.get(persist_id).copied().unwrap_or(0));
             }
         }
     }
 }
 
-/// Opens the disk and works until `turns` are done or the disk stops.
-pub fn workload(disk: &SimDisk, seed: u64, turns: usize) -> History {
+/// Opens the disk and works until `iterations` are done or the disk stops.
+pub fn workload(disk: &SimDisk, seed: u64, iterations: usize) -> History {
     let mut history = History::default();
     if let Ok(mut rig) = Rig::open(disk) {
-        rig.turn();
-        history.go_on(&mut rig, &mut random(seed), turns);
+        rig.step();
+        history.go_on(&mut rig, &mut random(seed), iterations);
     }
     history
 }
@@ -310,7 +310,7 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     let minted = rig.store.mint(&mut rig.out).unwrap_or_else(|| panic!("{what}: cannot mint"));
     assert!(history.dots.iter().all(|dot| *dot < minted), "{what}: dot {minted} may be minted a second time");
     let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
-    assert!((history.blobs_persisted..=history.blobs_asked).contains(&blob), "{what}: blob {blob}");
+    assert!((history.blobs_persisted..=history.blobs_requested).contains(&blob), "{what}: blob {blob}");
 
     // The store must continue to work: flush everything, so that the WAL is empty, and find it all again.
     rig.store.flush(&mut rig.out);

@@ -135,11 +135,11 @@ impl Member {
             success: Some(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value }) }),
             failure: Some(RequestOp { range: Some(RangeRequest { key }), put: None }),
         };
-        let answer = self.call::<TxnResponse>("Txn", &request).await?;
-        if answer.succeeded {
-            return Ok((true, answer.header.ok_or("a response without a header")?.revision));
+        let response = self.call::<TxnResponse>("Txn", &request).await?;
+        if response.succeeded {
+            return Ok((true, response.header.ok_or("a response without a header")?.revision));
         }
-        let found = answer.response.and_then(|response| response.range?.pairs.pop());
+        let found = response.response.and_then(|response| response.range?.pairs.pop());
         Ok((false, found.map_or(0, |pair| pair.mod_revision)))
     }
 
@@ -149,7 +149,7 @@ impl Member {
         Ok(found.pairs.first().map_or(0, |pair| pair.mod_revision))
     }
 
-    async fn call<A: Message + Default>(&mut self, name: &str, question: &impl Message) -> Outcome<A> {
+    async fn call<A: Message + Default>(&mut self, name: &str, sent: &impl Message) -> Outcome<A> {
         let uri = Uri::builder()
             .scheme("http")
             .authority(self.authority.as_str())
@@ -163,7 +163,7 @@ impl Member {
             .body(())?;
         let mut requests = self.requests.clone().ready().await?;
         let (response, mut body) = requests.send_request(request, false)?;
-        body.send_data(framed(question)?, true)?;
+        body.send_data(framed(sent)?, true)?;
         let (head, mut body) = response.await?.into_parts();
         let mut message = BytesMut::new();
         while let Some(chunk) = body.data().await {

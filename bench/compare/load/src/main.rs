@@ -112,9 +112,9 @@ async fn main() -> Outcome<()> {
 }
 
 async fn run(options: Options) -> Outcome<()> {
-    let lanes_count = options.clients.max(LANES) as usize;
+    let tasks_count = options.clients.max(CONCURRENCY) as usize;
     let mut connections: Vec<Connection> = Vec::new();
-    for endpoint in options.endpoints.iter().cycle().take(lanes_count) {
+    for endpoint in options.endpoints.iter().cycle().take(tasks_count) {
         connections.push(match options.system {
             System::Etcd => match connections.get(connections.len().wrapping_sub(options.endpoints.len())) {
                 Some(shared) => shared.clone(),
@@ -135,18 +135,18 @@ async fn run(options: Options) -> Outcome<()> {
 
 /// Writes every key once, so that every get finds a value.
 async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()> {
-    let mut lanes = JoinSet::new();
-    for lane in 0..LANES {
-        let (mut connection, options) = (connections[lane as usize].clone(), options.clone());
-        lanes.spawn_local(async move {
-            for n in (lane..options.keys).step_by(LANES as usize) {
+    let mut tasks = JoinSet::new();
+    for task in 0..CONCURRENCY {
+        let (mut connection, options) = (connections[task as usize].clone(), options.clone());
+        tasks.spawn_local(async move {
+            for n in (task..options.keys).step_by(CONCURRENCY as usize) {
                 connection.put(key(n), vec![0; options.value_bytes]).await?;
             }
             Outcome::Ok(())
         });
     }
-    while let Some(lane) = lanes.join_next().await {
-        lane??;
+    while let Some(task) = tasks.join_next().await {
+        task??;
     }
     Ok(())
 }
@@ -211,7 +211,7 @@ async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant
         };
         let key = key(n);
         let start = Instant::now();
-        let answer = match kind {
+        let response = match kind {
             Kind::Put => {
                 if let Some(front) = value.first_chunk_mut() {
                     *front = dice.next_u64().to_be_bytes();
@@ -222,7 +222,7 @@ async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant
             Kind::Update => connection.update(&key, &value).await,
             Kind::Get => connection.get(key).await.map(drop),
         };
-        match answer {
+        match response {
             Ok(()) => done.latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
             Err(_) => done.errors += 1,
         }
@@ -284,5 +284,5 @@ fn key(n: u32) -> Vec<u8> {
 /// Longest measurable latency: a minute.
 const LATENCY_MICROS_MAX: u64 = 60_000_000;
 /// Number of concurrent requests while the keys are first written.
-const LANES: u32 = 64;
+const CONCURRENCY: u32 = 64;
 const NO_REVISIONS: &str = "only etcd has revisions";

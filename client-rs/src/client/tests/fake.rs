@@ -18,7 +18,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, write_frame};
-use shoal_protocol::id::{Actor, Class, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, RequestId, ViewId};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, PARTITIONS_COUNT, ReplicationClass, RequestId, ViewId};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
@@ -30,7 +30,7 @@ use crate::transport::{Dial, DialError, Dialing, Stream, locked};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Act {
     /// Applies the request and responds.
-    Answer,
+    Respond,
     /// Applies the request and closes the connection without a response.
     ApplyThenDrop,
     /// Closes the connection without applying the request.
@@ -72,7 +72,7 @@ struct FakeNode {
     round_trip: Duration,
 }
 
-pub(crate) const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+pub(crate) const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
 
 impl FakeCluster {
     /// Starts nodes `a`, `b`, ... with the keyspaces `app` (siblings, collections) and `cache` (lww, keys).
@@ -192,38 +192,38 @@ impl FakeCluster {
                 Ok(()) => self.next_act(&name, &call.request),
                 Err(error) => Act::Say(error),
             };
-            let answer = match act {
-                Act::Answer => self.answer(session, call.request),
+            let response = match act {
+                Act::Respond => self.respond(session, call.request),
                 Act::ApplyThenDrop => {
-                    let _unheard = self.answer(session, call.request);
+                    let _unheard = self.respond(session, call.request);
                     return None;
                 }
                 Act::DropBefore => return None,
                 Act::ApplyThenSilence => {
-                    let _unheard = self.answer(session, call.request);
+                    let _unheard = self.respond(session, call.request);
                     continue;
                 }
                 Act::Say(error) => Err(error),
                 Act::SayForItem(error) => Ok(ClientResponse::Batch(vec![Err(error)])),
                 Act::ApplyThenSay(error) => {
-                    let _unheard = self.answer(session, call.request);
+                    let _unheard = self.respond(session, call.request);
                     Err(error)
                 }
             };
 
             let mut out = BytesMut::new();
-            write_frame(&mut out, FrameKind::Response, frame.request, |b| codec::encode_to(&answer, b));
+            write_frame(&mut out, FrameKind::Response, frame.request, |b| codec::encode_to(&response, b));
             stream.write_all(&out).await.ok()?;
         }
     }
 
     fn next_act(&self, name: &str, request: &ClientRequest) -> Act {
         if !is_data(request) {
-            return Act::Answer;
+            return Act::Respond;
         }
         let mut world = locked(&self.0);
         world.log.push((name.into(), request.clone()));
-        world.nodes.get_mut(name).unwrap().script.pop_front().unwrap_or(Act::Answer)
+        world.nodes.get_mut(name).unwrap().script.pop_front().unwrap_or(Act::Respond)
     }
 
     fn recognize(&self, hello: &ClientHello) -> Result<(), RequestError> {
@@ -247,7 +247,7 @@ impl FakeCluster {
         Ok(Welcome { version: 1, cluster: ClusterId(1), node, session, wall: WallTime(0), features: Features::OWN })
     }
 
-    fn answer(&self, session: Actor, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+    fn respond(&self, session: Actor, request: ClientRequest) -> Result<ClientResponse, RequestError> {
         let mut world = locked(&self.0);
         match request {
             ClientRequest::Data(DataRequest::Get(get)) => {
@@ -282,7 +282,7 @@ impl FakeCluster {
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(
-                    items.into_iter().map(|item| self.answer(session, ClientRequest::Data(item.into()))).collect(),
+                    items.into_iter().map(|item| self.respond(session, ClientRequest::Data(item.into()))).collect(),
                 ))
             }
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {

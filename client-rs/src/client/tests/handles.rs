@@ -12,9 +12,9 @@ async fn reads_through_a_handle_include_its_writes_and_other_handles_can_do_so()
     assert!(flag.read().await.unwrap());
     assert!(chat.flag("k").unwrap().consistent_with(&written.context).read().await.unwrap());
     assert!(chat.flag("k").unwrap().read().await.unwrap());
-    let asked = |(_, request)| if let Data(DataRequest::Get(get)) = request { Some(get.min_ctx) } else { None };
-    let asked: Vec<_> = cluster.log().into_iter().filter_map(asked).collect();
-    assert_eq!(asked, [Some(written.context.clone()), Some(written.context), None]);
+    let requested = |(_, request)| if let Data(DataRequest::Get(get)) = request { Some(get.min_ctx) } else { None };
+    let requested: Vec<_> = cluster.log().into_iter().filter_map(requested).collect();
+    assert_eq!(requested, [Some(written.context.clone()), Some(written.context), None]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +103,7 @@ async fn a_batch_has_a_result_for_each_operation_and_orders_counter_operations()
     let chat = client.keyspace("app").await.unwrap().collection("c").unwrap();
     let (count, set) = (chat.key("count").unwrap(), chat.key("set").unwrap());
     set.set().add("x").await.unwrap();
-    cluster.script("a", &[Act::Answer, Act::ApplyThenDrop]);
+    cluster.script("a", &[Act::Respond, Act::ApplyThenDrop]);
     let mut batch = client.batch();
     batch.operate(&count, Operation::CounterAdd { by: 1 });
     batch.operate(&set, Operation::SetClear);
@@ -112,14 +112,14 @@ async fn a_batch_has_a_result_for_each_operation_and_orders_counter_operations()
     batch.operate(&set, Operation::SetAdd { element: Element::Int(1) });
     let verdicts = batch.send().await.unwrap();
     assert_eq!(verdicts.len(), 5);
-    assert!(matches!(&verdicts[3], Ok(BatchAnswer::Read(read)) if *read.view() == View::Absent));
-    assert!(verdicts.iter().enumerate().all(|(at, v)| at == 3 || matches!(v, Ok(BatchAnswer::Written(_)))));
+    assert!(matches!(&verdicts[3], Ok(BatchResponse::Read(read)) if *read.view() == View::Absent));
+    assert!(verdicts.iter().enumerate().all(|(at, v)| at == 3 || matches!(v, Ok(BatchResponse::Written(_)))));
     assert_eq!(count.counter().read().await.unwrap(), 3);
     assert_eq!(set.set().read().await.unwrap(), [Element::Int(1)].into());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_without_an_answer_leaves_every_operation_repeatable() {
+async fn a_batch_without_a_response_leaves_every_operation_repeatable() {
     let cluster = FakeCluster::start(1);
     let client = connect(&cluster).await;
     let key = counter(&client).await.key().clone();

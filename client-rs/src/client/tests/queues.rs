@@ -32,11 +32,11 @@ async fn additions_that_leave_together_get_the_same_verdict() {
     let counter = counter(&client).await;
     let add_three = || join_all([1, 10, 100].map(|by| counter.add(by)));
 
-    cluster.script("a", &[Act::Answer, Act::Say(RequestError::BadRequest { reason: "refused".into() })]);
+    cluster.script("a", &[Act::Respond, Act::Say(RequestError::BadRequest { reason: "refused".into() })]);
     assert_eq!(add_three().await.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, false]);
     assert_eq!(counter.read().await.unwrap(), 1);
 
-    cluster.script("a", &[Act::Answer, Act::ApplyThenSilence]);
+    cluster.script("a", &[Act::Respond, Act::ApplyThenSilence]);
     for verdict in add_three().await.into_iter().skip(1) {
         let Err(Error::Unknown { operation: Some(operation), .. }) = verdict else { panic!("{verdict:?}") };
         client.repeat(&operation).await.unwrap();

@@ -31,9 +31,9 @@ impl Node {
         self.stream.write_all(&out).await.unwrap();
     }
 
-    async fn answer(&mut self, request: u64, version: &str) {
+    async fn respond(&mut self, request: u64, version: &str) {
         let error = RequestError::BadRequest { reason: version.into() };
-        self.send(FrameKind::Response, request, &Answer::Err(error)).await;
+        self.send(FrameKind::Response, request, &Response::Err(error)).await;
     }
 }
 
@@ -104,22 +104,22 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn answers_may_come_in_any_order_and_requests_are_sent_together() {
+async fn responses_may_come_in_any_order_and_requests_are_sent_together() {
     let (connection, mut node, writes) = connected().await;
     let before = writes.load(Ordering::Relaxed);
     let calls = join_all((0..100).map(|_| async { connection.call(&CALL, &LEFT).await }));
-    let (answers, ()) = tokio::join!(calls, async {
+    let (responses, ()) = tokio::join!(calls, async {
         let mut requests = Vec::new();
         for _ in 0..100 {
             requests.push(node.next().await.request.0);
         }
         for request in requests.into_iter().rev() {
-            node.answer(request, &request.to_string()).await;
+            node.respond(request, &request.to_string()).await;
         }
     });
-    for (at, answer) in answers.into_iter().enumerate() {
+    for (at, response) in responses.into_iter().enumerate() {
         let reason = (at + 1).to_string();
-        assert_eq!(answer, Err(End::Answered(RequestError::BadRequest { reason })));
+        assert_eq!(response, Err(End::Responded(RequestError::BadRequest { reason })));
     }
     assert_eq!(writes.load(Ordering::Relaxed) - before, 1);
     assert_eq!(connection.in_flight_count(), 0);
@@ -150,7 +150,7 @@ async fn a_goodbye_or_an_invalid_frame_ends_the_connection_and_its_open_requests
 }
 
 #[tokio::test]
-async fn a_late_answer_to_a_caller_that_gave_up_is_ignored() {
+async fn a_late_response_to_a_caller_that_gave_up_is_ignored() {
     let (connection, mut node, _) = connected().await;
     {
         let mut given_up = std::pin::pin!(connection.call(&CALL, &LEFT));
@@ -158,16 +158,16 @@ async fn a_late_answer_to_a_caller_that_gave_up_is_ignored() {
         assert_eq!(connection.in_flight_count(), 1);
     }
     assert_eq!(connection.in_flight_count(), 0);
-    let (answer, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
+    let (response, ()) = tokio::join!(connection.call(&CALL, &LEFT), async {
         let (first, second) = (node.next().await.request.0, node.next().await.request.0);
-        node.answer(first, "late").await;
-        node.answer(second, "mine").await;
+        node.respond(first, "late").await;
+        node.respond(second, "mine").await;
     });
-    assert_eq!(answer, Err(End::Answered(RequestError::BadRequest { reason: "mine".into() })));
+    assert_eq!(response, Err(End::Responded(RequestError::BadRequest { reason: "mine".into() })));
 }
 
 #[tokio::test]
-async fn requests_above_the_limit_wait_until_others_are_answered() {
+async fn requests_above_the_limit_wait_until_others_complete() {
     let (connection, mut node, _) = connected().await;
     let count = IN_FLIGHT_KIB_MAX / REQUEST_KIB_MIN as usize;
     let mut calls = Box::pin(join_all((0..=count).map(|_| async { connection.call(&CALL, &LEFT).await })));
@@ -177,13 +177,13 @@ async fn requests_above_the_limit_wait_until_others_are_answered() {
         tokio::task::yield_now().await;
     }
     assert_eq!(connection.in_flight_count(), count);
-    let (answers, ()) = tokio::join!(calls, async {
+    let (responses, ()) = tokio::join!(calls, async {
         for _ in 0..=count {
             let request = node.next().await.request.0;
-            node.answer(request, "done").await;
+            node.respond(request, "done").await;
         }
     });
-    assert_eq!(answers.len(), count + 1);
+    assert_eq!(responses.len(), count + 1);
 }
 
 #[tokio::test]

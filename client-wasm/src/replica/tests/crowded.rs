@@ -29,7 +29,7 @@ fn refuse(server: &mut Server, browser: &mut Browser) {
 }
 
 #[test]
-fn a_click_on_a_crowded_counter_shows_once_whether_the_answer_or_the_subscription_comes_first() {
+fn a_click_on_a_crowded_counter_shows_once_whether_the_response_or_the_subscription_comes_first() {
     for is_subscription_first in [false, true] {
         let (mut server, mut browser) = crowded_by(add(10));
         let write = browser.write(&note(), add(1));
@@ -37,11 +37,11 @@ fn a_click_on_a_crowded_counter_shows_once_whether_the_answer_or_the_subscriptio
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
 
         let (request, body) = browser.flying.pop_front().unwrap();
-        let answer = server.write(browser.now.wall, browser.connection.unwrap(), &body, None);
+        let response = server.write(browser.now.wall, browser.connection.unwrap(), &body, None);
         while is_subscription_first && browser.hear(&server, 0) {}
         assert_eq!(browser.view(&note()), Ok(View::Counter(11)));
         browser.write(&note(), add(100));
-        browser.give(Input::Answered { request, answer: answer.map(ClientResponse::Written) });
+        browser.give(Input::Response { request, response: response.map(ClientResponse::Written) });
         assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
 
         browser.settle(&mut server);
@@ -52,7 +52,7 @@ fn a_click_on_a_crowded_counter_shows_once_whether_the_answer_or_the_subscriptio
 }
 
 #[test]
-fn a_write_without_a_session_survives_a_reload_and_counts_again_only_if_its_answer_was_lost() {
+fn a_write_without_a_session_survives_a_reload_and_counts_again_only_if_its_response_was_lost() {
     for (has_arrived, sum) in [(false, 11), (true, 12)] {
         let (mut server, mut browser) = crowded_by(add(10));
         let write = browser.write(&note(), add(1));
@@ -141,7 +141,7 @@ fn writes_that_fall_back_between_exact_ones_count_once() {
     let write = browser.write(&note(), add(10));
     browser.settle_store();
     let (request, _) = browser.flying.pop_front().unwrap();
-    browser.give(Input::Answered { request, answer: Err(RequestError::Crowded) });
+    browser.give(Input::Response { request, response: Err(RequestError::Crowded) });
     browser.settle(&mut server);
     assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
 

@@ -38,7 +38,7 @@ enum Move {
     CommitFails,
     Connect,
     Disconnect,
-    Answer(Fate),
+    Response(Fate),
     Hear {
         node: usize,
     },
@@ -71,7 +71,7 @@ fn moves() -> impl Strategy<Value = Vec<(usize, Move)>> {
         1 => Just(Move::CommitFails),
         4 => Just(Move::Connect),
         2 => Just(Move::Disconnect),
-        10 => fate.prop_map(Move::Answer),
+        10 => fate.prop_map(Move::Response),
         8 => (0usize..2).prop_map(|node| Move::Hear { node }),
         1 => Just(Move::Settle),
         2 => any::<bool>().prop_map(|got_through| Move::Restart { got_through, back: 0 }),
@@ -157,7 +157,7 @@ impl World {
             Move::CommitFails => {}
             Move::Connect => browser.connect(server),
             Move::Disconnect => browser.disconnect(),
-            Move::Answer(fate) => self.answer(at, fate),
+            Move::Response(fate) => self.respond(at, fate),
             Move::Hear { node } => drop(browser.hear(server, node)),
             Move::Settle => browser.settle(server),
             Move::Restart { got_through, back } => {
@@ -255,7 +255,7 @@ impl World {
         self.writes.push(Known { browser, id, key, item, saw, is_held, excused: false });
     }
 
-    fn answer(&mut self, at: usize, fate: Fate) {
+    fn respond(&mut self, at: usize, fate: Fate) {
         let browser = &mut self.browsers[at];
         let server = &mut self.server;
         let Some((request, write)) = browser.flying.front().cloned() else { return };
@@ -279,7 +279,7 @@ impl World {
         };
 
         browser.flying.pop_front();
-        browser.give(Input::Answered { request, answer: Err(error) });
+        browser.give(Input::Response { request, response: Err(error) });
     }
 
     fn keeping_views_unless_expired(&mut self, at: usize, write: &DataRequest) {

@@ -9,7 +9,7 @@ use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedCo
 use shoal_protocol::client::{DataRequest, OperateOnCopy, SessionGrant, Write, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Mint, Object, admit, bind_seen, floors_known, merge, own_total};
+use shoal_protocol::object::{Limits, Mint, Object, bind_seen, floors_known, merge, own_total, validate};
 use shoal_protocol::time::{Day, WallTime};
 
 pub(super) struct Server {
@@ -69,7 +69,7 @@ impl Server {
         };
         let whole = self.object(place);
         assert!(floors_known(&whole, &delta, Day::NONE), "a floor above every known total");
-        admit(&whole, &delta, &Limits::default(), wall)
+        validate(&whole, &delta, &Limits::default(), wall)
             .map_err(|refusal| RequestError::BadRequest { reason: refusal.to_string() })?;
         for node in (0..2).filter(|node| only.is_none_or(|only| only == *node)) {
             self.nodes[node].entry(place.clone()).or_default().merge_into(&delta);

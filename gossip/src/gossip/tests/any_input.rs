@@ -23,9 +23,9 @@ fn input() -> impl Strategy<Value = Input> {
         (0..4u32).prop_map(|sequence| Body::Nack { sequence }),
         (0..4u32, node()).prop_map(|(sequence, target)| Body::PingRequest { sequence, target }),
         Just(Body::News),
-        any::<u64>().prop_map(|summary| Body::Compare { summary }),
+        any::<u64>().prop_map(|summary| Body::PushPull { summary }),
         Just(Body::Claims),
-        Just(Body::Answer),
+        Just(Body::NewerClaims),
         prop::collection::vec(node(), 0..5).prop_map(|nodes| Body::Want { nodes }),
         Just(Body::Described),
     ];

@@ -24,13 +24,13 @@ fn a_list_with_a_live_member_as_down_gets_the_alive_claim_back() {
     let bytes = said(Liveness::Alive, 2, 0, &Body::Claims, &theirs);
     let out = handle(&mut list, Instant(0), Input::Message { from: NodeId(2), bytes });
     let Some(Output::Message { to: NodeId(2), bytes }) = out.first() else { panic!("{out:?}") };
-    let answer = Message::decode(NodeId(0), bytes).unwrap();
-    assert_eq!(answer.body, Body::Answer);
-    assert_eq!(answer.told, [Claim::new(NodeId(3), Liveness::Alive, version(3, 0)).into()]);
+    let response = Message::decode(NodeId(0), bytes).unwrap();
+    assert_eq!(response.body, Body::NewerClaims);
+    assert_eq!(response.told, [Claim::new(NodeId(3), Liveness::Alive, version(3, 0)).into()]);
 }
 
 #[test]
-fn lists_are_compared_every_ten_seconds() {
+fn a_push_pull_runs_every_ten_seconds() {
     let mut list = single();
     handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
     let mut compared = Vec::new();
@@ -50,23 +50,23 @@ fn lists_are_compared_every_ten_seconds() {
 }
 
 #[test]
-fn a_node_that_was_believed_down_compares_lists_soon() {
-    let compares_within = |state| {
+fn a_node_that_was_believed_down_starts_a_push_pull_soon() {
+    let push_pulls_within = |state| {
         let mut list = single();
         handle(&mut list, Instant(0), Input::Met(member(NodeId(1), 0)));
-        list.timers.compare = Instant(9_000_000);
+        list.timers.push_pull = Instant(9_000_000);
         let by = (state == Liveness::Suspect).then_some(NodeId(1));
         let doubt = Claim { node: NodeId(0), state, version: version(0, 0), suspected_by: by };
         handle(&mut list, Instant(0), news(1, &[(doubt, None)]));
         let out = handle(&mut list, Instant(500_000), Input::Tick);
         out.iter().any(|output| matches!(output, Output::Message { to: NodeId(1), bytes } if bytes[1] == 16))
     };
-    assert!(compares_within(Liveness::Down));
-    assert!(!compares_within(Liveness::Suspect));
+    assert!(push_pulls_within(Liveness::Down));
+    assert!(!push_pulls_within(Liveness::Suspect));
 }
 
 #[test]
-fn a_missing_description_is_requested_again_when_lists_are_compared() {
+fn a_missing_description_is_requested_again_at_a_push_pull() {
     let mut list = single();
     let n1 = NodeId(1);
     handle(&mut list, Instant(0), Input::Met(member(n1, 0)));

@@ -123,11 +123,11 @@ fn two_processes_with_one_id_are_told_about_each_other() {
 
     let mut found = Vec::new();
     let mut carry = |out: Vec<Output>, list: &mut Gossip, from: u64| {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for output in out {
             match output {
                 Output::Packet { bytes, .. } | Output::Message { bytes, .. } => {
-                    answers.extend(handle(list, Instant(0), Input::Message { from: NodeId(from), bytes }));
+                    responses.extend(handle(list, Instant(0), Input::Message { from: NodeId(from), bytes }));
                 }
                 Output::Cloned { boot_nonce } => found.push(boot_nonce),
                 Output::Changed(_)
@@ -139,7 +139,7 @@ fn two_processes_with_one_id_are_told_about_each_other() {
                 | Output::LeaveSpread => {}
             }
         }
-        answers
+        responses
     };
 
     handle(&mut third, Instant(0), Input::Met(member(NodeId(1), 1)));
@@ -148,8 +148,8 @@ fn two_processes_with_one_id_are_told_about_each_other() {
             let mut out = handle(list, Instant(0), Input::Met(member(NodeId(0), 0)));
             out.extend(handle(list, Instant(0), Input::Lost(NodeId(0))));
             for _ in 0..3 {
-                let answers = carry(out, &mut third, 1);
-                out = carry(answers, list, 0);
+                let responses = carry(out, &mut third, 1);
+                out = carry(responses, list, 0);
             }
         }
         // Let the probes expire, so that `Lost` starts new ones.

@@ -10,7 +10,7 @@ use std::sync::{PoisonError, Weak};
 use shoal_protocol::id::PrincipalId;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
-use super::{Account, Budget, Hold};
+use super::{Account, Budget, Reservation};
 
 /// The reservations and requests that a walk through a node has found.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ struct AuditedAccount {
 }
 
 impl Audit {
-    pub(crate) fn add_reservation(&mut self, reservation: &Hold) {
+    pub(crate) fn add_reservation(&mut self, reservation: &Reservation) {
         self.of(&reservation.account).bytes += reservation.bytes;
         if reservation.overdraft_bytes > 0 {
             self.overdrafts.push(reservation.account.id());

@@ -9,14 +9,14 @@
 //! An outdated copy of a data directory is detected before it mints a dot twice, if a reachable witness
 //!
 //! - has noted a later lease, or a lease of a process that the directory does not list (`notes`);
-//! - is connected to another process of the node that is still running (`rivals`); or
+//! - is connected to another process of the node that is still running (`copied_directories`); or
 //! - has an ack of a write that the directory lacks (`acked`).
 //!
 //! The store then continues as a new incarnation.
 //!
 //! Source: docs/design/data-model.md#actors; docs/decisions/0016 lists the cases that are not detected.
-//! Shape: `confirmation` asks about this node's leases. `witness` responds to other nodes from the `notes`. `doubles`
-//! refuses a second process of a node when it connects.
+//! Shape: `confirmation` asks about this node's leases. `witness` responds to other nodes from the `notes`.
+//! `duplicate_nodes` refuses a second process of a node when it connects.
 //! Invariants: a response contains only durable notes. A noted lease is replaced only by a further one of the
 //! same process or of a later one. No other node notes a process before the list in its directory is durable.
 
@@ -37,10 +37,10 @@ use shoal_protocol::time::Instant;
 
 pub(crate) use self::acked::Acked;
 use self::confirmation::Confirmation;
-use self::copied_directories::Rivals;
-use self::duplicate_nodes::Doubles;
+use self::copied_directories::DuplicateClaims;
+use self::duplicate_nodes::DuplicateConnections;
 pub(crate) use self::effect::{Effect, LeaseCheck};
-pub(crate) use self::input::{Claim, Input, LeaseAnswer, LeasesView, OwnStores};
+pub(crate) use self::input::{Claim, Input, LeaseResponse, LeasesView, OwnStores};
 use self::notes::LeaseNotes;
 pub use self::notes::LeasesError;
 use self::witness::Witness;
@@ -52,14 +52,14 @@ pub(crate) struct Leases<T> {
     /// The random number that identifies this process.
     boot_nonce: u64,
     witness: Witness<T>,
-    question: Option<Confirmation>,
+    confirmation: Option<Confirmation>,
     /// Whether other nodes have confirmed the leases of this incarnation, so that this directory is not an
     /// outdated copy.
     is_proven: bool,
-    rivals: Rivals<T>,
-    doubles: Doubles,
+    duplicate_claims: DuplicateClaims<T>,
+    duplicate_connections: DuplicateConnections,
     /// The number of the last request to another node.
-    asks_count: u64,
+    requests_count: u64,
 }
 
 impl<T: Copy> Leases<T> {
@@ -68,11 +68,11 @@ impl<T: Copy> Leases<T> {
         Ok(Self {
             boot_nonce,
             witness: Witness::new(LeaseNotes::open(stored, boot_nonce)?),
-            question: None,
+            confirmation: None,
             is_proven: false,
-            rivals: Rivals::new(),
-            doubles: Doubles::default(),
-            asks_count: 0,
+            duplicate_claims: DuplicateClaims::new(),
+            duplicate_connections: DuplicateConnections::default(),
+            requests_count: 0,
         })
     }
 
@@ -89,12 +89,14 @@ impl<T: Copy> Leases<T> {
             Input::Tick => self.tick(now, view, out),
             Input::Changed => self.confirm(now, view, out),
             Input::Claimed(claim) => self.claimed(now, view, claim, out),
-            Input::Answered(LeaseCheck::Confirmation, answer) => self.confirmation_answered(now, view, answer, out),
-            Input::Answered(LeaseCheck::Rival, answer) => self.rival_answered(answer, out),
-            Input::Answered(LeaseCheck::Double, answer) => self.double_answered(answer),
+            Input::Response(LeaseCheck::Confirmation, response) => {
+                self.on_confirmation_response(now, view, response, out)
+            }
+            Input::Response(LeaseCheck::DuplicateClaim, response) => self.on_claim_probe_response(response, out),
+            Input::Response(LeaseCheck::DuplicateConnection, response) => self.on_connection_probe_response(response),
             Input::PeerDown(node) => {
                 self.forget_confirmation(node);
-                self.rivals.lose(node);
+                self.duplicate_claims.lose(node);
             }
             Input::Persisted => {
                 if !std::mem::replace(&mut self.witness.is_listed, true) {
@@ -105,14 +107,14 @@ impl<T: Copy> Leases<T> {
             Input::HomeReopened => self.witness.write_again(out),
             Input::HomeRenewed => {
                 self.is_proven = false;
-                self.question = None;
+                self.confirmation = None;
             }
-            Input::SystemChanged => self.check_own_store(view, out),
-            Input::RefusedAsDouble => self.refused_as_double(now, view),
-            Input::DoubleSeen => {
-                self.doubles.has_own = true;
+            Input::MetadataChanged => self.check_own_store(view, out),
+            Input::RefusedAsDuplicate => self.refused_as_duplicate(now, view),
+            Input::DuplicateSeen => {
+                self.duplicate_connections.has_own = true;
                 // The nodes that have noted leases of the other process will tell this one.
-                self.confirm_anew(now, view, out);
+                self.restart_confirmation(now, view, out);
             }
         }
     }
@@ -129,8 +131,8 @@ impl<T: Copy> Leases<T> {
 
     /// Returns when the next `Tick` is due.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let question = self.question.as_ref().and_then(Confirmation::next_deadline);
-        question.into_iter().chain(self.rivals.next_deadline()).min()
+        let confirmation = self.confirmation.as_ref().and_then(Confirmation::next_deadline);
+        confirmation.into_iter().chain(self.duplicate_claims.next_deadline()).min()
     }
 
     /// Returns whether other nodes have confirmed that this data directory is not an outdated copy. Until then,
@@ -140,17 +142,17 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Returns whether another process runs under this node's id.
-    pub(crate) const fn has_double(&self) -> bool {
-        self.doubles.has_own
+    pub(crate) const fn has_duplicate(&self) -> bool {
+        self.duplicate_connections.has_own
     }
 
     /// Returns whether this process serves nothing until another process of its node has ended.
-    pub(crate) fn waits_for_double(&self, now: Instant) -> bool {
-        self.doubles.is_refused(now) && !self.is_proven
+    pub(crate) fn waits_for_duplicate(&self, now: Instant) -> bool {
+        self.duplicate_connections.is_refused(now) && !self.is_proven
     }
 
     /// Asks the connected process of a node whether it still runs. Returns the number of the request.
-    fn ask_if_running(&mut self, check: LeaseCheck, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
+    fn probe_process(&mut self, check: LeaseCheck, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
         let request = NodeRequest::ConfirmLeases {
             stores: Vec::new(),
@@ -159,13 +161,13 @@ impl<T: Copy> Leases<T> {
             held: Vec::new(),
         };
         let number = self.next_number();
-        out.push(Effect::Ask { to, check, number, within: GONE_AFTER, request });
+        out.push(Effect::Request { to, check, number, within: GONE_AFTER, request });
         number
     }
 
     const fn next_number(&mut self) -> u64 {
-        self.asks_count += 1;
-        self.asks_count
+        self.requests_count += 1;
+        self.requests_count
     }
 }
 

@@ -1,8 +1,8 @@
 //! Cluster metadata: the description of the cluster that all nodes share.
 //!
-//! What: `System` holds one node's copy of `SystemState`. It joins the states that peers send, forms the
+//! What: `ClusterMetadata` holds one node's copy of `MetadataState`. It joins the states that peers send, forms the
 //! first layout by votes, and brings changes of keyspaces, roles and credentials to a majority.
-//! Shape: `handle(now, SystemInput, &mut Vec<SystemEffect>)` and `next_deadline`; no I/O.
+//! Shape: `handle(now, MetadataInput, &mut Vec<MetadataEffect>)` and `next_deadline`; no I/O.
 //! There are two copies of the state. The *working* copy has everything joined so far. The *durable* copy is
 //! the one that the host has confirmed to be on disk. Queries, responses and requests to peers use only the
 //! durable copy. So a vote, a proposal or a keyspace that another node has seen survives any crash of this
@@ -47,23 +47,23 @@ use shoal_protocol::time::{Calendar, Instant, Now};
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use formation::{FormationConfig, Standing};
-pub use input::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
+pub use input::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
 pub use intents::{IntentCall, IntentCommand};
 pub use joining::JoinMode;
 pub use keys::{ClusterKeys, SessionKey};
 pub use layouts::{Fenced, StoresId, Synced};
 pub use stability::{Horizon, MemberProgress, RoundId, Stability};
-pub use state::{StateError, SystemState};
+pub use state::{MetadataState, StateError};
 
 use self::changes::Changes;
 use self::copies::Copies;
 use self::formation::Formation;
 use self::intents::Intents;
 use self::joining::Joining;
-use self::peers::SystemPeers;
+use self::peers::MetadataPeers;
 
 #[derive(Clone, Debug)]
-pub struct SystemConfig {
+pub struct MetadataConfig {
     pub node: NodeId,
     /// Zone and weight of this node in a first layout.
     pub role: NodeRole,
@@ -78,7 +78,7 @@ pub struct SystemConfig {
 
 /// The cluster metadata of one node.
 #[derive(Debug)]
-pub struct System {
+pub struct ClusterMetadata {
     node: NodeId,
     incarnation: Actor,
     formation: Formation,
@@ -87,7 +87,7 @@ pub struct System {
     changes: Changes,
     /// The keyspaces in the last `NoteSpreading`.
     noted_spreading: Vec<KeyspaceId>,
-    peers: SystemPeers,
+    peers: MetadataPeers,
     /// Whether this store once was its node's newest, and so may have acknowledged changes.
     was_newest: bool,
     /// Peers whose durable state named this store, with the version of the working copy that contains all of
@@ -100,14 +100,14 @@ pub struct System {
     next_compare: Instant,
 }
 
-impl System {
+impl ClusterMetadata {
     /// Opens the cluster metadata of a node from the bytes of the last `Persist` and of the last `NoteSpreading`, if
     /// there were any.
     ///
     /// # Errors
     /// These bytes are damaged, or of a newer version.
-    pub fn open(config: SystemConfig, stored: Option<&[u8]>, note: Option<&[u8]>) -> Result<Self, StateError> {
-        let state = stored.map_or(Ok(SystemState::default()), SystemState::decode)?;
+    pub fn open(config: MetadataConfig, stored: Option<&[u8]>, note: Option<&[u8]>) -> Result<Self, StateError> {
+        let state = stored.map_or(Ok(MetadataState::default()), MetadataState::decode)?;
         let noted_spreading: Vec<KeyspaceId> = note
             .map_or(Ok(Vec::new()), codec::decode)
             .map_err(|error| StateError::Malformed { reason: format!("list of new keyspaces: {error}") })?;
@@ -124,7 +124,7 @@ impl System {
             formation: Formation::new(node, config.role, incarnation, config.formation),
             changes,
             noted_spreading,
-            peers: SystemPeers::default(),
+            peers: MetadataPeers::default(),
             met: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(config.seed),
             copies: Copies::new(state),
@@ -135,46 +135,46 @@ impl System {
 
     /// Handles one input and appends the effects to `out`, in order. The first input after `open` must be a
     /// `Tick`.
-    pub fn handle(&mut self, now: Now, input: SystemInput, out: &mut Vec<SystemEffect>) {
+    pub fn handle(&mut self, now: Now, input: MetadataInput, out: &mut Vec<MetadataEffect>) {
         match input {
-            SystemInput::PeerUp { node, role, incarnation } => self.peers.up(node, role, incarnation),
-            SystemInput::PeerDown(node) => self.peers.down(node),
-            SystemInput::Differs(node) => self.peers.differs(node),
-            SystemInput::SeedFound { seed, node } => self.formation.seed_found(seed, node),
-            SystemInput::Asked { from, request, ask } => self.asked(from, request, ask, out),
-            SystemInput::Answered { from, round, answer } => self.answered(from, round, answer, out),
-            SystemInput::Heard { from, state } => _ = self.learn(from, None, &state, out),
-            SystemInput::Replaced { incarnation } => self.replaced(incarnation),
-            SystemInput::Proven => self.changes.proven(),
-            SystemInput::Fenced { layouts } => self.attest(|state, store| {
+            MetadataInput::PeerUp { node, role, incarnation } => self.peers.up(node, role, incarnation),
+            MetadataInput::PeerDown(node) => self.peers.down(node),
+            MetadataInput::Differs(node) => self.peers.differs(node),
+            MetadataInput::SeedFound { seed, node } => self.formation.seed_found(seed, node),
+            MetadataInput::Request { from, request, body } => self.on_request(from, request, body, out),
+            MetadataInput::Response { from, round, response } => self.on_response(from, round, response, out),
+            MetadataInput::Heard { from, state } => _ = self.learn(from, None, &state, out),
+            MetadataInput::Replaced { incarnation } => self.replaced(incarnation),
+            MetadataInput::Proven => self.changes.proven(),
+            MetadataInput::Fenced { layouts } => self.attest(|state, store| {
                 layouts.into_iter().fold(false, |new, layout| state.fence(Fenced { store, layout }) | new)
             }),
-            SystemInput::Synced { from, to, class, stores } => {
+            MetadataInput::Synced { from, to, class, stores } => {
                 self.attest(|state, store| state.sync(Synced { store, from, to, class, stores }));
             }
-            SystemInput::CaughtUp => {
+            MetadataInput::CaughtUp => {
                 let me = self.node;
                 self.attest(|state, _| state.may_publish() && state.publish(BTreeMap::new(), |node| node == me));
             }
-            SystemInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
-            SystemInput::Stability(news) => self.attest(|state, _| state.stability.join(&news)),
-            SystemInput::Persisted { version } => self.persisted(version, out),
-            SystemInput::Change(change) => {
+            MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
+            MetadataInput::Stability(news) => self.attest(|state, _| state.stability.join(&news)),
+            MetadataInput::Persisted { version } => self.persisted(version, out),
+            MetadataInput::Change(change) => {
                 let request = change.request;
                 let started = self.changes.begin(now.wall, change, &mut self.copies.working, &mut self.rng);
                 match started {
-                    Some(verdict) => out.push(SystemEffect::Verdict { request, verdict }),
+                    Some(verdict) => out.push(MetadataEffect::Verdict { request, verdict }),
                     None => self.copies.version += 1,
                 }
             }
-            SystemInput::Intend(change) => {
+            MetadataInput::Intend(change) => {
                 let request = change.request;
                 match self.intents.begin(change, &self.copies.working) {
                     Ok(()) => self.peers.all_differ(),
-                    Err(error) => out.push(SystemEffect::Intended { request, result: Err(error) }),
+                    Err(error) => out.push(MetadataEffect::Intended { request, result: Err(error) }),
                 }
             }
-            SystemInput::Tick => {}
+            MetadataInput::Tick => {}
         }
         self.settle(now.instant, out);
     }
@@ -189,7 +189,7 @@ impl System {
 
     /// Returns the durable state.
     #[must_use]
-    pub const fn state(&self) -> &SystemState {
+    pub const fn state(&self) -> &MetadataState {
         &self.copies.durable
     }
 
@@ -305,67 +305,67 @@ impl System {
         self.formation.standing(&self.copies.durable, &self.peers)
     }
 
-    fn asked(&mut self, from: NodeId, request: RequestId, ask: SystemAsk, out: &mut Vec<SystemEffect>) {
-        let answer = match ask {
-            SystemAsk::Join(bytes) if !self.may_speak() => {
+    fn on_request(&mut self, from: NodeId, request: RequestId, body: MetadataRequest, out: &mut Vec<MetadataEffect>) {
+        let response = match body {
+            MetadataRequest::Join(bytes) if !self.may_speak() => {
                 self.learn(from, None, &bytes, out);
-                SystemAnswer::NotYet
+                MetadataResponse::NotYet
             }
-            SystemAsk::Compare(_) if !self.may_speak() => SystemAnswer::NotYet,
-            SystemAsk::Compare(theirs) if theirs == self.copies.fingerprint => SystemAnswer::Same,
-            SystemAsk::Compare(_) => SystemAnswer::State(self.copies.bytes.clone()),
-            SystemAsk::Join(bytes) => {
+            MetadataRequest::Compare(_) if !self.may_speak() => MetadataResponse::NotYet,
+            MetadataRequest::Compare(theirs) if theirs == self.copies.fingerprint => MetadataResponse::Same,
+            MetadataRequest::Compare(_) => MetadataResponse::State(self.copies.bytes.clone()),
+            MetadataRequest::Join(bytes) => {
                 if self.learn(from, None, &bytes, out) {
                     self.waiting.push((from, request, self.copies.version));
-                    return self.answer_waiting(out);
+                    return self.respond_to_waiting(out);
                 }
-                SystemAnswer::Malformed
+                MetadataResponse::Malformed
             }
         };
-        out.push(SystemEffect::Answer { to: from, request, answer });
+        out.push(MetadataEffect::Respond { to: from, request, response });
     }
 
-    fn answered(&mut self, from: NodeId, round: u64, answer: SystemAnswer, out: &mut Vec<SystemEffect>) {
+    fn on_response(&mut self, from: NodeId, round: u64, response: MetadataResponse, out: &mut Vec<MetadataEffect>) {
         let Some(peer) = self.peers.by_id.get_mut(&from) else { return };
-        match answer {
+        match response {
             // The request stays open until its timeout, which delays the next attempt.
-            SystemAnswer::Malformed | SystemAnswer::NotYet => {}
-            SystemAnswer::State(bytes) => {
-                peer.asked = None;
+            MetadataResponse::Malformed | MetadataResponse::NotYet => {}
+            MetadataResponse::State(bytes) => {
+                peer.in_flight = None;
                 self.learn(from, Some(round), &bytes, out);
             }
             // A late response may belong to an earlier request, so it proves nothing. It may only avoid
             // sending the state again. It must not do that while a change waits for acks, nor before the
             // peer's state was read.
-            SystemAnswer::Same => {
-                if let Some(asked) = peer.asked.take()
-                    && peer.has_answered
+            MetadataResponse::Same => {
+                if let Some(request) = peer.in_flight.take()
+                    && peer.has_responded
                     && self.changes.is_idle()
                     && self.intents.is_idle()
                 {
-                    peer.known = Some(asked.about);
+                    peer.known = Some(request.about);
                 }
             }
         }
     }
 
-    /// Joins a peer's durable state. `asked_in` is the round of the request that it responds to, if any. Returns
+    /// Joins a peer's durable state. `requested_in` is the round of the request that it responds to, if any. Returns
     /// false for malformed bytes.
-    fn learn(&mut self, from: NodeId, asked_in: Option<u64>, bytes: &Bytes, out: &mut Vec<SystemEffect>) -> bool {
-        let state = match SystemState::decode(bytes) {
+    fn learn(&mut self, from: NodeId, requested_in: Option<u64>, bytes: &Bytes, out: &mut Vec<MetadataEffect>) -> bool {
+        let state = match MetadataState::decode(bytes) {
             Ok(state) => state,
             Err(error) => {
-                out.push(SystemEffect::Distrust { node: from, error });
+                out.push(MetadataEffect::Distrust { node: from, error });
                 return false;
             }
         };
 
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
-            peer.has_answered = true;
+            peer.has_responded = true;
             // While a change waits for responses of a new round, only such a response may mark the peer as up to
             // date. Otherwise the peer would not be asked.
-            if !self.intents.is_hearing() || asked_in == Some(self.intents.round()) {
-                peer.known = Some(SystemState::fingerprint_of(bytes));
+            if !self.intents.is_hearing() || requested_in == Some(self.intents.round()) {
+                peer.known = Some(MetadataState::fingerprint_of(bytes));
             }
         }
 
@@ -374,7 +374,7 @@ impl System {
         if let Some(store) = state.incarnation(from) {
             self.changes.stored(from, store, &state);
             self.intents.stored(from, store, &state);
-            if let Some(round) = asked_in {
+            if let Some(round) = requested_in {
                 self.intents.heard(from, store, round);
             }
         }
@@ -390,7 +390,7 @@ impl System {
     }
 
     /// Records a statement of this store in the state, if this is its node's newest store.
-    fn attest(&mut self, change: impl FnOnce(&mut SystemState, Actor) -> bool) {
+    fn attest(&mut self, change: impl FnOnce(&mut MetadataState, Actor) -> bool) {
         let working = &mut self.copies.working;
         if working.incarnation(self.node) == Some(self.incarnation) && change(working, self.incarnation) {
             self.copies.version += 1;
@@ -412,18 +412,18 @@ impl System {
         self.met.clear();
     }
 
-    fn persisted(&mut self, version: u64, out: &mut Vec<SystemEffect>) {
+    fn persisted(&mut self, version: u64, out: &mut Vec<MetadataEffect>) {
         if let Some((_, state)) = self.copies.persisting.take_if(|(persisting, _)| *persisting == version) {
             self.copies.show(version, state);
             self.was_newest |= self.copies.durable.incarnation(self.node) == Some(self.incarnation);
             self.changes.stored(self.node, self.incarnation, &self.copies.durable);
             self.intents.stored(self.node, self.incarnation, &self.copies.durable);
-            out.push(SystemEffect::Changed);
-            self.answer_waiting(out);
+            out.push(MetadataEffect::Changed);
+            self.respond_to_waiting(out);
         }
     }
 
-    fn answer_waiting(&mut self, out: &mut Vec<SystemEffect>) {
+    fn respond_to_waiting(&mut self, out: &mut Vec<MetadataEffect>) {
         // The state just joined may name another store of this node as the newest. Then this store's copy
         // does not count.
         let may_speak = self.may_speak();
@@ -431,15 +431,16 @@ impl System {
         self.waiting.retain(|&(to, request, version)| {
             let is_durable = version <= copies.durable_version;
             if is_durable {
-                let answer = if may_speak { SystemAnswer::State(copies.bytes.clone()) } else { SystemAnswer::NotYet };
-                out.push(SystemEffect::Answer { to, request, answer });
+                let response =
+                    if may_speak { MetadataResponse::State(copies.bytes.clone()) } else { MetadataResponse::NotYet };
+                out.push(MetadataEffect::Respond { to, request, response });
             }
             !is_durable
         });
     }
 
     /// Runs all steps that the state now allows, and persists the result.
-    fn settle(&mut self, now: Instant, out: &mut Vec<SystemEffect>) {
+    fn settle(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
         if self.may_speak() {
             self.intents.heard(self.node, self.incarnation, self.intents.round());
         }
@@ -464,17 +465,17 @@ impl System {
             self.copies.version += 1;
         }
 
-        out.extend(verdicts.into_iter().map(|(request, verdict)| SystemEffect::Verdict { request, verdict }));
-        out.extend(intended.into_iter().map(|(request, result)| SystemEffect::Intended { request, result }));
+        out.extend(verdicts.into_iter().map(|(request, verdict)| MetadataEffect::Verdict { request, verdict }));
+        out.extend(intended.into_iter().map(|(request, result)| MetadataEffect::Intended { request, result }));
 
         if !self.changes.spreading().eq(self.noted_spreading.iter().copied()) {
             self.noted_spreading = self.changes.spreading().collect();
-            out.push(SystemEffect::NoteSpreading(self.spreading_note()));
+            out.push(MetadataEffect::NoteSpreading(self.spreading_note()));
         }
         if !self.copies.is_settled() && self.copies.persisting.is_none() {
             let version = self.copies.version;
             let state = self.copies.working.clone();
-            out.push(SystemEffect::Persist { version, state: state.encode().into() });
+            out.push(MetadataEffect::Persist { version, state: state.encode().into() });
             self.copies.persisting = Some((version, state));
         }
         self.exchange(now, out);
@@ -482,19 +483,19 @@ impl System {
 
     /// Sends the durable state to peers that lack it, once it has everything that was joined. Also compares
     /// with one peer in turn.
-    fn exchange(&mut self, now: Instant, out: &mut Vec<SystemEffect>) {
+    fn exchange(&mut self, now: Instant, out: &mut Vec<MetadataEffect>) {
         self.peers.expire(now);
         let mine = self.copies.fingerprint;
         let round = self.intents.round();
         if self.copies.is_settled() && self.may_speak() {
             for to in self.peers.begin_push(mine, now) {
-                out.push(SystemEffect::Ask { to, round, ask: SystemAsk::Join(self.copies.bytes.clone()) });
+                out.push(MetadataEffect::Request { to, round, body: MetadataRequest::Join(self.copies.bytes.clone()) });
             }
         }
         if now >= self.next_compare {
             self.next_compare = now + COMPARE_PERIOD;
             if let Some(to) = self.peers.begin_compare(mine, now) {
-                out.push(SystemEffect::Ask { to, round, ask: SystemAsk::Compare(mine) });
+                out.push(MetadataEffect::Request { to, round, body: MetadataRequest::Compare(mine) });
             }
         }
     }

@@ -13,7 +13,8 @@
 //! is pulled from P fenced holders of that layout. It is *recovered* if an active layout names an earlier
 //! store of this node: then it is pulled from P other holders that have met this store.
 //! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is to record it in
-//! the cluster metadata. Two stores have *met* when they have exchanged that state durably (`System::has_met`).
+//! the cluster metadata. Two stores have *met* when they have exchanged that state durably
+//! (`ClusterMetadata::has_met`).
 //!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
 //! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
@@ -38,11 +39,11 @@ pub(crate) use self::effect::Effect;
 pub(crate) use self::input::Input;
 use self::pulls::Pulls;
 pub(crate) use self::steps::evidence;
-pub(crate) use self::view::TransitionView;
+pub(crate) use self::view::RebalancingView;
 
 /// The progress of the partitions that move to this node and away from it.
 #[derive(Debug, Default)]
-pub(crate) struct Transition {
+pub(crate) struct Rebalancing {
     /// The store that pulls, and the target layout.
     goal: Option<(StoreMark, LayoutId)>,
     pulls: Pulls,
@@ -58,9 +59,9 @@ pub(crate) struct Transition {
     dropped: DroppedPartitions,
 }
 
-impl Transition {
+impl Rebalancing {
     /// Handles one input, and appends the effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Instant, view: &TransitionView<'_>, input: Input, out: &mut Vec<Effect>) {
+    pub(crate) fn handle(&mut self, now: Instant, view: &RebalancingView<'_>, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Tick => {
                 if std::mem::take(&mut self.is_due) {

@@ -4,7 +4,7 @@
 //! what must move from one layout to the next. There are no messages, no time and no randomness.
 //! Shape: `Ring::new(layout)`, then `placement`, `preference`, `numbers`. Placement tables are computed at
 //! first use and cached by number of replicas (at most `REPLICAS_MAX` tables). `Rings` has the rings of all
-//! active layouts, the target's first. `TransitionStep` is the rebalancing from an older layout to the target.
+//! active layouts, the target's first. `RebalancingStep` is the rebalancing from an older layout to the target.
 //! Source: docs/design/layouts.md#placement.
 //! Invariants: every node computes the same map from the same intent; if a node joins and leaves again, the
 //! old map returns; the ring never decides which nodes are in a layout.
@@ -19,11 +19,11 @@ mod shares;
 
 use std::sync::OnceLock;
 
-use shoal_protocol::id::{Class, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{PARTITIONS_COUNT, Partition, ReplicationClass};
 
 pub use numbers::{Numbers, REPLICAS_MAX};
 pub use placement::{Placement, PreferenceList};
-pub use rebalancing::{Evidence, TransitionStep};
+pub use rebalancing::{Evidence, RebalancingStep};
 pub use rings::Rings;
 pub use shoal_protocol::layout::{Intent, Layout, NodeRole, NodeState};
 
@@ -50,15 +50,15 @@ impl Ring {
 
     /// Returns the quorum numbers of a replication class in this layout.
     #[must_use]
-    pub fn numbers(&self, class: Class) -> Numbers {
+    pub fn numbers(&self, class: ReplicationClass) -> Numbers {
         Numbers::of(class, self.layout.members().len())
     }
 
     /// Returns the preference lists of all partitions of a replication class. Replication classes that differ only in
     /// quorums share them. A replication class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets
     /// that many.
-    pub fn placement(&self, class: Class) -> &Placement {
-        let class = Class { n: class.n.min(REPLICAS_MAX), ..class };
+    pub fn placement(&self, class: ReplicationClass) -> &Placement {
+        let class = ReplicationClass { n: class.n.min(REPLICAS_MAX), ..class };
         let compute = || Placement::compute(self.layout.intent(), class, PARTITIONS_COUNT);
         self.tables[usize::from(class.n)].get_or_init(compute)
     }

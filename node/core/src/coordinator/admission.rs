@@ -3,7 +3,7 @@
 //! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
 //! clients send more requests than the node can start at once, the requests wait in the `Backlog`. A scan
 //! also waits in `Waiting`, until there is memory for a page.
-//! A replica that *validates* a write does something else; see `admitters`.
+//! A replica that *validates* a write does something else; see `validators`.
 
 pub(crate) mod backlog;
 pub(crate) mod deferred;
@@ -24,8 +24,8 @@ use crate::admission::admits;
 
 impl<T: Copy> Coordinator<T> {
     /// Starts no request of a client before `until`.
-    pub fn pause(&mut self, principal: PrincipalId, until: Instant) {
-        self.backlog.pause(principal, until);
+    pub fn throttle(&mut self, principal: PrincipalId, until: Instant) {
+        self.backlog.throttle(principal, until);
     }
 
     /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
@@ -42,19 +42,24 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let (client, items) = call.split();
-        let held = client.account.hold();
+        let reservation = client.account.reservation();
         if let Err(error) = check_batch(&items) {
-            out.push(Effect::Answer { to: from, result: Err(error), held });
+            out.push(Effect::Respond { to: from, result: Err(error), reservation });
             return;
         }
         // The batch expires after its items, also after those that have not started. Their memory counts at the
         // client's connection, and only until the batch completes.
         let expires = client.deadline.max(around.now.instant) + SWEEP_EVERY;
         let batch = Op::Batch(Batch::new(items.len()));
-        let id = self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, held }, expires, batch);
+        let id =
+            self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, reservation }, expires, batch);
         for (index, item) in items.into_iter().enumerate() {
             let call = client.clone().with(item.into());
-            let reply = ReplySlot { origin: Origin::Batch { op: id, index }, caller: from, held: call.account.hold() };
+            let reply = ReplySlot {
+                origin: Origin::Batch { op: id, index },
+                caller: from,
+                reservation: call.account.reservation(),
+            };
             self.admit(around, reply, call, out);
         }
     }
@@ -68,7 +73,7 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         // A scan takes its memory in `start_waiting`.
-        if !matches!(call.request, DataRequest::Scan(_)) && !reply.held.grow_to(OP_BYTES) {
+        if !matches!(call.request, DataRequest::Scan(_)) && !reply.reservation.grow_to(OP_BYTES) {
             self.deliver(around, reply, Err(OVERLOADED), out);
         } else if self.backlog.admits(around.now.instant, &call) {
             self.start_one(around, reply, call, out);
@@ -133,7 +138,7 @@ impl<T: Copy> Coordinator<T> {
                 } else if let Some(read) = read {
                     // The write keeps at least half of the client's time.
                     let deadline = around.now.instant + deadline.since(around.now.instant) / 2;
-                    let reply = ReplySlot { origin: Origin::Write(id), caller, held: account.hold() };
+                    let reply = ReplySlot { origin: Origin::Write(id), caller, reservation: account.reservation() };
                     let id = self.insert(around, reply, deadline, read);
                     self.step(around, id, out, Op::start);
                 } else {
@@ -145,12 +150,12 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts waiting scans as long as there is memory for their pages.
     pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let bytes = self.budget.merged_answer_bytes();
+        let bytes = self.budget.merged_response_bytes();
         while let Some(id) = self.waiting.first()
             && let Some(entry) = self.ops.get_mut(&id)
-            && entry.held.grow_to(bytes)
+            && entry.reservation.grow_to(bytes)
         {
-            self.waiting.remove(entry.held.account(), id);
+            self.waiting.remove(entry.reservation.account(), id);
             self.step(around, id, out, Op::start);
         }
         self.waiting.looked(around.now.instant);

@@ -1,14 +1,14 @@
 //! A batch: independent operations, whose responses the client gets together.
 //!
 //! Invariants: the response has one result for each item, in the order of the items. Its objects take at most about
-//! `ANSWERS_COUNT` times the bytes of the largest single response. Reads beyond that are refused, and the client can
+//! `RESPONSES_COUNT` times the bytes of the largest single response. Reads beyond that are refused, and the client can
 //! repeat them. From then on, reads that have not started are refused without asking a replica.
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::admission::size::result_bytes;
-use super::{Step, StepContext};
+use super::{OpContext, Step};
 
 /// The results of a batch so far.
 #[derive(Debug)]
@@ -18,22 +18,22 @@ pub(crate) struct Batch {
     bytes: usize,
     /// The error of the first read that did not fit into the response. All further reads get the same.
     full: Option<RequestError>,
-    answered: bool,
+    responded: bool,
 }
 
 impl Batch {
     pub(crate) fn new(count: usize) -> Self {
-        Self { results: vec![None; count], missing: count, bytes: 0, full: None, answered: false }
+        Self { results: vec![None; count], missing: count, bytes: 0, full: None, responded: false }
     }
 
     /// Takes the result of the item at `index`. Responds to the client when it was the last one.
     pub(crate) fn record(
         &mut self,
-        cx: &StepContext<'_>,
+        cx: &OpContext<'_>,
         index: usize,
         mut result: Result<ClientResponse, RequestError>,
     ) -> Step {
-        let (bytes, max) = (result_bytes(&result), ANSWERS_COUNT * cx.answer_bytes_max);
+        let (bytes, max) = (result_bytes(&result), RESPONSES_COUNT * cx.response_bytes_max);
         // The client must learn the result of a write, also from a full response.
         let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
         if is_read && self.bytes > 0 && self.bytes + bytes > max {
@@ -46,13 +46,13 @@ impl Batch {
         if self.results[index].replace(result).is_none() {
             self.missing -= 1;
         }
-        if self.missing == 0 { self.answer() } else { Step::Pending }
+        if self.missing == 0 { self.respond() } else { Step::Pending }
     }
 
     /// Responds at the deadline. All items have expired just before. If a result is missing all the same, it
     /// is reported as unknown, which is never wrong.
     pub(crate) fn expired(&mut self) -> Step {
-        if self.answered { Step::Pending } else { self.answer() }
+        if self.responded { Step::Pending } else { self.respond() }
     }
 
     /// Returns the error for reads that have not started, once the response is full.
@@ -66,13 +66,13 @@ impl Batch {
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.answered
+        self.responded
     }
 
-    fn answer(&mut self) -> Step {
-        self.answered = true;
+    fn respond(&mut self) -> Step {
+        self.responded = true;
         let unknown = || Err(RequestError::Unknown { acked: 0, needed: 1 });
-        Step::Answer(Ok(ClientResponse::Batch(
+        Step::Respond(Ok(ClientResponse::Batch(
             self.results.drain(..).map(|result| result.unwrap_or_else(unknown)).collect(),
         )))
     }
@@ -80,4 +80,4 @@ impl Batch {
 
 /// Number of largest responses for which a batch has capacity. Guess: together they fill a quarter of a frame,
 /// which takes a few milliseconds to write.
-const ANSWERS_COUNT: usize = 4;
+const RESPONSES_COUNT: usize = 4;

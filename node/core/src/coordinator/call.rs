@@ -10,7 +10,7 @@ use super::admission::size;
 use super::confirming::Unconfirmed;
 use super::op::Op;
 use super::{ClusterView, Coordinator, Effect, Step};
-use crate::admission::{Account, Hold};
+use crate::admission::{Account, Reservation};
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) struct ReplySlot<T> {
     /// The client's request. The items of a batch all have the request that brought the batch.
     pub(super) caller: T,
     /// The memory that the request takes of the client's share.
-    pub(super) held: Hold,
+    pub(super) reservation: Reservation,
 }
 
 /// Identifies an operation in flight.
@@ -77,24 +77,24 @@ impl Call<()> {
 
 impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
-    pub(super) fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+    pub(super) fn respond_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
         let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
-        let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
-        if matches!(step, Step::Answer(Ok(_))) {
-            self.figures.reached(&entry.op, now.since(entry.began));
+        let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step);
+        if matches!(step, Step::Respond(Ok(_))) {
+            self.metrics.reached(&entry.op, now.since(entry.began));
         }
-        if let Step::Answer(result) = step
+        if let Step::Respond(result) = step
             && let Some(origin) = entry.origin.take()
         {
-            let mut rest = entry.held.account().hold();
+            let mut rest = entry.reservation.account().reservation();
             // The client's connection stops counting the request now, but a write may still wait for its first replica.
             if let Op::Write(write) = &entry.op
                 && let bytes @ 1.. = write.payload_bytes()
             {
                 rest.set(bytes);
             }
-            let held = std::mem::replace(&mut entry.held, rest);
-            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
+            let reservation = std::mem::replace(&mut entry.reservation, rest);
+            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
             match (entry.op.unconfirmed_keyspace(), result) {
                 (Some(keyspace), Ok(response)) => {
                     self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
@@ -113,9 +113,9 @@ impl<T: Copy> Coordinator<T> {
         result: Result<ClientResponse, RequestError>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let ReplySlot { origin, held, .. } = reply;
+        let ReplySlot { origin, reservation, .. } = reply;
         match origin {
-            Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
+            Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
             Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
                 Op::Write(write) => write.start_after(cx, result),
                 Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {
@@ -124,7 +124,7 @@ impl<T: Copy> Coordinator<T> {
             }),
             Origin::Batch { op, index } => {
                 // The batch counts the bytes of its items' responses itself.
-                drop(held);
+                drop(reservation);
                 self.step(around, op, out, |op, cx| match op {
                     Op::Batch(batch) => batch.record(cx, index, result),
                     Op::Confirming(confirming) => confirming.record(index, result),

@@ -73,11 +73,15 @@ impl<T: Copy> Coordinator<T> {
     pub(super) fn confirm_more(&mut self, around: ClusterView<'_>, op: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(entry) = self.ops.get_mut(&op)
             && let Op::Confirming(confirming) = &mut entry.op
-            && (confirming.reading_count == 0 || entry.held.account().requests_count() < CONFIRMED_ROWS_MAX)
+            && (confirming.reading_count == 0 || entry.reservation.account().requests_count() < CONFIRMED_ROWS_MAX)
             && let Some((index, place)) = confirming.begin_read()
         {
-            let account = entry.held.account().clone();
-            let reply = ReplySlot { origin: Origin::Batch { op, index }, caller: entry.caller, held: account.hold() };
+            let account = entry.reservation.account().clone();
+            let reply = ReplySlot {
+                origin: Origin::Batch { op, index },
+                caller: entry.caller,
+                reservation: account.reservation(),
+            };
             let request = DataRequest::Get(Get { place, r: None, min_ctx: None });
             // The rights were checked for the scan or the watch, and a read needs no session.
             let call =
@@ -125,11 +129,11 @@ impl Confirming {
             let mut indexes = 0..;
             page.rows.retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
         }
-        self.response.take().map_or(Step::Pending, |response| Step::Answer(Ok(response)))
+        self.response.take().map_or(Step::Pending, |response| Step::Respond(Ok(response)))
     }
 
     pub(super) fn fail(&mut self, error: RequestError) -> Step {
-        self.response.take().map_or(Step::Pending, |_| Step::Answer(Err(error)))
+        self.response.take().map_or(Step::Pending, |_| Step::Respond(Err(error)))
     }
 
     pub(super) const fn held_bytes(&self) -> usize {
@@ -179,15 +183,15 @@ mod tests {
             }))
         };
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-        let long =
+        let large =
             bind(&Operation::Put { value: Value::json("1".repeat(100_000)) }, &mint, &Object::default()).unwrap();
 
         let (response, absent) = (Some(page(vec![row("absent"), row("long")])), BTreeSet::new());
         let mut confirming =
             Confirming { response, keyspace: KeyspaceId(1), begun_count: 2, reading_count: 2, absent, bytes: 0 };
-        confirming.record(1, got(long));
+        confirming.record(1, got(large));
         assert_eq!(confirming.held_bytes(), 0);
         let step = confirming.record(0, got(Object::default()));
-        assert!(matches!(step, Step::Answer(Ok(answer)) if answer == page(vec![row("long")])));
+        assert!(matches!(step, Step::Respond(Ok(confirmed)) if confirmed == page(vec![row("long")])));
     }
 }

@@ -6,32 +6,32 @@ use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::{Day, Instant};
 
-use crate::admission::Hold;
+use crate::admission::Reservation;
 
 #[derive(Debug)]
 pub enum Effect<T> {
-    Answer {
+    Respond {
         /// The request that is served.
         to: T,
         result: Result<ClientResponse, RequestError>,
         /// The memory that the response takes of the client's share until the client has read it.
-        held: Hold,
+        reservation: Reservation,
     },
     /// Note for handoff that a primary has not acknowledged a write.
-    MissedWrite(MissedWrite),
+    PendingHandoff(PendingHandoff),
     /// Exchange cluster metadata, because views differ.
-    Exchange {
+    ExchangeMetadata {
         /// The node that has another view.
         with: NodeId,
     },
 }
 
-/// A request to a replica. Its response is passed to `answered` with the same id.
+/// A request to a replica. Its response is passed to `on_response` with the same id.
 #[derive(Debug)]
-pub struct Ask<T> {
+pub struct OutgoingRequest<T> {
     /// The node to ask; can be this node.
     pub to: NodeId,
-    pub ask: RequestId,
+    pub request_id: RequestId,
     /// When the response becomes useless.
     pub deadline: Instant,
     pub request: ReplicaRequest,
@@ -47,7 +47,7 @@ pub struct Ask<T> {
 
 /// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#hinted-handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MissedWrite {
+pub struct PendingHandoff {
     /// The primary that missed a write.
     pub target: NodeId,
     pub partition: Partition,

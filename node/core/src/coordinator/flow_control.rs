@@ -23,55 +23,55 @@ use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
-use shoal_protocol::watch::WatchAsk;
+use shoal_protocol::watch::WatchRequest;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
-use self::queue::AskQueue;
-use super::Ask;
+use self::queue::RequestQueue;
+use super::OutgoingRequest;
 
 /// The requests in flight to all other nodes, and those that wait.
 #[derive(Debug)]
 pub(super) struct Flow<T> {
-    lanes: BTreeMap<FlowLane, PeerWindow<T>>,
+    windows: BTreeMap<TrafficClass, PeerWindow<T>>,
     /// Requests that count and have no response yet.
-    open: BTreeMap<RequestId, SentAsk>,
+    open: BTreeMap<RequestId, SentRequest>,
     /// Whether several clients use the node.
     is_shared: bool,
     /// Until when the reads of each client and size count in its share. Most responses are far smaller than their
     /// `bytes_max`, so reads count only after a large response.
-    long_answers: BTreeMap<(Option<PrincipalId>, AskSize), Instant>,
+    large_responses: BTreeMap<(Option<PrincipalId>, SizeClass), Instant>,
     /// When to check again whether waiting requests can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
 
 /// Requests of similar size to one node. They share a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct FlowLane {
+struct TrafficClass {
     to: NodeId,
-    size: AskSize,
+    size: SizeClass,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum AskSize {
-    Short,
+enum SizeClass {
+    Small,
     Medium,
-    Long,
+    Large,
 }
 
 #[derive(Debug)]
 struct PeerWindow<T> {
-    under_way: usize,
+    in_flight: usize,
     /// The bytes in flight for each client that has any.
     shares: BTreeMap<Option<PrincipalId>, usize>,
     /// Bytes of all requests that were sent so far.
     sent_bytes: u64,
     /// Each request is due at a value of `sent_bytes`.
-    waiting: AskQueue<T>,
+    waiting: RequestQueue<T>,
 }
 
 #[derive(Debug)]
-struct SentAsk {
-    lane: FlowLane,
+struct SentRequest {
+    class: TrafficClass,
     principal: Option<PrincipalId>,
     bytes: usize,
     is_reading: bool,
@@ -81,10 +81,10 @@ struct SentAsk {
 impl<T> Flow<T> {
     pub(super) const fn new() -> Self {
         Self {
-            lanes: BTreeMap::new(),
+            windows: BTreeMap::new(),
             open: BTreeMap::new(),
             is_shared: false,
-            long_answers: BTreeMap::new(),
+            large_responses: BTreeMap::new(),
             look_at: None,
         }
     }
@@ -95,44 +95,50 @@ impl<T> Flow<T> {
     }
 
     /// Sends a request now, or as soon as the window has capacity for it. Its client holds `held_bytes` of memory.
-    pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, held_bytes: usize, out: &mut VecDeque<Ask<T>>) {
-        let bytes = weight(&ask.request);
+    pub(super) fn send(
+        &mut self,
+        now: Instant,
+        request: OutgoingRequest<T>,
+        held_bytes: usize,
+        out: &mut VecDeque<OutgoingRequest<T>>,
+    ) {
+        let bytes = weight(&request.request);
         if bytes == 0 {
-            return out.push_back(ask);
+            return out.push_back(request);
         }
-        let id = FlowLane { to: ask.to, size: AskSize::of(&ask.request, bytes) };
-        let lane = self.lanes.entry(id).or_insert_with(|| PeerWindow {
-            under_way: 0,
+        let id = TrafficClass { to: request.to, size: SizeClass::of(&request.request, bytes) };
+        let window = self.windows.entry(id).or_insert_with(|| PeerWindow {
+            in_flight: 0,
             shares: BTreeMap::new(),
             sent_bytes: 0,
-            waiting: AskQueue::new(),
+            waiting: RequestQueue::new(),
         });
-        if lane.waiting.is_empty() && lane.under_way + bytes <= SHARE_BYTES && ask.deadline >= now {
-            return out.push_back(lane.begin(now, id, ask, &mut self.open));
+        if window.waiting.is_empty() && window.in_flight + bytes <= SHARE_BYTES && request.deadline >= now {
+            return out.push_back(window.begin(now, id, request, &mut self.open));
         }
         // The more a client holds, the more bytes of others can pass its request. Small writes keep their order.
-        let passing_bytes = if id.size == AskSize::Short { 0 } else { held_bytes + bytes };
-        lane.waiting.push(lane.sent_bytes + passing_bytes as u64, ask);
+        let passing_bytes = if id.size == SizeClass::Small { 0 } else { held_bytes + bytes };
+        window.waiting.push(window.sent_bytes + passing_bytes as u64, request);
         self.advance(now, out);
     }
 
     /// Notes the last response to a request, and sends requests that have capacity now.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Instant,
-        ask: RequestId,
+        request_id: RequestId,
         response: &PeerResponse,
-        out: &mut VecDeque<Ask<T>>,
+        out: &mut VecDeque<OutgoingRequest<T>>,
     ) {
         if self.open.is_empty() {
             return;
         }
-        if let Some(open) = self.open.remove(&ask) {
+        if let Some(open) = self.open.remove(&request_id) {
             // A full window of smaller responses stays within a share.
             if open.is_reading && response.shown_bytes() > open.bytes / WINDOW_BYTES.div_ceil(SHARE_BYTES) {
-                let earlier = self.long_answers.insert((open.principal, open.lane.size), now + LONG_ANSWERS_FOR);
+                let earlier = self.large_responses.insert((open.principal, open.class.size), now + LARGE_RESPONSES_FOR);
                 if earlier.is_none() {
-                    self.long_answers.retain(|_, until| *until > now);
+                    self.large_responses.retain(|_, until| *until > now);
                 }
             }
             self.arrived(&open);
@@ -143,34 +149,35 @@ impl<T> Flow<T> {
     }
 
     /// Drops a request, unless it was sent already. Returns whether it was dropped.
-    pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
-        let mut lanes =
-            self.lanes.range_mut(FlowLane { to, size: AskSize::Short }..=FlowLane { to, size: AskSize::Long });
-        lanes.any(|(_, lane)| lane.waiting.remove(ask).is_some())
+    pub(super) fn withdraw(&mut self, to: NodeId, request_id: RequestId) -> bool {
+        let mut windows = self
+            .windows
+            .range_mut(TrafficClass { to, size: SizeClass::Small }..=TrafficClass { to, size: SizeClass::Large });
+        windows.any(|(_, window)| window.waiting.remove(request_id).is_some())
     }
 
     /// Returns whether a request is a read repair that would add to too many waiting deltas.
-    pub(super) fn sheds(&self, ask: &Ask<T>) -> bool {
-        let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &ask.request else { return false };
-        let has_waiting = || self.lanes.values().any(|lane| lane.waiting.has_client(ask.principal));
-        self.is_backed_up() && (delta.len() > SHORT_BYTES as usize || has_waiting())
+    pub(super) fn sheds(&self, request: &OutgoingRequest<T>) -> bool {
+        let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &request.request else { return false };
+        let has_waiting = || self.windows.values().any(|window| window.waiting.has_client(request.principal));
+        self.is_backed_up() && (delta.len() > SMALL_BYTES as usize || has_waiting())
     }
 
     /// Returns whether a request has not been sent yet.
-    pub(super) fn is_waiting(&self, ask: RequestId) -> bool {
-        self.lanes.values().any(|lane| lane.waiting.contains(ask))
+    pub(super) fn is_waiting(&self, request_id: RequestId) -> bool {
+        self.windows.values().any(|window| window.waiting.contains(request_id))
     }
 
     /// Returns whether so many deltas wait that no more may do so without a client that waits for them. No budget counts those.
     pub(super) fn is_backed_up(&self) -> bool {
         self.look_at.is_some()
-            && self.lanes.values().map(|lane| lane.waiting.delta_bytes()).sum::<usize>() > WINDOW_BYTES
+            && self.windows.values().map(|window| window.waiting.delta_bytes()).sum::<usize>() > WINDOW_BYTES
     }
 
     /// Drops all requests to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
-        self.lanes.retain(|lane, _| lane.to != node);
-        self.open.retain(|_, open| open.lane.to != node);
+        self.windows.retain(|class, _| class.to != node);
+        self.open.retain(|_, open| open.class.to != node);
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -178,66 +185,67 @@ impl<T> Flow<T> {
     }
 
     /// Releases requests that are past their deadline, and sends those that have capacity now.
-    pub(super) fn tick(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
+    pub(super) fn tick(&mut self, now: Instant, out: &mut VecDeque<OutgoingRequest<T>>) {
         if self.look_at.is_some_and(|at| at <= now) {
-            let ended: Vec<SentAsk> =
+            let ended: Vec<SentRequest> =
                 self.open.extract_if(.., |_, open| open.deadline < now).map(|(_, open)| open).collect();
             ended.iter().for_each(|open| self.arrived(open));
-            self.lanes.values_mut().for_each(|lane| lane.waiting.drop_expired(now));
+            self.windows.values_mut().for_each(|window| window.waiting.drop_expired(now));
             self.look_at = None;
             self.advance(now, out);
         }
     }
 
     /// Frees the bytes of a request that has its response or has expired.
-    fn arrived(&mut self, open: &SentAsk) {
-        if let Some(lane) = self.lanes.get_mut(&open.lane) {
-            lane.under_way -= open.bytes;
-            if let Some(share) = lane.shares.remove(&open.principal).filter(|share| *share > open.bytes) {
-                lane.shares.insert(open.principal, share - open.bytes);
+    fn arrived(&mut self, open: &SentRequest) {
+        if let Some(window) = self.windows.get_mut(&open.class) {
+            window.in_flight -= open.bytes;
+            if let Some(share) = window.shares.remove(&open.principal).filter(|share| *share > open.bytes) {
+                window.shares.insert(open.principal, share - open.bytes);
             }
         }
     }
 
-    fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
-        for (id, lane) in &mut self.lanes {
-            let is_exact = |ask: &Ask<T>| {
+    fn advance(&mut self, now: Instant, out: &mut VecDeque<OutgoingRequest<T>>) {
+        for (id, window) in &mut self.windows {
+            let is_exact = |request: &OutgoingRequest<T>| {
                 // A large request for an object names the size that the replica has reported.
-                let is_guess = is_reading(&ask.request) && (id.size != AskSize::Long || is_scan(&ask.request));
-                !is_guess || self.long_answers.get(&(ask.principal, id.size)).is_some_and(|until| *until > now)
+                let is_guess =
+                    is_reading(&request.request) && (id.size != SizeClass::Large || is_scan(&request.request));
+                !is_guess || self.large_responses.get(&(request.principal, id.size)).is_some_and(|until| *until > now)
             };
-            let is_limited = |ask: &Ask<T>, under_way| {
-                self.is_shared && (is_exact(ask) || under_way + weight(&ask.request) > GUESSED_BYTES_MAX)
+            let is_limited = |request: &OutgoingRequest<T>, in_flight| {
+                self.is_shared && (is_exact(request) || in_flight + weight(&request.request) > GUESSED_BYTES_MAX)
             };
-            while let Some(ask) = lane.pop(is_limited) {
-                if ask.deadline >= now {
-                    out.push_back(lane.begin(now, *id, ask, &mut self.open));
+            while let Some(request) = window.pop(is_limited) {
+                if request.deadline >= now {
+                    out.push_back(window.begin(now, *id, request, &mut self.open));
                 }
             }
         }
-        let is_any_waiting = self.lanes.values().any(|lane| !lane.waiting.is_empty());
+        let is_any_waiting = self.windows.values().any(|window| !window.waiting.is_empty());
         self.look_at = is_any_waiting.then(|| self.look_at.unwrap_or(now + LOOK_AGAIN_AFTER));
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        for (id, window) in &self.lanes {
+        for (id, window) in &self.windows {
             let mut shares = BTreeMap::new();
-            for open in self.open.values().filter(|open| open.lane == *id) {
+            for open in self.open.values().filter(|open| open.class == *id) {
                 *shares.entry(open.principal).or_default() += open.bytes;
             }
-            ensure_count("bytes in flight to a peer", window.under_way, shares.values().sum())?;
+            ensure_count("bytes in flight to a peer", window.in_flight, shares.values().sum())?;
             ensure("the shares of a window add up", window.shares == shares)?;
         }
         Ok(())
     }
 }
 
-impl AskSize {
+impl SizeClass {
     const fn of(request: &ReplicaRequest, bytes: usize) -> Self {
         match bytes {
-            _ if bytes > MEDIUM_BYTES as usize => Self::Long,
-            _ if bytes > SHORT_BYTES as usize || is_reading(request) => Self::Medium,
-            _ => Self::Short,
+            _ if bytes > MEDIUM_BYTES as usize => Self::Large,
+            _ if bytes > SMALL_BYTES as usize || is_reading(request) => Self::Medium,
+            _ => Self::Small,
         }
     }
 }
@@ -247,45 +255,47 @@ impl<T> PeerWindow<T> {
     fn begin(
         &mut self,
         now: Instant,
-        lane: FlowLane,
-        mut ask: Ask<T>,
-        open: &mut BTreeMap<RequestId, SentAsk>,
-    ) -> Ask<T> {
-        let (principal, bytes) = (ask.principal, weight(&ask.request));
-        self.under_way += bytes;
+        class: TrafficClass,
+        mut request: OutgoingRequest<T>,
+        open: &mut BTreeMap<RequestId, SentRequest>,
+    ) -> OutgoingRequest<T> {
+        let (principal, bytes) = (request.principal, weight(&request.request));
+        self.in_flight += bytes;
         *self.shares.entry(principal).or_default() += bytes;
         self.sent_bytes += bytes as u64;
-        let deadline = ask.deadline.max(now + CARRIED_WITHIN);
-        let is_reading = is_reading(&ask.request);
+        let deadline = request.deadline.max(now + CARRIED_WITHIN);
+        let is_reading = is_reading(&request.request);
         if is_reading {
-            ask.deadline = deadline;
+            request.deadline = deadline;
         }
-        open.insert(ask.ask, SentAsk { lane, principal, bytes, is_reading, deadline });
-        ask
+        open.insert(request.request_id, SentRequest { class, principal, bytes, is_reading, deadline });
+        request
     }
 
     /// Removes a waiting request that may be sent. `is_limited` selects the requests that must fit their client's
     /// share, given the bytes in flight.
-    fn pop(&mut self, is_limited: impl Fn(&Ask<T>, usize) -> bool) -> Option<Ask<T>> {
-        let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
-        let is_first_of_client =
-            |ask: &Ask<T>| !self.shares.contains_key(&ask.principal) && fits(ask, WINDOW_BYTES + RESERVE_BYTES);
-        let exceeds_share = |ask: &Ask<T>| {
-            self.shares.get(&ask.principal).is_some_and(|share| share + weight(&ask.request) > SHARE_BYTES)
+    fn pop(&mut self, is_limited: impl Fn(&OutgoingRequest<T>, usize) -> bool) -> Option<OutgoingRequest<T>> {
+        let fits = |request: &OutgoingRequest<T>, bytes_max| self.in_flight + weight(&request.request) <= bytes_max;
+        let is_first_of_client = |request: &OutgoingRequest<T>| {
+            !self.shares.contains_key(&request.principal) && fits(request, WINDOW_BYTES + RESERVE_BYTES)
         };
-        let first = self.waiting.first_among(|ask| !(is_limited(ask, self.under_way) && exceeds_share(ask)))?;
-        let next = if self.under_way == 0 || fits(first, WINDOW_BYTES) {
+        let exceeds_share = |request: &OutgoingRequest<T>| {
+            self.shares.get(&request.principal).is_some_and(|share| share + weight(&request.request) > SHARE_BYTES)
+        };
+        let first =
+            self.waiting.first_among(|request| !(is_limited(request, self.in_flight) && exceeds_share(request)))?;
+        let next = if self.in_flight == 0 || fits(first, WINDOW_BYTES) {
             first
         } else {
             self.waiting.first_among(is_first_of_client)?
         };
-        self.waiting.remove(next.ask)
+        self.waiting.remove(next.request_id)
     }
 }
 
 /// Returns the `bytes_max` for a request that is repeated because its object has `bytes`. The object may grow
 /// meanwhile.
-pub(super) const fn room_for(bytes: u32) -> u32 {
+pub(super) const fn bytes_max_for(bytes: u32) -> u32 {
     bytes.saturating_add(bytes / 8)
 }
 
@@ -312,16 +322,16 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
 fn weight(request: &ReplicaRequest) -> usize {
     let written = |bytes: usize| {
         let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
-        (FRAME_BYTES + names_bytes + bytes).min(SHORT_BYTES as usize).max(bytes)
+        (FRAME_BYTES + names_bytes + bytes).min(SMALL_BYTES as usize).max(bytes)
     };
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
-        ReplicaRequest::Watch(WatchAsk::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
+        ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize)
         }
         ReplicaRequest::Apply { .. }
-        | ReplicaRequest::Admit { .. }
-        | ReplicaRequest::Hold { .. }
+        | ReplicaRequest::Validate { .. }
+        | ReplicaRequest::StoreHint { .. }
         | ReplicaRequest::Mint { .. }
         | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, written),
         // The largest response has twice this size, and a link buffers four windows.
@@ -331,7 +341,7 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Vote { .. } => 0,
         // These can wait for minutes. The host limits them and their reports, in `watch_shares`.
         ReplicaRequest::Watch(
-            WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+            WatchRequest::Changes { .. } | WatchRequest::PartitionChanges { .. } | WatchRequest::Cancel { .. },
         ) => 0,
         ReplicaRequest::Held { .. } => 0,
     }
@@ -347,13 +357,13 @@ const SHARE_BYTES: usize = 3 << 20;
 const GUESSED_BYTES_MAX: usize = WINDOW_BYTES - 2 * SHARE_BYTES;
 /// How long the reads of a client count in its share after a large response. Guess: far longer than a link takes for a
 /// window.
-const LONG_ANSWERS_FOR: Duration = Duration::from_secs(30);
+const LARGE_RESPONSES_FOR: Duration = Duration::from_secs(30);
 /// Bytes beyond the window, for clients that have no other request in flight.
 const RESERVE_BYTES: usize = 6 << 20;
 /// Bytes of a write on a link beside its names and its content.
 const FRAME_BYTES: usize = 64;
 /// Writes up to this size never wait for larger ones. A read counts with this size if this node holds the object.
-pub(super) const SHORT_BYTES: u32 = 16 << 10;
+pub(super) const SMALL_BYTES: u32 = 16 << 10;
 /// Requests up to this size never wait for larger ones. Guess: more than most objects have.
 pub(super) const MEDIUM_BYTES: u32 = 32 << 10;
 /// The least time for which a request without a response counts. Otherwise a client with short deadlines would free
@@ -367,7 +377,7 @@ mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::{Context, Dot};
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
     use shoal_protocol::object::{Digest, Operation};
     use shoal_protocol::peer::PeerScan;
     use shoal_protocol::time::{Day, Hlc};
@@ -376,8 +386,8 @@ mod tests {
 
     const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
-    fn scan(number: u64, to: NodeId, deadline: Instant) -> Ask<()> {
-        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+    fn scan(number: u64, to: NodeId, deadline: Instant) -> OutgoingRequest<()> {
+        let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
         let request = ReplicaRequest::Scan(PeerScan {
             partition,
             keyspace: KeyspaceId(1),
@@ -389,28 +399,37 @@ mod tests {
             bytes_max: WINDOW_BYTES as u32 / 2,
         });
         let horizon = Day::NONE;
-        Ask { to, ask: RequestId(number), deadline, request, partition: None, principal: None, horizon, caller: () }
+        OutgoingRequest {
+            to,
+            request_id: RequestId(number),
+            deadline,
+            request,
+            partition: None,
+            principal: None,
+            horizon,
+            caller: (),
+        }
     }
 
-    fn sent(out: &mut VecDeque<Ask<()>>) -> Vec<u64> {
-        out.drain(..).map(|ask| ask.ask.0).collect()
+    fn sent(out: &mut VecDeque<OutgoingRequest<()>>) -> Vec<u64> {
+        out.drain(..).map(|request| request.request_id.0).collect()
     }
 
     #[test]
-    fn long_questions_wait_for_answers_and_hold_up_neither_short_ones_nor_other_nodes() {
+    fn large_requests_wait_for_responses_and_hold_up_neither_small_ones_nor_other_nodes() {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         let late = Instant(60_000_000);
         (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), 0, &mut out));
         flow.send(Instant(0), scan(5, NODES[1], late), 0, &mut out);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-        let request = ReplicaRequest::Admit { place, delta: Bytes::new(), visitor: None };
-        let short = Ask { request, ..scan(6, NODES[0], late) };
-        flow.send(Instant(0), short, 0, &mut out);
+        let request = ReplicaRequest::Validate { place, delta: Bytes::new(), visitor: None };
+        let small = OutgoingRequest { request, ..scan(6, NODES[0], late) };
+        flow.send(Instant(0), small, 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 5, 6]);
-        flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
+        flow.on_response(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [3]);
-        flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
+        flow.on_response(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
         assert!(sent(&mut out).is_empty(), "a response counts once");
     }
 
@@ -429,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_question_counts_until_its_deadline_or_until_its_node_is_lost() {
+    fn a_pending_request_counts_until_its_deadline_or_until_its_node_is_lost() {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), 0, &mut out));
@@ -448,26 +467,27 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_questions_of_one_client_leave_room_for_another_client() {
+    fn pending_requests_of_one_client_leave_capacity_for_another_client() {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         (1..=9).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(9)), 0, &mut out));
         for number in 10..=11 {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
             let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(1 << 20) };
-            let other = Ask { request, principal: Some(PrincipalId(2)), ..scan(number, NODES[0], Instant(9)) };
+            let other =
+                OutgoingRequest { request, principal: Some(PrincipalId(2)), ..scan(number, NODES[0], Instant(9)) };
             flow.send(Instant(0), other, 16 << 20, &mut out);
         }
         assert_eq!(sent(&mut out), [1, 2, 10]);
     }
 
     #[test]
-    fn the_question_of_a_client_that_holds_little_passes_those_of_one_that_holds_much() {
+    fn the_request_of_a_client_that_holds_little_passes_those_of_one_that_holds_much() {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         (1..=9).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(9)), 200 << 20, &mut out));
         flow.send(Instant(0), scan(10, NODES[0], Instant(9)), 8 << 20, &mut out);
-        flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
+        flow.on_response(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 10]);
     }
 
@@ -482,13 +502,13 @@ mod tests {
             let principal = Some(PrincipalId(principal));
             flow.send(
                 Instant(0),
-                Ask { request, principal, ..scan(number, NODES[0], Instant(9_000_000)) },
+                OutgoingRequest { request, principal, ..scan(number, NODES[0], Instant(9_000_000)) },
                 0,
                 &mut out,
             );
         }
         assert_eq!(sent(&mut out), [1, 2, 6]);
-        flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
+        flow.on_response(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [3]);
         flow.set_shared(false);
         flow.tick(flow.next_deadline().unwrap(), &mut out);
@@ -496,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn short_and_medium_writes_of_one_client_wait_in_order_and_those_of_others_pass() {
+    fn small_and_medium_writes_of_one_client_wait_in_order_and_those_of_others_pass() {
         for bytes in [10, 16_000, 17_000] {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
@@ -504,71 +524,79 @@ mod tests {
             let write = |number, principal| {
                 let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; 512].into() };
                 let request = ReplicaRequest::Apply { place, delta: vec![0; bytes].into(), cause: ApplyCause::Write };
-                Ask { request, principal: Some(PrincipalId(principal)), ..scan(number, NODES[0], Instant(9)) }
+                OutgoingRequest {
+                    request,
+                    principal: Some(PrincipalId(principal)),
+                    ..scan(number, NODES[0], Instant(9))
+                }
             };
             (1..=6_000).for_each(|number| flow.send(Instant(0), write(number, 1), 0, &mut out));
             let sent_count = sent(&mut out).len();
             assert_eq!(sent_count, SHARE_BYTES / weight(&write(0, 1).request));
 
             flow.send(Instant(0), write(7_000, 2), 0, &mut out);
-            flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
+            flow.on_response(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
             assert_eq!(sent(&mut out), [7_000, sent_count as u64 + 1]);
         }
     }
 
     #[test]
-    fn scans_count_in_the_share_only_for_a_time_after_a_long_page() {
+    fn scans_count_in_the_share_only_for_a_time_after_a_large_page() {
         let sent_after = |page_bytes: usize, pause: Duration| {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
             let late = Instant(u64::MAX);
             flow.set_shared(true);
             let scan = |number| {
-                let mut ask = scan(number, NODES[0], late);
-                if let ReplicaRequest::Scan(scan) = &mut ask.request {
+                let mut request = scan(number, NODES[0], late);
+                if let ReplicaRequest::Scan(scan) = &mut request.request {
                     scan.bytes_max = SHARE_BYTES as u32;
                 }
-                ask
+                request
             };
             flow.send(Instant(0), scan(1), 0, &mut out);
             let rows = vec![(Bytes::new(), Bytes::new(), vec![0; page_bytes].into())];
-            flow.answered(Instant(0), RequestId(1), &PeerResponse::Rows { rows, finished: false }, &mut out);
+            flow.on_response(Instant(0), RequestId(1), &PeerResponse::Rows { rows, finished: false }, &mut out);
             (2..=3).for_each(|number| flow.send(Instant(0) + pause, scan(number), 0, &mut out));
             sent(&mut out)
         };
         assert_eq!(sent_after(1_000, Duration::ZERO), [1, 2, 3]);
         assert_eq!(sent_after(2 << 20, Duration::ZERO), [1, 2]);
-        assert_eq!(sent_after(2 << 20, LONG_ANSWERS_FOR), [1, 2, 3]);
+        assert_eq!(sent_after(2 << 20, LARGE_RESPONSES_FOR), [1, 2, 3]);
     }
 
     #[test]
-    fn short_reads_leave_room_for_others_and_after_a_long_answer_stay_within_the_share() {
-        for (answer_bytes, bytes_max) in [(100, GUESSED_BYTES_MAX), (15_000, SHARE_BYTES)] {
+    fn small_reads_leave_capacity_for_others_and_after_a_large_response_stay_within_the_share() {
+        for (response_bytes, bytes_max) in [(100, GUESSED_BYTES_MAX), (15_000, SHARE_BYTES)] {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
             flow.set_shared(true);
             let read = |number, principal| {
                 let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-                let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SHORT_BYTES) };
-                Ask { request, principal: Some(PrincipalId(principal)), ..scan(number, NODES[0], Instant(9)) }
+                let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SMALL_BYTES) };
+                OutgoingRequest {
+                    request,
+                    principal: Some(PrincipalId(principal)),
+                    ..scan(number, NODES[0], Instant(9))
+                }
             };
             flow.send(Instant(0), read(1, 1), 0, &mut out);
-            let answer = PeerResponse::State { object: vec![0; answer_bytes].into(), digest: Digest(1) };
-            flow.answered(Instant(0), RequestId(1), &answer, &mut out);
+            let response = PeerResponse::State { object: vec![0; response_bytes].into(), digest: Digest(1) };
+            flow.on_response(Instant(0), RequestId(1), &response, &mut out);
             (2..=2_000).for_each(|number| flow.send(Instant(0), read(number, 1), 0, &mut out));
-            assert_eq!(sent(&mut out).len(), 1 + bytes_max / SHORT_BYTES as usize);
+            assert_eq!(sent(&mut out).len(), 1 + bytes_max / SMALL_BYTES as usize);
 
             (3_000..4_000).for_each(|number| flow.send(Instant(0), read(number, 2), 0, &mut out));
-            assert!(sent(&mut out).len() >= SHARE_BYTES / SHORT_BYTES as usize);
+            assert!(sent(&mut out).len() >= SHARE_BYTES / SMALL_BYTES as usize);
         }
     }
 
     #[test]
     fn bytes_in_flight_without_a_request_are_reported() {
-        let broken = |under_way, shares| {
+        let broken = |in_flight, shares| {
             let mut flow = Flow::<()>::new();
-            let window = PeerWindow { under_way, shares, sent_bytes: 0, waiting: AskQueue::new() };
-            flow.lanes.insert(FlowLane { to: NodeId(2), size: AskSize::Medium }, window);
+            let window = PeerWindow { in_flight, shares, sent_bytes: 0, waiting: RequestQueue::new() };
+            flow.windows.insert(TrafficClass { to: NodeId(2), size: SizeClass::Medium }, window);
             flow.check_invariants().unwrap_err().invariant
         };
         assert_eq!(broken(1, [].into()), "bytes in flight to a peer");

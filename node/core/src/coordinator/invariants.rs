@@ -28,18 +28,19 @@ impl<T: Copy> Coordinator<T> {
             }
         }
 
-        let orphans = self.asks.select(|id, open| self.ops.get(&open.op).is_none_or(|entry| !entry.asked.contains(id)));
+        let orphans =
+            self.in_flight.select(|id, open| self.ops.get(&open.op).is_none_or(|entry| !entry.requested.contains(id)));
         ensure("a request in flight has an operation", orphans.is_empty())
     }
 
     /// Lists everything of this coordinator that counts in the budget.
     pub(crate) fn audit(&self, audit: &mut Audit) {
         for (_, entry) in self.ops.select(|_, _| true) {
-            audit.add_reservation(&entry.held);
+            audit.add_reservation(&entry.reservation);
             if entry.op.is_watch() {
-                audit.add_watch(entry.held.account());
+                audit.add_watch(entry.reservation.account());
             } else {
-                audit.add_request(entry.held.account());
+                audit.add_request(entry.reservation.account());
             }
         }
         self.backlog.audit(audit);

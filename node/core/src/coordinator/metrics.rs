@@ -15,7 +15,7 @@ use shoal_protocol::peer::PeerResponse;
 use super::op::Op;
 
 #[derive(Clone, Debug, Default)]
-pub struct CoordinatorFigures {
+pub struct CoordinatorMetrics {
     /// From the start of a read to its quorum.
     pub reads: Times,
     /// From the start of a write to its quorum.
@@ -23,7 +23,7 @@ pub struct CoordinatorFigures {
     /// Counts that operations add while they run.
     pub noted: StepCounters,
     /// How each node responded, this one included.
-    pub replicas: BTreeMap<NodeId, ReplicaFigures>,
+    pub replicas: BTreeMap<NodeId, ReplicaMetrics>,
 }
 
 /// Counts that operations add while they run.
@@ -47,9 +47,9 @@ impl StepCounters {
 
 /// How a replica responded.
 #[derive(Clone, Debug, Default)]
-pub struct ReplicaFigures {
+pub struct ReplicaMetrics {
     /// Time from a replica request to its response.
-    pub answers: Times,
+    pub responses: Times,
     /// Requests that the replica refused, because of another view, overload, a full disk or failed storage.
     pub refused: u64,
     /// Replica requests without a response at the deadline of the request.
@@ -58,7 +58,7 @@ pub struct ReplicaFigures {
     pub lost: u64,
 }
 
-impl CoordinatorFigures {
+impl CoordinatorMetrics {
     /// Counts a successful request.
     pub(super) fn reached(&mut self, op: &Op, took: Duration) {
         match op {
@@ -71,7 +71,7 @@ impl CoordinatorFigures {
     }
 
     /// Counts a response of a replica.
-    pub(super) fn answered(&mut self, from: NodeId, response: &PeerResponse, took: Duration) {
+    pub(super) fn on_response(&mut self, from: NodeId, response: &PeerResponse, took: Duration) {
         let is_one_object = matches!(
             response,
             PeerResponse::State { .. }
@@ -81,18 +81,18 @@ impl CoordinatorFigures {
                 | PeerResponse::Bound { .. }
         );
         if is_one_object {
-            self.of(from).answers.note(took);
+            self.of(from).responses.note(took);
         } else if matches!(response, PeerResponse::Refused(_)) {
             self.of(from).refused += 1;
         }
     }
 
-    pub(super) fn of(&mut self, replica: NodeId) -> &mut ReplicaFigures {
+    pub(super) fn of(&mut self, replica: NodeId) -> &mut ReplicaMetrics {
         self.replicas.entry(replica).or_default()
     }
 }
 
-impl<'a> Sum<&'a Self> for CoordinatorFigures {
+impl<'a> Sum<&'a Self> for CoordinatorMetrics {
     fn sum<I: Iterator<Item = &'a Self>>(all: I) -> Self {
         let mut sum = Self::default();
         for one in all {
@@ -101,7 +101,7 @@ impl<'a> Sum<&'a Self> for CoordinatorFigures {
             sum.noted.add(&one.noted);
             for (node, added) in &one.replicas {
                 let replica = sum.of(*node);
-                replica.answers.add(&added.answers);
+                replica.responses.add(&added.responses);
                 replica.refused += added.refused;
                 replica.late += added.late;
                 replica.lost += added.lost;

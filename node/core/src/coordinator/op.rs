@@ -13,7 +13,7 @@ use super::confirming::Confirming;
 use super::proposing::Proposing;
 use super::read::Read;
 use super::scan::ScanPages;
-use super::step::{Step, StepContext};
+use super::step::{OpContext, Step};
 use super::watch::Watch;
 use super::write::Write;
 
@@ -73,30 +73,30 @@ impl Op {
         }
     }
 
-    pub(super) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(super) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.start(cx),
             Self::Write(write) => write.start(cx),
             Self::Scan(scan) => scan.advance(cx),
             Self::Watch(watch) => watch.start(cx),
-            Self::Proposing(proposing) => proposing.ask_next(cx),
+            Self::Proposing(proposing) => proposing.send_to_next(cx),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
-    pub(super) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(super) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         match self {
-            Self::Read(read) => read.answered(cx, from, response),
-            Self::Write(write) => write.answered(cx, from, response),
-            Self::Scan(scan) => scan.answered(cx, from, response),
-            Self::Watch(watch) => watch.answered(cx, from, response),
-            Self::Proposing(proposing) => proposing.answered(cx, from, response),
+            Self::Read(read) => read.on_response(cx, from, response),
+            Self::Write(write) => write.on_response(cx, from, response),
+            Self::Scan(scan) => scan.on_response(cx, from, response),
+            Self::Watch(watch) => watch.on_response(cx, from, response),
+            Self::Proposing(proposing) => proposing.on_response(cx, from, response),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
     /// Continues without a response of `node`, because the connection to it is lost.
-    pub(super) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(super) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         match self {
             Self::Read(read) => read.lost(cx, node),
             Self::Write(write) => write.lost(cx, node),
@@ -108,7 +108,7 @@ impl Op {
     }
 
     /// Lets a watch ask `node` once more for a changed object.
-    pub(super) fn show_again(&self, cx: &mut StepContext<'_>, node: NodeId, place: &Place) -> Step {
+    pub(super) fn show_again(&self, cx: &mut OpContext<'_>, node: NodeId, place: &Place) -> Step {
         if let Self::Watch(watch) = self {
             watch.show_again(cx, node, place);
         }
@@ -116,12 +116,12 @@ impl Op {
     }
 
     /// Responds to a write at its client's deadline, and lets it go on.
-    pub(super) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(super) fn out_of_time(&mut self, cx: &mut OpContext<'_>) -> Step {
         if let Self::Write(write) = self { write.out_of_time(cx) } else { Step::Pending }
     }
 
     /// Ends the operation at its deadline.
-    pub(super) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(super) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.expired(cx),
             Self::Write(write) => write.expired(cx),
@@ -133,20 +133,20 @@ impl Op {
         }
     }
 
-    /// Continues the operation at the time that it passed to `StepContext::wake_at`.
-    pub(super) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
+    /// Continues the operation at the time that it passed to `OpContext::wake_at`.
+    pub(super) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.woken(cx),
             Self::Write(write) => write.woken(cx),
             Self::Watch(watch) => watch.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
-            Self::Proposing(proposing) => proposing.ask_next(cx),
+            Self::Proposing(proposing) => proposing.send_to_next(cx),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
     /// Adds the quorums of newly active layouts.
-    pub(super) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
+    pub(super) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
         match self {
             Self::Read(read) => read.view_changed(cx),
             Self::Write(write) => write.view_changed(cx),

@@ -15,7 +15,7 @@ use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
-use super::{ClusterView, Step, StepContext, VIEW_RETRY, majorities, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, majorities, validate};
 
 #[derive(Debug)]
 pub(crate) struct Proposing {
@@ -29,7 +29,7 @@ pub(crate) struct Proposing {
     may_be_applied: bool,
     /// The refusal of a proposer, while the response of another one is awaited.
     refusal: Option<RequestError>,
-    answered: bool,
+    responded: bool,
 }
 
 impl Proposing {
@@ -57,7 +57,7 @@ impl Proposing {
         }
 
         let waiting = SortedSet::new();
-        Ok(Self { proposal, needed, candidates, waiting, may_be_applied: false, refusal: None, answered: false })
+        Ok(Self { proposal, needed, candidates, waiting, may_be_applied: false, refusal: None, responded: false })
     }
 
     /// Creates the read for an ordinary `Get`. Its response includes every context that a client can have.
@@ -67,14 +67,14 @@ impl Proposing {
     }
 
     /// Asks the next replica to propose.
-    pub(crate) fn ask_next(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn send_to_next(&mut self, cx: &mut OpContext<'_>) -> Step {
         if self.candidates.is_empty() {
             return if self.waiting.is_empty() { self.give_up() } else { Step::Pending };
         }
 
         let node = self.candidates.remove(0);
         self.waiting.insert(node);
-        cx.ask(node, ReplicaRequest::Propose(self.proposal.clone()));
+        cx.send_request(node, ReplicaRequest::Propose(self.proposal.clone()));
         // This node's own proposer needs no time limit, because it cannot die alone.
         if node != cx.around.me {
             cx.wake_at(cx.around.now.instant + proposer_patience(cx.around.farthest()));
@@ -82,21 +82,21 @@ impl Proposing {
         Step::Pending
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         self.waiting.remove(&from);
         if let PeerResponse::Decided(outcome) = response {
-            return self.answer(Ok(ClientResponse::Decided(outcome)));
+            return self.respond(Ok(ClientResponse::Decided(outcome)));
         }
         if let PeerResponse::Current { object } = &response
             && let Ok(context) = EncodedContext::seal_of(cx.around.context_keys, &self.proposal.place, object)
         {
             let got = Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE };
-            return self.answer(Ok(ClientResponse::Got(got)));
+            return self.respond(Ok(ClientResponse::Got(got)));
         }
 
         let PeerResponse::Refused(refusal) = response else { return self.lost(cx, from) };
         if refusal == Refusal::UnknownView {
-            cx.exchange(from);
+            cx.exchange_metadata(from);
             self.candidates.insert(0, from);
             cx.wake_at(cx.around.now.instant + VIEW_RETRY);
             return Step::Pending;
@@ -113,13 +113,13 @@ impl Proposing {
         } else if refusal == Refusal::Full {
             self.refusal = Some(RequestError::DiskFull);
         }
-        self.ask_next(cx)
+        self.send_to_next(cx)
     }
 
-    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.may_be_applied = true;
-        self.ask_next(cx)
+        self.send_to_next(cx)
     }
 
     /// Ends the request without an outcome.
@@ -130,7 +130,7 @@ impl Proposing {
         } else {
             self.refusal.take().unwrap_or(RequestError::Unavailable { replied: 0, needed })
         };
-        self.answer(Err(error))
+        self.respond(Err(error))
     }
 
     pub(crate) const fn is_write(&self) -> bool {
@@ -138,11 +138,11 @@ impl Proposing {
     }
 
     pub(crate) const fn is_finished(&self) -> bool {
-        self.answered
+        self.responded
     }
 
-    fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
-        self.answered = true;
-        Step::Answer(result)
+    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.responded = true;
+        Step::Respond(result)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum QuorumVerdict {
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     layouts: Vec<(Nodes, u8)>,
-    answered: Nodes,
+    responded: Nodes,
     lost: Nodes,
 }
 
@@ -35,7 +35,7 @@ type Nodes = SmallVec<[NodeId; 4]>;
 impl Tally {
     /// Creates a tally from the replicas of each layout and the number of responses that it needs.
     pub(crate) fn new(layouts: Vec<(Nodes, u8)>) -> Self {
-        Self { layouts, answered: Nodes::new(), lost: Nodes::new() }
+        Self { layouts, responded: Nodes::new(), lost: Nodes::new() }
     }
 
     /// Adds the quorums of further layouts.
@@ -61,16 +61,16 @@ impl Tally {
     }
 
     /// Counts a response of `from`. A second response of the same node changes nothing.
-    pub(crate) fn answer(&mut self, from: NodeId) {
-        if !self.answered.contains(&from) {
-            self.answered.push(from);
+    pub(crate) fn count_response(&mut self, from: NodeId) {
+        if !self.responded.contains(&from) {
+            self.responded.push(from);
         }
         self.hope(from);
     }
 
     /// Notes that `from` will not respond, because it refused or its connection is lost.
     pub(crate) fn lose(&mut self, from: NodeId) {
-        if !self.answered.contains(&from) && !self.lost.contains(&from) {
+        if !self.responded.contains(&from) && !self.lost.contains(&from) {
             self.lost.push(from);
         }
     }
@@ -82,23 +82,23 @@ impl Tally {
 
     /// Withdraws the response of `from`, which then counts as lost.
     pub(crate) fn revoke(&mut self, from: NodeId) {
-        if let Some(at) = self.answered.iter().position(|node| *node == from) {
-            self.lost.push(self.answered.swap_remove(at));
+        if let Some(at) = self.responded.iter().position(|node| *node == from) {
+            self.lost.push(self.responded.swap_remove(at));
         }
     }
 
     /// Returns the number of responses in the layout that is furthest from its quorum.
-    pub(crate) fn answered_count(&self) -> u8 {
-        self.reach(|node| self.answered.contains(node)).0
+    pub(crate) fn responses_count(&self) -> u8 {
+        self.reach(|node| self.responded.contains(node)).0
     }
 
     /// Returns the number of responses needed in the layout that is furthest from its quorum.
     pub(crate) fn needed(&self) -> u8 {
-        self.reach(|node| self.answered.contains(node)).1
+        self.reach(|node| self.responded.contains(node)).1
     }
 
     pub(crate) fn verdict(&self) -> QuorumVerdict {
-        if self.counts().all(|(answered, _, needed)| answered >= needed) {
+        if self.counts().all(|(responded, _, needed)| responded >= needed) {
             QuorumVerdict::Reached
         } else if self.counts().any(|(_, possible, needed)| possible < needed) {
             QuorumVerdict::Impossible
@@ -111,15 +111,15 @@ impl Tally {
     /// many are needed.
     fn counts(&self) -> impl Iterator<Item = (u8, u8, u8)> + '_ {
         self.layouts.iter().map(move |(members, needed)| {
-            let answered = members.iter().filter(|m| self.answered.contains(m)).count();
+            let responded = members.iter().filter(|m| self.responded.contains(m)).count();
             let possible = members.iter().filter(|m| !self.lost.contains(m)).count();
-            (saturating_u8(answered), saturating_u8(possible), *needed)
+            (saturating_u8(responded), saturating_u8(possible), *needed)
         })
     }
 
     /// Returns the nodes whose responses count.
     pub(crate) fn counted(&self) -> &[NodeId] {
-        &self.answered
+        &self.responded
     }
 
     /// Returns whether any two quorums of a layout have a replica in common.
@@ -134,7 +134,7 @@ impl Tally {
             ensure("a quorum lists each replica once", are_distinct(members))?;
             ensure("a quorum needs 1 to N replicas", (1..=members.len()).contains(&usize::from(*needed)))?;
         }
-        ensure("a replica is counted or lost once", are_distinct(&[&self.answered[..], &self.lost[..]].concat()))
+        ensure("a replica is counted or lost once", are_distinct(&[&self.responded[..], &self.lost[..]].concat()))
     }
 }
 
@@ -152,15 +152,15 @@ mod tests {
     fn every_active_layout_needs_its_own_quorum() {
         let layout = |members: [u64; 3]| (members.map(NodeId).into_iter().collect(), 2);
         let mut tally = Tally::new(vec![layout([1, 2, 3]), layout([3, 4, 5])]);
-        tally.answer(NodeId(1));
-        tally.answer(NodeId(2));
-        assert_eq!((tally.verdict(), tally.answered_count(), tally.needed()), (QuorumVerdict::Pending, 0, 2));
+        tally.count_response(NodeId(1));
+        tally.count_response(NodeId(2));
+        assert_eq!((tally.verdict(), tally.responses_count(), tally.needed()), (QuorumVerdict::Pending, 0, 2));
         let coming = |node: &NodeId| node.0 <= 3;
         assert!(tally.lacks(NodeId(4), coming) && !tally.lacks(NodeId(1), coming));
-        tally.answer(NodeId(3));
+        tally.count_response(NodeId(3));
         tally.lose(NodeId(4));
         assert_eq!(tally.verdict(), QuorumVerdict::Pending);
-        tally.answer(NodeId(5));
+        tally.count_response(NodeId(5));
         assert_eq!(tally.verdict(), QuorumVerdict::Reached);
     }
 
@@ -169,37 +169,37 @@ mod tests {
         let layout = |members: &[u64]| (members.iter().copied().map(NodeId).collect(), 2);
         for layouts in [[layout(&[1, 2, 4]), layout(&[1, 2, 3])], [layout(&[1, 2, 3]), layout(&[1, 2, 4])]] {
             let mut tally = Tally::new(layouts.into());
-            (1..=3).for_each(|node| tally.answer(NodeId(node)));
-            assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Reached, 2));
+            (1..=3).for_each(|node| tally.count_response(NodeId(node)));
+            assert_eq!((tally.verdict(), tally.responses_count()), (QuorumVerdict::Reached, 2));
         }
     }
 
     #[test]
     fn an_ack_counted_twice_is_one_ack() {
         let mut tally = tally([1, 2, 3], 2);
-        tally.answer(NodeId(1));
-        tally.answer(NodeId(1));
-        tally.answer(NodeId(9));
-        assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Pending, 1));
+        tally.count_response(NodeId(1));
+        tally.count_response(NodeId(1));
+        tally.count_response(NodeId(9));
+        assert_eq!((tally.verdict(), tally.responses_count()), (QuorumVerdict::Pending, 1));
     }
 
     #[test]
-    fn a_late_answer_of_a_lost_node_counts() {
+    fn a_late_response_of_a_lost_node_counts() {
         let mut tally = tally([1, 2], 2);
         tally.lose(NodeId(2));
         assert_eq!(tally.verdict(), QuorumVerdict::Impossible);
-        tally.answer(NodeId(2));
+        tally.count_response(NodeId(2));
         assert_eq!(tally.verdict(), QuorumVerdict::Pending);
     }
 
     #[test]
-    fn a_revoked_answer_is_lost() {
+    fn a_revoked_response_is_lost() {
         let mut tally = tally([1, 2, 3], 2);
-        tally.answer(NodeId(1));
-        tally.answer(NodeId(2));
+        tally.count_response(NodeId(1));
+        tally.count_response(NodeId(2));
         tally.revoke(NodeId(1));
         tally.revoke(NodeId(3));
-        assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Pending, 1));
+        assert_eq!((tally.verdict(), tally.responses_count()), (QuorumVerdict::Pending, 1));
         tally.lose(NodeId(3));
         assert_eq!(tally.verdict(), QuorumVerdict::Impossible);
     }
@@ -211,13 +211,13 @@ mod tests {
         ) {
             let mut tally = tally(0..n, needed);
             let (mut yes, mut no) = (vec![false; 7], vec![false; 7]);
-            for (node, answered) in events {
-                if answered { tally.answer(NodeId(node)); yes[node as usize] = true; }
+            for (node, responded) in events {
+                if responded { tally.count_response(NodeId(node)); yes[node as usize] = true; }
                 else { tally.lose(NodeId(node)); no[node as usize] = true; }
             }
-            let answered = (0..n as usize).filter(|i| yes[*i]).count();
+            let responded = (0..n as usize).filter(|i| yes[*i]).count();
             let possible = (0..n as usize).filter(|i| yes[*i] || !no[*i]).count();
-            let expected = if answered >= needed as usize { QuorumVerdict::Reached }
+            let expected = if responded >= needed as usize { QuorumVerdict::Reached }
                 else if possible < needed as usize { QuorumVerdict::Impossible }
                 else { QuorumVerdict::Pending };
             prop_assert_eq!(tally.verdict(), expected);
@@ -228,7 +228,7 @@ mod tests {
     fn a_corrupt_tally_is_reported() {
         let broken = |corrupt: fn(&mut Tally)| {
             let mut tally = tally([1, 2, 3], 2);
-            tally.answer(NodeId(1));
+            tally.count_response(NodeId(1));
             assert_eq!(tally.check_invariants(), Ok(()));
             corrupt(&mut tally);
             tally.check_invariants().unwrap_err().invariant

@@ -22,9 +22,9 @@ use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
 use shoal_storage::invariants::{Violation, ensure};
 
-use super::flow_control::{MEDIUM_BYTES, SHORT_BYTES, room_for};
+use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
 
 /// One read in flight.
 #[derive(Debug)]
@@ -49,12 +49,12 @@ pub(crate) struct Read {
     /// The digest of this node's own copy. A replica that has the same one need not send its object.
     have: Option<Digest>,
     /// The bytes to ask for, once a replica has reported that its object is large.
-    room_bytes: Option<u32>,
+    bytes_max: Option<u32>,
     /// The horizon at which the replies were given.
     horizon: Day,
     merged: Merged,
     pub(super) tally: Tally,
-    answered: bool,
+    responded: bool,
 }
 
 /// The objects that replicas have shown, merged.
@@ -124,19 +124,19 @@ impl Read {
             behind: SortedSet::new(),
             replies: SortedMap::new(),
             have: None,
-            room_bytes: None,
+            bytes_max: None,
             horizon: around.calendar.horizon,
             merged: Merged::Same(Bytes::new()),
-            answered: false,
+            responded: false,
         })
     }
 
-    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
         // The other replicas are asked when the digest of this node's own copy is known.
         if self.candidates.first() == Some(&cx.around.me) {
-            self.ask_next(cx);
+            self.send_to_next(cx);
         } else {
-            self.ask_enough(cx);
+            self.send_to_enough(cx);
         }
         self.await_hedge(cx);
         Step::Pending
@@ -144,11 +144,11 @@ impl Read {
 
     /// Adds the quorums of newly active layouts. Earlier responses still count, because they were given after
     /// the read began. After a new horizon they do not.
-    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
         if std::mem::replace(&mut self.horizon, cx.around.calendar.horizon) != self.horizon {
             self.discard_replies(cx);
         }
-        if self.answered {
+        if self.responded {
             return;
         }
         if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
@@ -165,12 +165,12 @@ impl Read {
                 self.candidates.push(node);
             }
         }
-        self.ask_enough(cx);
+        self.send_to_enough(cx);
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
-        let asked_with = self.waiting.remove(&from).flatten();
-        match (response, asked_with) {
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        let requested_with = self.waiting.remove(&from).flatten();
+        match (response, requested_with) {
             (PeerResponse::State { object, digest }, _) => {
                 // The object of this node's own replica was decoded there, and need not be checked again.
                 if (from == cx.around.me || is_object(&object)) && self.merge(object, digest).is_ok() {
@@ -180,44 +180,44 @@ impl Read {
                 }
             }
             (PeerResponse::Same, Some(digest)) => self.reply(cx, from, digest),
-            (PeerResponse::TooLong { bytes, .. }, _) if !self.answered => {
-                self.room_bytes = self.room_bytes.max(Some(room_for(bytes)));
-                self.ask(cx, from);
+            (PeerResponse::TooLarge { bytes, .. }, _) if !self.responded => {
+                self.bytes_max = self.bytes_max.max(Some(bytes_max_for(bytes)));
+                self.send_request(cx, from);
                 Step::Pending
             }
             (PeerResponse::Refused(Refusal::UnknownView), _) => {
-                cx.exchange(from);
+                cx.exchange_metadata(from);
                 self.behind.insert(from);
                 cx.wake_at(cx.around.now.instant + VIEW_RETRY);
                 Step::Pending
             }
-            (PeerResponse::Refused(Refusal::Request(error)), _) => self.answer(Err(error)),
+            (PeerResponse::Refused(Refusal::Request(error)), _) => self.respond(Err(error)),
             // Another refusal, or a response that does not fit a read.
             _ => self.lost(cx, from),
         }
     }
 
     /// Continues without `node`, which will not respond.
-    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
         self.tally.lose(node);
-        if self.answered {
+        if self.responded {
             return Step::Pending;
         }
-        self.ask_enough(cx);
+        self.send_to_enough(cx);
         self.decide(cx)
     }
 
     /// Repeats requests that were refused because of a differing view, and asks one more replica.
-    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.answered {
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.responded {
             return Step::Pending;
         }
         for node in std::mem::take(&mut self.behind) {
-            self.ask(cx, node);
+            self.send_request(cx, node);
         }
-        cx.noted.hedges += u64::from(self.ask_next(cx));
+        cx.noted.hedges += u64::from(self.send_to_next(cx));
         if !self.candidates.is_empty() {
             self.await_hedge(cx);
         }
@@ -226,22 +226,22 @@ impl Read {
 
     /// Ends the read at its deadline. `Stale`: enough replicas have responded, but they lack what the client
     /// has seen.
-    pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.answered {
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.responded {
             return Step::Pending;
         }
         self.repair(cx);
         if self.tally.verdict() == QuorumVerdict::Reached {
-            return self.answer(Err(RequestError::Stale { object: self.merged.encode() }));
+            return self.respond(Err(RequestError::Stale { object: self.merged.encode() }));
         }
-        let (replied, needed) = (self.tally.answered_count(), self.tally.needed());
-        self.answer(Err(RequestError::Unavailable { replied, needed }))
+        let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
+        self.respond(Err(RequestError::Unavailable { replied, needed }))
     }
 
     /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
     /// the response.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.answered { 0 } else { self.merged.bytes().max(self.room_bytes.unwrap_or(0) as usize) }
+        if self.responded { 0 } else { self.merged.bytes().max(self.bytes_max.unwrap_or(0) as usize) }
     }
 
     /// Returns the size of the differing objects that `expired` would work on.
@@ -251,12 +251,12 @@ impl Read {
 
     pub(crate) fn is_finished(&self) -> bool {
         // Late responses serve only read repair, which is not worth another copy of a large object.
-        self.answered
-            && (self.waiting.is_empty() || self.room_bytes.is_some() || self.merged.bytes() > MEDIUM_BYTES as usize)
+        self.responded
+            && (self.waiting.is_empty() || self.bytes_max.is_some() || self.merged.bytes() > MEDIUM_BYTES as usize)
     }
 
     /// Drops what replicas have shown, and has them asked again.
-    fn discard_replies(&mut self, cx: &mut StepContext<'_>) {
+    fn discard_replies(&mut self, cx: &mut OpContext<'_>) {
         for (node, _) in std::mem::take(&mut self.replies) {
             self.tally.revoke(node);
             self.tally.hope(node);
@@ -289,36 +289,36 @@ impl Read {
         Ok(())
     }
 
-    fn reply(&mut self, cx: &mut StepContext<'_>, from: NodeId, digest: Digest) -> Step {
+    fn reply(&mut self, cx: &mut OpContext<'_>, from: NodeId, digest: Digest) -> Step {
         self.replies.insert(from, digest);
-        self.tally.answer(from);
-        if self.answered {
+        self.tally.count_response(from);
+        if self.responded {
             self.repair(cx);
             return Step::Pending;
         }
         if from == cx.around.me {
             self.have = Some(digest);
-            self.ask_enough(cx);
+            self.send_to_enough(cx);
         }
         self.decide(cx)
     }
 
-    fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
+    fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
             QuorumVerdict::Impossible => {
-                let (replied, needed) = (self.tally.answered_count(), self.tally.needed());
-                self.answer(Err(RequestError::Unavailable { replied, needed }))
+                let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
+                self.respond(Err(RequestError::Unavailable { replied, needed }))
             }
             QuorumVerdict::Reached if !self.covers_min_ctx() => {
                 // Any of the other replicas may have what the client has seen.
-                while self.ask_next(cx) {}
+                while self.send_to_next(cx) {}
                 if self.waiting.is_empty() && self.behind.is_empty() {
                     self.repair(cx);
                     let object = self.merged.encode();
                     // If a replica has not responded, it may have the context, and a later read may find it.
                     let all = self.replies.len() == self.primaries_count;
-                    self.answer(Err(if all {
+                    self.respond(Err(if all {
                         RequestError::ContextLost { object }
                     } else {
                         RequestError::Stale { object }
@@ -330,12 +330,12 @@ impl Read {
             QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);
-                self.answer(Ok(ClientResponse::Got(got)))
+                self.respond(Ok(ClientResponse::Got(got)))
             }
         }
     }
 
-    fn got(&self, cx: &StepContext<'_>) -> Got {
+    fn got(&self, cx: &OpContext<'_>) -> Got {
         // If nothing has changed since the client's last request, its own context saves two hashes.
         let (keys, object) = (cx.around.context_keys, self.merged.encode());
         let same = self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
@@ -344,16 +344,16 @@ impl Read {
         Got {
             context: same.map_or_else(seal, EncodedContext::clone),
             object,
-            replies: self.tally.answered_count(),
+            replies: self.tally.responses_count(),
             weak: self.weak,
             horizon: if self.weak { Day::NONE } else { self.horizon },
         }
     }
 
-    fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
         // The read may wait for late replicas, and nothing counts the context then.
-        (self.answered, self.min_ctx) = (true, None);
-        Step::Answer(result)
+        (self.responded, self.min_ctx) = (true, None);
+        Step::Respond(result)
     }
 
     /// Returns whether the merged object has what the client has seen, except for the actors that replicas may purge.
@@ -362,7 +362,7 @@ impl Read {
     }
 
     /// Asks further replicas until enough have responded or can still respond.
-    fn ask_enough(&mut self, cx: &mut StepContext<'_>) {
+    fn send_to_enough(&mut self, cx: &mut OpContext<'_>) {
         loop {
             let Self { replies, waiting, behind, .. } = &*self;
             let is_coming =
@@ -370,15 +370,15 @@ impl Read {
             let helps = |node: &NodeId| self.tally.lacks(*node, is_coming);
             let Some(at) = self.candidates.iter().position(helps) else { return };
             let node = self.candidates.remove(at);
-            self.ask_if_alive(cx, node);
+            self.send_if_alive(cx, node);
         }
     }
 
     /// Asks the next replica that can be reached. Returns whether there was one.
-    fn ask_next(&mut self, cx: &mut StepContext<'_>) -> bool {
+    fn send_to_next(&mut self, cx: &mut OpContext<'_>) -> bool {
         while !self.candidates.is_empty() {
             let node = self.candidates.remove(0);
-            if self.ask_if_alive(cx, node) {
+            if self.send_if_alive(cx, node) {
                 return true;
             }
         }
@@ -386,27 +386,27 @@ impl Read {
     }
 
     /// Sets the time at which one more replica is asked.
-    fn await_hedge(&self, cx: &mut StepContext<'_>) {
+    fn await_hedge(&self, cx: &mut OpContext<'_>) {
         let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
         cx.wake_at(cx.around.now.instant + delay.unwrap_or(cx.hedge.delay()));
     }
 
-    fn ask_if_alive(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> bool {
+    fn send_if_alive(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> bool {
         let is_alive = cx.around.alive.contains(&node);
         if is_alive {
-            self.ask(cx, node);
+            self.send_request(cx, node);
         } else {
             self.tally.lose(node);
         }
         is_alive
     }
 
-    fn ask(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
+    fn send_request(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
         self.waiting.insert(node, self.have);
         // If this node holds the object, the usual response is `Same`.
-        let usual_bytes = if self.have.is_some() { SHORT_BYTES } else { MEDIUM_BYTES };
-        let bytes_max = cx.limit_for(node, self.room_bytes.unwrap_or(usual_bytes));
-        cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
+        let usual_bytes = if self.have.is_some() { SMALL_BYTES } else { MEDIUM_BYTES };
+        let bytes_max = cx.limit_for(node, self.bytes_max.unwrap_or(usual_bytes));
+        cx.send_request(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
@@ -421,7 +421,7 @@ impl Read {
 /// Checks the bytes that another replica has shown. Of a large object only the context is read, which this node must
 /// seal. Decoding all of it would take milliseconds, and the replica has verified its checksum.
 fn is_object(bytes: &Bytes) -> bool {
-    if bytes.len() <= SHORT_BYTES as usize {
+    if bytes.len() <= SMALL_BYTES as usize {
         Object::decode_shared(bytes).is_ok()
     } else {
         Object::context_in(bytes).is_ok()
@@ -431,8 +431,8 @@ fn is_object(bytes: &Bytes) -> bool {
 /// Returns the replicas in the order in which they are asked. If this node is none of them, the order of equally good ones
 /// differs from key to key, which spreads the load. Replicas that are catching up are left out.
 fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
-    let turn = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
-    primaries.rotate_left(turn);
+    let rotation = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
+    primaries.rotate_left(rotation);
     primaries.retain(|node| !around.replaced.contains_key(node));
     around.sort_by_preference(&mut primaries);
     primaries

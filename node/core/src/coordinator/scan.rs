@@ -5,7 +5,7 @@
 //! If a replica is slow, one more is read, and the page goes on with those that respond first.
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
 //! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows,
-//! or merges of `MERGED_WEIGHT_MAX`. It also ends before a further row that would take it beyond `answer_bytes_max`.
+//! or merges of `MERGED_WEIGHT_MAX`. It also ends before a further row that would take it beyond `response_bytes_max`.
 //! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
 //! cursor skips a row only in a page that is not `complete`.
 
@@ -26,7 +26,7 @@ use shoal_protocol::time::{Day, Instant};
 
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::quorum::Tally;
-use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
 
 /// The collection and the key of a row.
 type ScanPosition = (Bytes, Bytes);
@@ -59,7 +59,7 @@ pub(crate) struct ScanPages {
     left_out: Option<ScanPosition>,
     /// The horizon at which the rows of the feeds were read.
     horizon: Day,
-    answered: bool,
+    responded: bool,
 }
 
 /// The rows that one replica has sent and that are not merged yet. This is not the change feed of a store.
@@ -154,15 +154,15 @@ impl ScanPages {
             complete: true,
             left_out: None,
             horizon: around.calendar.horizon,
-            answered: false,
+            responded: false,
             scan,
         })
     }
 
     /// Adds the quorums of newly active layouts, and their replicas as candidates. After a new horizon, rows that are
     /// not merged yet are read again.
-    pub(crate) fn view_changed(&mut self, cx: &StepContext<'_>) {
-        if self.answered {
+    pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
+        if self.responded {
             return;
         }
         if std::mem::replace(&mut self.horizon, cx.around.calendar.horizon) != self.horizon {
@@ -182,8 +182,8 @@ impl ScanPages {
         self.candidates.extend(new);
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, mut response: PeerResponse) -> Step {
-        if let PeerResponse::TooLong { collection, key, .. } = response {
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, mut response: PeerResponse) -> Step {
+        if let PeerResponse::TooLarge { collection, key, .. } = response {
             response = PeerResponse::Rows { rows: vec![(collection, key, Bytes::new())], finished: false };
         }
         if let PeerResponse::Rows { rows, finished } = response {
@@ -199,7 +199,7 @@ impl ScanPages {
         match self.feeds.get_mut(&from) {
             Some(feed) if response == PeerResponse::Refused(Refusal::UnknownView) => {
                 feed.is_behind = true;
-                cx.exchange(from);
+                cx.exchange_metadata(from);
                 cx.wake_at(cx.around.now.instant + VIEW_RETRY);
                 Step::Pending
             }
@@ -208,7 +208,7 @@ impl ScanPages {
     }
 
     /// Repeats the requests that were refused because of a differing view, and reads one more replica if one is slow.
-    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         for feed in self.feeds.values_mut().filter(|feed| feed.is_behind) {
             (feed.is_behind, feed.waiting) = (false, false);
         }
@@ -222,14 +222,14 @@ impl ScanPages {
     }
 
     /// Continues without `node`: another replica is read from the current position on.
-    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.feeds.remove(&node);
         self.advance(cx)
     }
 
     /// Responds with `unavailable` at the deadline.
-    pub(crate) fn expired(&mut self, _cx: &mut StepContext<'_>) -> Step {
-        if self.answered {
+    pub(crate) fn expired(&mut self, _cx: &mut OpContext<'_>) -> Step {
+        if self.responded {
             return Step::Pending;
         }
         self.unavailable()
@@ -241,12 +241,12 @@ impl ScanPages {
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.answered
+        self.responded
     }
 
     /// Merges rows as far as all feeds reach, and asks for more rows where a feed is empty.
-    pub(crate) fn advance(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.answered {
+    pub(crate) fn advance(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.responded {
             return Step::Pending;
         }
         while self.is_short(|_| true) {
@@ -260,20 +260,20 @@ impl ScanPages {
             self.feeds.insert(node, Feed::default());
         }
         loop {
-            if self.is_full(cx.answer_bytes_max) {
+            if self.is_full(cx.response_bytes_max) {
                 return self.finish(self.position.clone());
             }
             let empty: Vec<NodeId> = self.feeds.iter().filter(|(_, feed)| !feed.is_ready()).map(|(n, _)| *n).collect();
             if !empty.is_empty() && self.is_short(Feed::is_ready) {
-                self.ask(cx, &empty);
+                self.send_request(cx, &empty);
                 return Step::Pending;
             }
             empty.into_iter().for_each(|node| self.pass_over(node));
             let Some(next) = self.smallest_head() else { return self.finish(None) };
-            if self.is_too_long(&next) {
+            if self.is_too_large(&next) {
                 return self.leave_out(next);
             }
-            if !self.rows.is_empty() && self.bytes + self.shown_bytes(&next) > cx.answer_bytes_max {
+            if !self.rows.is_empty() && self.bytes + self.shown_bytes(&next) > cx.response_bytes_max {
                 return self.finish(self.position.clone());
             }
             self.take(cx, next);
@@ -295,7 +295,7 @@ impl ScanPages {
         heads.filter(move |(collection, key, _)| (collection, key) == (&next.0, &next.1)).map(|(_, _, object)| object)
     }
 
-    fn is_too_long(&self, next: &ScanPosition) -> bool {
+    fn is_too_large(&self, next: &ScanPosition) -> bool {
         self.objects_at(next).any(Bytes::is_empty)
     }
 
@@ -326,7 +326,7 @@ impl ScanPages {
         feeds < needed
     }
 
-    fn next_candidate(&mut self, cx: &StepContext<'_>, counts: fn(&Feed) -> bool) -> Option<NodeId> {
+    fn next_candidate(&mut self, cx: &OpContext<'_>, counts: fn(&Feed) -> bool) -> Option<NodeId> {
         let helps = |node: &NodeId| {
             let is_coming = |coming: &NodeId| self.feeds.get(coming).is_some_and(counts);
             cx.around.alive.contains(node) && self.tally.lacks(*node, is_coming)
@@ -335,7 +335,7 @@ impl ScanPages {
         Some(self.candidates.remove(next))
     }
 
-    fn ask(&mut self, cx: &mut StepContext<'_>, nodes: &[NodeId]) {
+    fn send_request(&mut self, cx: &mut OpContext<'_>, nodes: &[NodeId]) {
         // If many rows were deleted, ask for more rows at once, so that a small page does not take many
         // replica requests.
         let deleted = self.examined - self.rows.len();
@@ -354,7 +354,7 @@ impl ScanPages {
                 ScanScope::Collection(collection) => (Some(collection.clone()), self.scan.prefix.clone()),
                 ScanScope::Partition(_) => (None, Bytes::new()),
             };
-            cx.ask(
+            cx.send_request(
                 *node,
                 ReplicaRequest::Scan(PeerScan {
                     partition: self.partition,
@@ -364,7 +364,7 @@ impl ScanPages {
                     after: self.position.clone(),
                     reverse: self.scan.reverse,
                     rows_max: u32::try_from(left.min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
-                    bytes_max: u32::try_from(cx.answer_bytes_max / 2).unwrap_or(u32::MAX),
+                    bytes_max: u32::try_from(cx.response_bytes_max / 2).unwrap_or(u32::MAX),
                 }),
             );
         }
@@ -376,7 +376,7 @@ impl ScanPages {
     }
 
     /// Merges the row at `next` from all feeds that contain it, and adds it to the page if it is live.
-    fn take(&mut self, cx: &mut StepContext<'_>, next: ScanPosition) {
+    fn take(&mut self, cx: &mut OpContext<'_>, next: ScanPosition) {
         let mut shown: Vec<(NodeId, Option<Bytes>)> = Vec::with_capacity(self.feeds.len());
         for (node, feed) in &mut self.feeds {
             let has_it = feed.rows.front().is_some_and(|(c, k, _)| (c, k) == (&next.0, &next.1));
@@ -429,7 +429,7 @@ impl ScanPages {
 
     /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An
     /// object that cannot be decoded counts as missing.
-    fn merge(&mut self, cx: &mut StepContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
+    fn merge(&mut self, cx: &mut OpContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
         let decoded = |bytes: &Option<Bytes>| {
             bytes.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok()).unwrap_or_default()
         };
@@ -446,11 +446,11 @@ impl ScanPages {
         merged.encode()
     }
 
-    fn repair(&self, cx: &mut StepContext<'_>, position: &ScanPosition, merged: &Object, shown: &[(NodeId, Object)]) {
+    fn repair(&self, cx: &mut OpContext<'_>, position: &ScanPosition, merged: &Object, shown: &[(NodeId, Object)]) {
         let (collection, key) = position;
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in
-            shown.iter().filter(|(_, held)| held != merged && !merged.is_forgotten_by(held, self.horizon))
+            shown.iter().filter(|(_, held)| held != merged && !merged.is_purged_by(held, self.horizon))
         {
             let place = place.clone();
             let delta = merged.delta_for(object).encode();
@@ -459,8 +459,8 @@ impl ScanPages {
     }
 
     fn finish(&mut self, position: Option<ScanPosition>) -> Step {
-        self.answered = true;
-        Step::Answer(Ok(ClientResponse::Page(Page {
+        self.responded = true;
+        Step::Respond(Ok(ClientResponse::Page(Page {
             rows: std::mem::take(&mut self.rows),
             cursor: position.map(|position| codec::encode(&position).freeze()),
             complete: self.complete,
@@ -470,10 +470,10 @@ impl ScanPages {
     }
 
     fn unavailable(&mut self) -> Step {
-        self.answered = true;
-        let has_answered = |node: &NodeId| self.feeds.get(node).is_some_and(|feed| !feed.waiting);
-        let (replied, needed) = self.tally.reach(has_answered);
-        Step::Answer(Err(RequestError::Unavailable { replied, needed }))
+        self.responded = true;
+        let has_responded = |node: &NodeId| self.feeds.get(node).is_some_and(|feed| !feed.waiting);
+        let (replied, needed) = self.tally.reach(has_responded);
+        Step::Respond(Err(RequestError::Unavailable { replied, needed }))
     }
 }
 

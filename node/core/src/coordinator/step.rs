@@ -10,41 +10,41 @@ use super::metrics::StepCounters;
 use super::read::hedge::Hedge;
 use super::watch::shared_rows::SharedRows;
 use super::write::validators::FullReplicas;
-use super::{Ask, ClusterView, MissedWrite};
+use super::{ClusterView, OutgoingRequest, PendingHandoff};
 
 /// The result of a step.
 pub(crate) enum Step {
     /// There is no response yet.
     Pending,
     /// Respond to the caller. The operation can go on afterwards, to repair replicas or to count further acks.
-    Answer(Result<ClientResponse, RequestError>),
+    Respond(Result<ClientResponse, RequestError>),
 }
 
 /// The context of a step: data to use, and effects to collect.
-pub(crate) struct StepContext<'a> {
+pub(crate) struct OpContext<'a> {
     pub(crate) around: ClusterView<'a>,
     pub(crate) deadline: Instant,
     pub(crate) hedge: &'a Hedge,
     pub(super) next_id: &'a mut u64,
     /// Replica requests to send, each with whether its response is passed to the operation. The coordinator adds the
     /// caller.
-    pub(super) questions: Vec<(Ask<()>, bool)>,
-    pub(super) exchange: Vec<NodeId>,
-    pub(super) missed_writes: Vec<MissedWrite>,
+    pub(super) requests: Vec<(OutgoingRequest<()>, bool)>,
+    pub(super) exchange_metadata: Vec<NodeId>,
+    pub(super) pending_handoffs: Vec<PendingHandoff>,
     pub(super) wake: Option<Instant>,
     /// Counters to add to the coordinator's metrics.
     pub(crate) noted: StepCounters,
     /// Whether a write may wait for further acks after its response.
     pub(crate) may_linger: bool,
     /// Approximate limit for the objects in one response, in bytes.
-    pub(crate) answer_bytes_max: usize,
+    pub(crate) response_bytes_max: usize,
     pub(crate) shared_rows: &'a mut SharedRows,
     pub(crate) full_replicas: &'a mut FullReplicas,
 }
 
-impl StepContext<'_> {
+impl OpContext<'_> {
     /// Asks a replica. The response is passed to this operation.
-    pub(crate) fn ask(&mut self, to: NodeId, request: ReplicaRequest) {
+    pub(crate) fn send_request(&mut self, to: NodeId, request: ReplicaRequest) {
         self.push(to, request, true);
     }
 
@@ -54,7 +54,7 @@ impl StepContext<'_> {
     }
 
     /// Returns the id that the next replica request will get.
-    pub(crate) const fn next_ask(&self) -> RequestId {
+    pub(crate) const fn next_request_id(&self) -> RequestId {
         RequestId(*self.next_id + 1)
     }
 
@@ -64,13 +64,13 @@ impl StepContext<'_> {
     }
 
     /// Requests an exchange of cluster metadata with a node that has another view.
-    pub(crate) fn exchange(&mut self, with: NodeId) {
-        self.exchange.push(with);
+    pub(crate) fn exchange_metadata(&mut self, with: NodeId) {
+        self.exchange_metadata.push(with);
     }
 
     /// Notes that a primary did not acknowledge a write.
-    pub(crate) fn note_missed_write(&mut self, missed: MissedWrite) {
-        self.missed_writes.push(missed);
+    pub(crate) fn note_pending_handoff(&mut self, handoff: PendingHandoff) {
+        self.pending_handoffs.push(handoff);
     }
 
     /// Wakes this operation at `at`. A later call replaces an earlier one.
@@ -80,9 +80,9 @@ impl StepContext<'_> {
 
     fn push(&mut self, to: NodeId, request: ReplicaRequest, is_awaited: bool) {
         *self.next_id += 1;
-        let ask = Ask {
+        let request = OutgoingRequest {
             to,
-            ask: RequestId(*self.next_id),
+            request_id: RequestId(*self.next_id),
             deadline: self.deadline,
             request,
             partition: None,
@@ -90,6 +90,6 @@ impl StepContext<'_> {
             horizon: self.around.calendar.horizon,
             caller: (),
         };
-        self.questions.push((ask, is_awaited));
+        self.requests.push((request, is_awaited));
     }
 }

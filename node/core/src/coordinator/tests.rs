@@ -11,12 +11,12 @@ use shoal_protocol::client::{
     self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
 };
 use shoal_protocol::distance::Distance;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, RefillCount, ViewId};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, RefillCount, ReplicationClass, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{Conflict, DigestKey, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
 use shoal_protocol::time::{Calendar, Hlc, Now, WallTime};
-use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+use shoal_protocol::watch::{WatchRequest, WatchResponse};
 
 use self::words::{said, verdict, word};
 use super::*;
@@ -51,10 +51,10 @@ struct Scene {
     now: Now,
     clocks_differ: bool,
     calendar: Calendar,
-    asks: Vec<(RequestId, NodeId)>,
+    requests: Vec<(RequestId, NodeId)>,
     trace: String,
     /// The last response to a caller.
-    answered: Option<Result<ClientResponse, RequestError>>,
+    response: Option<Result<ClientResponse, RequestError>>,
     /// The name of the client that sends the next request.
     principal: &'static str,
     /// How long clients wait for a response.
@@ -89,9 +89,9 @@ impl Scene {
             now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
             clocks_differ: false,
             calendar: Calendar::default(),
-            asks: Vec::new(),
+            requests: Vec::new(),
             trace: String::new(),
-            answered: None,
+            response: None,
             principal: "",
             deadline: Duration::from_secs(1),
         }
@@ -119,24 +119,24 @@ impl Scene {
         let mut out = Vec::new();
         act(&mut self.coordinator, around, &mut out);
 
-        while let Some(Ask { to, ask, request, .. }) = self.coordinator.poll_ask() {
-            self.asks.push((ask, to));
+        while let Some(OutgoingRequest { to, request_id, request, .. }) = self.coordinator.poll_request() {
+            self.requests.push((request_id, to));
             self.trace.push_str(&format!("request {} {}\n", to.0, word(&request)));
         }
         for effect in out {
             self.trace.push_str(&match effect {
-                Effect::Answer { to, result, held: _ } => {
+                Effect::Respond { to, result, reservation: _ } => {
                     let text = format!("response {to} {}\n", verdict(&result));
-                    self.answered = Some(result);
+                    self.response = Some(result);
                     text
                 }
-                Effect::MissedWrite(MissedWrite { target, by, lsn: Some(_), .. }) => {
+                Effect::PendingHandoff(PendingHandoff { target, by, lsn: Some(_), .. }) => {
                     format!("{} hands off to {}\n", by.0, target.0)
                 }
-                Effect::MissedWrite(MissedWrite { target, by, lsn: None, .. }) => {
+                Effect::PendingHandoff(PendingHandoff { target, by, lsn: None, .. }) => {
                     format!("{} runs anti-entropy with {}\n", by.0, target.0)
                 }
-                Effect::Exchange { with } => format!("exchange metadata with {}\n", with.0),
+                Effect::ExchangeMetadata { with } => format!("exchange metadata with {}\n", with.0),
             });
         }
     }
@@ -158,10 +158,10 @@ impl Scene {
     }
 
     /// Responds to the newest replica request to `node`.
-    fn answer(&mut self, node: u64, response: PeerResponse) {
-        let ask = self.asks.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
+    fn respond(&mut self, node: u64, response: PeerResponse) {
+        let request_id = self.requests.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
         self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
-        self.run(|c, around, out| c.answered(around, ask, response, out));
+        self.run(|c, around, out| c.on_response(around, request_id, response, out));
     }
 
     fn down(&mut self, node: u64) {
@@ -220,16 +220,16 @@ fn store_generation(generation: u64) -> StoreGeneration {
     StoreGeneration { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
 }
 
-const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
 const SESSION: Actor = Actor::session(20_000, 1);
 
 #[test]
-fn a_write_is_admitted_by_one_replica_and_answered_after_w_acks() {
+fn a_write_is_validated_by_one_replica_and_completes_after_w_acks() {
     let mut scene = Scene::new();
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(3, applied());
-    scene.answer(1, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(3, applied());
+    scene.respond(1, applied());
     insta::assert_snapshot!(scene.trace);
 }
 
@@ -237,10 +237,10 @@ fn a_write_is_admitted_by_one_replica_and_answered_after_w_acks() {
 fn a_refusal_is_a_verdict_only_while_no_replica_can_have_accepted() {
     let mut scene = Scene::new();
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
+    scene.respond(1, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
     scene.start(write(None));
     scene.down(1);
-    scene.answer(2, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
+    scene.respond(2, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
     insta::assert_snapshot!(scene.trace);
 }
 
@@ -248,23 +248,23 @@ fn a_refusal_is_a_verdict_only_while_no_replica_can_have_accepted() {
 fn a_lost_ack_makes_the_outcome_unknown_at_the_deadline() {
     let mut scene = Scene::new();
     scene.start(write(Some(3)));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied());
     scene.wait(1_000);
     insta::assert_snapshot!(scene.trace);
 }
 
 #[test]
-fn long_contexts_are_refused_before_they_are_decoded() {
-    let long = Bytes::from(vec![0; 2 << 20]);
-    let seen = Some(long.clone());
+fn large_contexts_are_refused_before_they_are_decoded() {
+    let large = Bytes::from(vec![0; 2 << 20]);
+    let seen = Some(large.clone());
     let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
-    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(long)) };
+    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(large)) };
     for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
         let mut scene = Scene::new();
         scene.start(request);
-        assert!(matches!(scene.answered, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.answered);
+        assert!(matches!(scene.response, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.response);
     }
 }
 
@@ -284,13 +284,13 @@ fn a_mint_is_never_tried_at_a_second_replica() {
 }
 
 #[test]
-fn a_stale_replica_is_repaired_after_the_answer() {
+fn a_stale_replica_is_repaired_after_the_response() {
     let mut scene = Scene::new();
     scene.start(get(None));
     let fresh = scene.state(&put(1));
-    scene.answer(1, fresh);
+    scene.respond(1, fresh);
     let nothing = scene.state(&Object::default());
-    scene.answer(2, nothing);
+    scene.respond(2, nothing);
     insta::assert_snapshot!(scene.trace);
 }
 
@@ -301,27 +301,27 @@ fn a_suspect_is_not_read_from_while_another_can_be() {
         scene.suspects.insert(NodeId(suspect));
         scene.start(get(None));
         let fresh = scene.state(&put(1));
-        scene.answer(1, fresh);
-        let asked = |node| scene.asks.iter().any(|(_, asked)| *asked == NodeId(node));
-        assert!(asked(other) && !asked(suspect), "{:?}", scene.asks);
+        scene.respond(1, fresh);
+        let requested = |node| scene.requests.iter().any(|(_, requested)| *requested == NodeId(node));
+        assert!(requested(other) && !requested(suspect), "{:?}", scene.requests);
     }
 }
 
 #[test]
-fn a_slow_replica_is_hedged_and_its_late_answer_is_repaired_too() {
+fn a_slow_replica_is_hedged_and_its_late_response_is_repaired_too() {
     let mut scene = Scene::new();
     scene.start(get(None));
     let fresh = scene.state(&put(1));
-    scene.answer(1, fresh);
+    scene.respond(1, fresh);
     scene.wait(50);
-    scene.answer(3, PeerResponse::Same);
+    scene.respond(3, PeerResponse::Same);
     let nothing = scene.state(&Object::default());
-    scene.answer(2, nothing);
+    scene.respond(2, nothing);
     insta::assert_snapshot!(scene.trace);
 }
 
 #[test]
-fn a_request_that_cannot_reach_its_quorum_is_refused_before_any_replica_is_asked() {
+fn a_request_that_cannot_reach_its_quorum_is_refused_before_any_replica_is_contacted() {
     let mut scene = Scene::new();
     scene.down(2);
     scene.down(3);
@@ -333,13 +333,13 @@ fn a_request_that_cannot_reach_its_quorum_is_refused_before_any_replica_is_asked
 }
 
 #[test]
-fn a_batch_answers_once_with_every_verdict() {
+fn a_batch_responds_once_with_every_verdict() {
     let mut scene = Scene::new();
     scene.start_batch(vec![get(Some(1)), get(Some(4))]);
     let nothing = scene.state(&Object::default());
-    scene.answer(1, nothing);
+    scene.respond(1, nothing);
     assert_eq!(scene.trace.matches("response 9").count(), 1);
-    assert!(scene.trace.contains(&format!("{:?}", RequestError::TooFewNodes { asked: 4, nodes: 3 })));
+    assert!(scene.trace.contains(&format!("{:?}", RequestError::TooFewNodes { requested: 4, nodes: 3 })));
     assert_eq!(scene.coordinator.in_flight(), 0);
 }
 
@@ -347,15 +347,15 @@ fn a_batch_answers_once_with_every_verdict() {
 fn an_ack_of_a_store_that_another_acker_knows_to_be_replaced_does_not_count() {
     let mut scene = Scene::new();
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied_under(0, &[(1, 1)]));
-    scene.answer(3, applied_under(0, &[(1, 1)]));
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied_under(0, &[(1, 1)]));
+    scene.respond(3, applied_under(0, &[(1, 1)]));
     // With w = 3 there is no other replica that could make up for the ack that does not count.
     scene.start(write(Some(3)));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied_under(0, &[(1, 1)]));
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied_under(0, &[(1, 1)]));
     insta::assert_snapshot!(scene.trace);
 }
 
@@ -364,36 +364,36 @@ fn acks_of_a_store_that_this_node_knows_to_be_replaced_do_not_count() {
     let mut scene = Scene::new();
     scene.replaced.insert(NodeId(2), store_generation(1));
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(2, applied());
-    scene.answer(1, applied());
-    scene.answer(3, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(2, applied());
+    scene.respond(1, applied());
+    scene.respond(3, applied());
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(2, applied_under(1, &[]));
-    scene.answer(1, applied_under(0, &[(2, 1)]));
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(2, applied_under(1, &[]));
+    scene.respond(1, applied_under(0, &[(2, 1)]));
     insta::assert_snapshot!(scene.trace);
 }
 
 #[test]
-fn a_replica_that_is_catching_up_is_not_read_from_and_admits_writes_last() {
+fn a_replica_that_is_catching_up_is_not_read_from_and_validates_writes_last() {
     let mut scene = Scene::new();
     scene.replaced.insert(NodeId(1), store_generation(1));
     scene.start(get(None));
     let fresh = scene.state(&put(1));
-    scene.answer(2, fresh.clone());
-    scene.answer(3, fresh.clone());
+    scene.respond(2, fresh.clone());
+    scene.respond(3, fresh.clone());
     scene.start(get(Some(3)));
     scene.start(write(None));
-    scene.answer(2, PeerResponse::Refused(Refusal::Overloaded));
-    scene.answer(3, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(2, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(3, PeerResponse::Refused(Refusal::Overloaded));
     // Replicas know before this node that they are catching up. The one object is not enough for a response,
     // and the two refusals do not count as "absent".
     scene.replaced.clear();
     scene.start(get(None));
-    scene.answer(1, PeerResponse::Refused(Refusal::NotSynced));
-    scene.answer(2, fresh);
-    scene.answer(3, PeerResponse::Refused(Refusal::NotSynced));
+    scene.respond(1, PeerResponse::Refused(Refusal::NotSynced));
+    scene.respond(2, fresh);
+    scene.respond(3, PeerResponse::Refused(Refusal::NotSynced));
     insta::assert_snapshot!(scene.trace);
 }
 
@@ -401,7 +401,7 @@ fn a_replica_that_is_catching_up_is_not_read_from_and_admits_writes_last() {
 fn refused(request: DataRequest) -> String {
     let mut scene = Scene::new();
     scene.start(request);
-    assert!(scene.asks.is_empty(), "{}", scene.trace);
+    assert!(scene.requests.is_empty(), "{}", scene.trace);
     scene.trace.trim_start_matches("response 9 ").split(':').next().unwrap_or_default().to_owned()
 }
 

@@ -29,11 +29,11 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, id, out, Op::out_of_time);
             } else if entry.deadline <= around.now.instant {
                 let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
-                self.heaviest.note(entry.held.account().id(), joined_bytes);
+                self.heaviest.note(entry.reservation.account().id(), joined_bytes);
                 work_bytes += joined_bytes;
 
                 // A scan without memory has waited for it until now, and has asked no replica.
-                let waits = matches!(entry.op, Op::Scan(_)) && entry.held.bytes() == 0;
+                let waits = matches!(entry.op, Op::Scan(_)) && entry.reservation.bytes() == 0;
                 self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
                 self.remove(around.now.instant, id);
             } else {

@@ -3,7 +3,7 @@
 //! These checks need no stored data: names, quorum sizes and access rights; that a context was sealed by this
 //! cluster for this key; that a delta belongs to the connection's session and removes only what its contexts
 //! contain; and that its date is plausible. Checks against the stored object (type and limits) are made by a
-//! replica, for `ReplicaRequest::Admit`.
+//! replica, for `ReplicaRequest::Validate`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
 use shoal_protocol::access::Rights;
@@ -75,11 +75,11 @@ pub(crate) struct Wanted {
 }
 
 /// Returns a tally with the quorum of each active layout, and whether the quorum is *weak*: smaller than the
-/// keyspace promises. `asked` is the size that the request names, `standard` returns the promised one.
+/// keyspace promises. `requested` is the size that the request names, `standard` returns the promised one.
 pub(crate) fn quorum(
     rings: &Rings,
     partition: Partition,
-    asked: Option<u8>,
+    requested: Option<u8>,
     standard: impl Fn(Numbers) -> u8,
 ) -> Result<(Tally, bool), RequestError> {
     let count = if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX };
@@ -87,11 +87,13 @@ pub(crate) fn quorum(
     let mut weak = false;
     for ring in rings.iter().take(count) {
         let numbers = ring.numbers(partition.class);
-        let needed = match asked {
+        let needed = match requested {
             None => standard(numbers),
             Some(0) => return Err(RequestError::BadRequest { reason: "r and w are at least 1".into() }),
-            Some(asked) if asked > numbers.n => return Err(RequestError::TooFewNodes { asked, nodes: numbers.n }),
-            Some(asked) => asked,
+            Some(requested) if requested > numbers.n => {
+                return Err(RequestError::TooFewNodes { requested, nodes: numbers.n });
+            }
+            Some(requested) => requested,
         };
         weak |= needed < standard(numbers);
         layouts.push((ring.preference(partition).primaries.iter().copied().collect(), needed));

@@ -25,14 +25,14 @@ use shoal_protocol::id::{KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, R
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
-use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
+use shoal_protocol::watch::{self, Changes, Mark, WatchRequest, WatchResponse};
 
 use self::cursor::{Marks, ReplicaProgress};
-use self::replicas::askable;
+use self::replicas::readable_replicas;
 use super::confirming::CONFIRMED_ROWS_MAX;
-use super::flow_control::{MEDIUM_BYTES, room_for};
+use super::flow_control::{MEDIUM_BYTES, bytes_max_for};
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, OVERLOADED, Step, StepContext, validate};
+use super::{ClusterView, OVERLOADED, OpContext, Step, validate};
 
 /// One request of a watching client, in flight; see docs/design/requests.md#watches.
 #[derive(Debug)]
@@ -76,17 +76,17 @@ enum WatchStage {
     /// The view has changed, and all replicas must be asked again.
     Behind,
     Reading,
-    Answered,
+    Responded,
 }
 
-/// The changes that one replica reports; see `WatchAnswer::Changed`.
+/// The changes that one replica reports; see `WatchResponse::Changed`.
 struct ChangeReport {
     keys: Vec<(Place, Lsn)>,
     through: Mark,
     is_gap: bool,
 }
 
-/// The object that one replica has under a changed key; see `WatchAnswer::Shown`.
+/// The object that one replica has under a changed key; see `WatchResponse::Shown`.
 struct ShownRow {
     place: Place,
     object: Bytes,
@@ -101,19 +101,19 @@ struct KeyRead {
     /// The different objects that replicas have shown.
     shown: BTreeSet<Bytes>,
     /// The bytes to ask for; see `flow`.
-    room_bytes: u32,
+    bytes_max: u32,
 }
 
 impl KeyRead {
     /// Returns about the size of the object, if a replica has shown or reported a large one; otherwise 0.
-    fn long_bytes(&self) -> usize {
-        let bytes = self.shown.iter().map(Bytes::len).fold(self.room_bytes as usize, usize::max);
+    fn large_bytes(&self) -> usize {
+        let bytes = self.shown.iter().map(Bytes::len).fold(self.bytes_max as usize, usize::max);
         if bytes > MEDIUM_BYTES as usize { bytes } else { 0 }
     }
 
-    fn ask(&self, cx: &mut StepContext<'_>, node: NodeId, place: Place) {
-        let bytes_max = cx.limit_for(node, self.room_bytes);
-        cx.ask(node, ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }));
+    fn send_request(&self, cx: &mut OpContext<'_>, node: NodeId, place: Place) {
+        let bytes_max = cx.limit_for(node, self.bytes_max);
+        cx.send_request(node, ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }));
     }
 }
 
@@ -159,14 +159,14 @@ impl Watch {
     }
 
     /// Asks every replica for its changes.
-    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
-        let owners = askable(cx.around, self.partition);
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
+        let owners = readable_replicas(cx.around, self.partition);
         let (found, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if found < needed {
-            return self.answer(Err(RequestError::Unavailable { replied: found, needed }));
+            return self.respond(Err(RequestError::Unavailable { replied: found, needed }));
         }
         if self.seen.as_ref().is_some_and(|seen| !self.leads_on(cx, seen)) {
-            return self.answer(Ok(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE }));
+            return self.respond(Ok(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE }));
         }
         self.stage = WatchStage::Waiting;
         owners.into_iter().for_each(|node| self.follow(cx, node));
@@ -174,32 +174,32 @@ impl Watch {
     }
 
     /// Asks everything again after a change of the view, because other nodes may hold the partition now.
-    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
-        if self.stage != WatchStage::Answered {
+    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
+        if self.stage != WatchStage::Responded {
             self.stage = WatchStage::Behind;
             cx.wake_at(cx.around.now.instant);
         }
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
-        if let PeerResponse::Watch(answer) = response {
-            return match answer {
-                WatchAnswer::Changed { keys, through, is_gap, collections } => {
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if let PeerResponse::Watch(response) = response {
+            return match response {
+                WatchResponse::Changed { keys, through, is_gap, collections } => {
                     let mut collections = collections.into_iter();
                     let placed = |(key, lsn)| (self.place_of(collections.next().unwrap_or_default(), key), lsn);
                     let keys = keys.into_iter().map(placed).collect();
                     self.heard(cx, from, ChangeReport { keys, through, is_gap })
                 }
-                WatchAnswer::Shown { key, object, at, collection } => {
+                WatchResponse::Shown { key, object, at, collection } => {
                     self.shown(cx, from, ShownRow { place: self.place_of(collection, key), object, at })
                 }
             };
         }
-        if let PeerResponse::TooLong { key, bytes, collection } = response {
+        if let PeerResponse::TooLarge { key, bytes, collection } = response {
             let place = self.place_of(collection, key);
             let Some(reading) = self.reading.get_mut(&place) else { return Step::Pending };
-            reading.room_bytes = reading.room_bytes.max(room_for(bytes));
-            if self.leave_out_if_too_long(cx, &place) {
+            reading.bytes_max = reading.bytes_max.max(bytes_max_for(bytes));
+            if self.leave_out_if_too_large(cx, &place) {
                 return self.read(cx);
             }
             self.show_again(cx, from, &place);
@@ -207,44 +207,44 @@ impl Watch {
         }
         // If this node's view is the outdated one, `view_changed` will ask all replicas again.
         if response == PeerResponse::Refused(Refusal::UnknownView) {
-            cx.exchange(from);
+            cx.exchange_metadata(from);
         }
         let is_overloaded = response == PeerResponse::Refused(Refusal::Overloaded);
         if is_overloaded && self.would_miss_changes_without(cx, from) {
-            return self.answer(Err(OVERLOADED));
+            return self.respond(Err(OVERLOADED));
         }
         let step = self.lost(cx, from);
-        if is_overloaded && matches!(step, Step::Answer(Err(_))) { Step::Answer(Err(OVERLOADED)) } else { step }
+        if is_overloaded && matches!(step, Step::Respond(Err(_))) { Step::Respond(Err(OVERLOADED)) } else { step }
     }
 
     /// Asks `node` once more for the object at `place`, if that object is still being read.
-    pub(super) fn show_again(&self, cx: &mut StepContext<'_>, node: NodeId, place: &Place) {
+    pub(super) fn show_again(&self, cx: &mut OpContext<'_>, node: NodeId, place: &Place) {
         if let Some(reading) = self.reading.get(place) {
-            reading.ask(cx, node, place.clone());
+            reading.send_request(cx, node, place.clone());
         }
     }
 
     /// Continues without `node`. Its mark stays where it is.
-    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         match self.stage {
-            WatchStage::Behind | WatchStage::Answered => Step::Pending,
+            WatchStage::Behind | WatchStage::Responded => Step::Pending,
             WatchStage::Waiting | WatchStage::Gathering => {
                 let (replied, needed) = self.quorum(cx).reach(|node| self.told.contains_key(node));
                 let is_over = self.waiting.is_empty() && self.changed.is_empty();
                 if is_over && (self.seen.is_some() || replied < needed) {
-                    return self.answer(Err(RequestError::Unavailable { replied, needed }));
+                    return self.respond(Err(RequestError::Unavailable { replied, needed }));
                 }
                 self.advance(cx)
             }
             WatchStage::Reading => {
                 self.reading.values_mut().for_each(|reading| reading.tally.lose(node));
-                let mut tallies = self.reading.values().map(|reading| &reading.tally);
-                let Some(failed) = tallies.find(|tally| tally.verdict() == QuorumVerdict::Impossible) else {
+                let mut row_counts = self.reading.values().map(|reading| &reading.tally);
+                let Some(failed) = row_counts.find(|tally| tally.verdict() == QuorumVerdict::Impossible) else {
                     return Step::Pending;
                 };
-                self.answer(Err(RequestError::Unavailable {
-                    replied: failed.answered_count(),
+                self.respond(Err(RequestError::Unavailable {
+                    replied: failed.responses_count(),
                     needed: failed.needed(),
                 }))
             }
@@ -252,9 +252,9 @@ impl Watch {
     }
 
     /// Goes on when the time to gather reports is over, or when the view has changed.
-    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         match self.stage {
-            WatchStage::Waiting | WatchStage::Reading | WatchStage::Answered => Step::Pending,
+            WatchStage::Waiting | WatchStage::Reading | WatchStage::Responded => Step::Pending,
             WatchStage::Gathering if self.seen.is_none() => self.finish(),
             WatchStage::Gathering => self.read(cx),
             WatchStage::Behind => {
@@ -270,12 +270,12 @@ impl Watch {
     }
 
     /// Responds at the deadline with the rows read so far, perhaps none.
-    pub(crate) fn expired(&mut self, cx: &StepContext<'_>) -> Step {
-        if self.stage == WatchStage::Answered {
+    pub(crate) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
+        if self.stage == WatchStage::Responded {
             Step::Pending
         } else if self.seen.is_none() {
             let (replied, needed) = self.quorum(cx).reach(|node| self.told.contains_key(node));
-            self.answer(Err(RequestError::Unavailable { replied, needed }))
+            self.respond(Err(RequestError::Unavailable { replied, needed }))
         } else {
             self.finish()
         }
@@ -283,7 +283,7 @@ impl Watch {
 
     /// Returns the size of the marks, of the reports, and of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.stage == WatchStage::Answered {
+        if self.stage == WatchStage::Responded {
             return 0;
         }
         MARK_BYTES * self.told.len() + self.reported_bytes + self.bytes + self.unmerged_bytes()
@@ -295,18 +295,18 @@ impl Watch {
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.stage == WatchStage::Answered
+        self.stage == WatchStage::Responded
     }
 
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         (self.conflict == Conflict::Refuse).then_some(self.place.keyspace)
     }
 
-    /// Returns the request that cancels the replica request `ask` for changes.
-    pub(crate) fn cancellation(&self, ask: RequestId) -> ReplicaRequest {
-        ReplicaRequest::Watch(WatchAsk::Cancel {
+    /// Returns the request that cancels the replica request `request_id` for changes.
+    pub(crate) fn cancellation(&self, request_id: RequestId) -> ReplicaRequest {
+        ReplicaRequest::Watch(WatchRequest::Cancel {
             place: self.place.clone(),
-            ticket: ask.0,
+            watch_number: request_id.0,
             partition: self.whole_partition(),
         })
     }
@@ -323,22 +323,22 @@ impl Watch {
     }
 
     /// Asks `node` for the changes after its mark.
-    fn follow(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
+    fn follow(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
         let left = cx.deadline.since(cx.around.now.instant);
-        let wait = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
+        let wait = left.saturating_sub((left / 10).min(RESPONSE_TRANSIT));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let after = self.told.get(&node).map(|seen| seen.through);
-        let (place, ticket) = (self.place.clone(), cx.next_ask().0);
-        let ask = match self.whole_partition() {
-            Some(partition) => WatchAsk::PartitionChanges { place, partition, after, wait_ms, ticket },
-            None => WatchAsk::Changes { place, after, wait_ms, ticket },
+        let (place, watch_number) = (self.place.clone(), cx.next_request_id().0);
+        let request = match self.whole_partition() {
+            Some(partition) => WatchRequest::PartitionChanges { place, partition, after, wait_ms, watch_number },
+            None => WatchRequest::Changes { place, after, wait_ms, watch_number },
         };
         self.waiting.insert(node);
-        cx.ask(node, ReplicaRequest::Watch(ask));
+        cx.send_request(node, ReplicaRequest::Watch(request));
     }
 
     /// Takes the changes that a replica reports.
-    fn heard(&mut self, cx: &mut StepContext<'_>, from: NodeId, report: ChangeReport) -> Step {
+    fn heard(&mut self, cx: &mut OpContext<'_>, from: NodeId, report: ChangeReport) -> Step {
         let ChangeReport { keys, through, is_gap } = report;
         self.waiting.remove(&from);
         if !matches!(self.stage, WatchStage::Waiting | WatchStage::Gathering) {
@@ -363,7 +363,7 @@ impl Watch {
             // because a change may be missing. Otherwise this replica is followed from its current position
             // on.
             if !self.leads_on(cx, &self.told) {
-                return self.answer(Ok(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE }));
+                return self.respond(Ok(Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE }));
             }
             if !was_met {
                 self.follow(cx, from);
@@ -374,7 +374,7 @@ impl Watch {
 
     /// Goes on when all replicas have responded. After the first report the others get `GATHER` to report
     /// theirs.
-    fn advance(&mut self, cx: &mut StepContext<'_>) -> Step {
+    fn advance(&mut self, cx: &mut OpContext<'_>) -> Step {
         let has_news = if self.seen.is_some() {
             !self.changed.is_empty()
         } else {
@@ -392,16 +392,16 @@ impl Watch {
     }
 
     /// Reads the changed keys, a few at a time, and responds after the last one.
-    fn read(&mut self, cx: &mut StepContext<'_>) -> Step {
+    fn read(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.stage = WatchStage::Reading;
-        let owners = askable(cx.around, self.partition);
+        let owners = readable_replicas(cx.around, self.partition);
         let (replied, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if replied < needed {
-            return self.answer(Err(RequestError::Unavailable { replied, needed }));
+            return self.respond(Err(RequestError::Unavailable { replied, needed }));
         }
 
         let rows_max = self.unconfirmed_keyspace().map_or(usize::MAX, |_| CONFIRMED_ROWS_MAX - READING_MAX);
-        while self.reading.len() < READING_MAX && self.bytes < cx.answer_bytes_max && self.rows.len() < rows_max {
+        while self.reading.len() < READING_MAX && self.bytes < cx.response_bytes_max && self.rows.len() < rows_max {
             let Some((_, place)) = self.oldest_first.pop_first() else { break };
             let Some(mut reporters) = self.changed.remove(&place) else { continue };
             // If a replica cannot be reached any more, its mark must stay before the changes that it
@@ -412,8 +412,8 @@ impl Watch {
             // All replicas that reported the key must respond, because the others may not have the change yet.
             let mut tally = self.quorum(cx);
             tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
-            let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), room_bytes: MEDIUM_BYTES };
-            owners.iter().for_each(|node| reading.ask(cx, *node, place.clone()));
+            let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), bytes_max: MEDIUM_BYTES };
+            owners.iter().for_each(|node| reading.send_request(cx, *node, place.clone()));
             self.first.get_or_insert_with(|| place.clone());
             self.reading.insert(place, reading);
         }
@@ -426,20 +426,20 @@ impl Watch {
 
     /// Takes the object that a replica shows for a key. When enough replicas have shown theirs, the key's row is
     /// complete.
-    fn shown(&mut self, cx: &mut StepContext<'_>, from: NodeId, row: ShownRow) -> Step {
+    fn shown(&mut self, cx: &mut OpContext<'_>, from: NodeId, row: ShownRow) -> Step {
         let ShownRow { place, object, at } = row;
         let Some(reading) = self.reading.get_mut(&place) else { return Step::Pending };
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
             // This is the response to an earlier replica request, perhaps of another watch, and lacks the reported
             // change.
-            reading.ask(cx, from, place);
+            reading.send_request(cx, from, place);
             return Step::Pending;
         }
 
-        reading.tally.answer(from);
+        reading.tally.count_response(from);
         reading.shown.insert(object);
         let is_complete = reading.tally.verdict() == QuorumVerdict::Reached;
-        if self.leave_out_if_too_long(cx, &place) {
+        if self.leave_out_if_too_large(cx, &place) {
             return self.read(cx);
         }
         if !is_complete {
@@ -450,7 +450,7 @@ impl Watch {
         let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, place, shown) else {
             // A replica has shown bytes that are no object.
             let (replied, needed) = self.quorum(cx).reach(|node| *node != from);
-            return self.answer(Err(RequestError::Unavailable { replied, needed }));
+            return self.respond(Err(RequestError::Unavailable { replied, needed }));
         };
         self.bytes += row.key.len() + row.object.len();
         self.rows.push(row);
@@ -459,15 +459,15 @@ impl Watch {
 
     /// Leaves a key and all that are not read yet to the next request, if the response has no capacity for its object.
     /// Returns whether it did.
-    fn leave_out_if_too_long(&mut self, cx: &StepContext<'_>, place: &Place) -> bool {
-        let is_too_long = self.reading.get(place).is_some_and(|reading| reading.long_bytes() > 0)
+    fn leave_out_if_too_large(&mut self, cx: &OpContext<'_>, place: &Place) -> bool {
+        let is_too_large = self.reading.get(place).is_some_and(|reading| reading.large_bytes() > 0)
             && self.first.as_ref() != Some(place)
-            && self.bytes + self.reading.values().map(KeyRead::long_bytes).sum::<usize>() > cx.answer_bytes_max;
-        if is_too_long {
+            && self.bytes + self.reading.values().map(KeyRead::large_bytes).sum::<usize>() > cx.response_bytes_max;
+        if is_too_large {
             self.changed.extend(self.reading.remove_entry(place).map(|(place, reading)| (place, reading.reporters)));
             self.oldest_first.clear();
         }
-        is_too_long
+        is_too_large
     }
 
     /// Responds with the rows read so far. The marks of the new cursor stay before all changes that were not
@@ -480,12 +480,12 @@ impl Watch {
         let place_hash = cursor::place_hash(&self.place, self.whole_partition());
         let cursor = Some(cursor::encode(place_hash, std::mem::take(&mut self.told)));
         let rows = std::mem::take(&mut self.rows);
-        self.answer(Ok(Changes { rows, cursor, horizon: self.horizon }))
+        self.respond(Ok(Changes { rows, cursor, horizon: self.horizon }))
     }
 
-    fn answer(&mut self, result: Result<Changes, RequestError>) -> Step {
-        self.stage = WatchStage::Answered;
-        Step::Answer(result.map(ClientResponse::Changes))
+    fn respond(&mut self, result: Result<Changes, RequestError>) -> Step {
+        self.stage = WatchStage::Responded;
+        Step::Respond(result.map(ClientResponse::Changes))
     }
 }
 
@@ -495,7 +495,7 @@ pub(super) const WATCHES_MAX: usize = 2_000;
 /// syncs.
 const GATHER: Duration = Duration::from_millis(5);
 /// Time reserved for the way of a replica's response to this node.
-const ANSWER_TRAVELS: Duration = Duration::from_millis(250);
+const RESPONSE_TRANSIT: Duration = Duration::from_millis(250);
 /// Memory of a reported change without its names, if three replicas report it.
 const CHANGE_BYTES: usize = 200;
 /// Memory of one replica's marks in `seen` and `told`. A client can invent hundreds of replicas.

@@ -33,10 +33,10 @@ use shoal_storage::invariants::{Violation, ensure};
 
 use self::acks::WriteAcks;
 use self::payload::{Payload, WriteRole};
-use self::sloppy_quorum::StandIns;
-use self::validators::Admitters;
+use self::sloppy_quorum::Fallbacks;
+use self::validators::Validators;
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, Step, StepContext, validate};
+use super::{ClusterView, OpContext, Step, validate};
 
 #[derive(Debug)]
 pub(crate) struct Write {
@@ -50,13 +50,13 @@ pub(crate) struct Write {
     /// Whether the response contains the delta.
     returns_delta: bool,
     /// The replicas that can validate the write.
-    admitters: Admitters,
+    validators: Validators,
     /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
     binders: SortedSet<NodeId>,
     primaries: Vec<NodeId>,
     /// Primaries that get the delta once it is validated.
     others: SortedSet<NodeId>,
-    stand_ins: StandIns,
+    fallbacks: Fallbacks,
     /// When fallbacks may be asked to stand in for primaries that have not responded.
     patience: Option<Instant>,
     /// Replicas and fallbacks that were asked and have not given their last response.
@@ -80,7 +80,7 @@ enum WriteStage {
     /// The client waits for the response.
     Running,
     /// The client has its response, and more acks may come.
-    Answered,
+    Responded,
     /// No more acks are expected, and the primaries that missed the write were noted.
     Settled,
 }
@@ -113,15 +113,15 @@ impl Write {
         let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
 
         let primaries = around.rings.owners(partition);
-        let admitters = Admitters::of(around, &primaries);
+        let validators = Validators::of(around, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum);
-        let stand_ins = StandIns::of(around, mode, partition, &primaries);
+        let fallbacks = Fallbacks::of(around, mode, partition, &primaries);
 
         // Refuse at once if the reachable nodes cannot make a quorum.
         let (replied, needed) = tally.reach(|node| around.alive.contains(node));
         // Only a primary can bind an operation.
-        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !admitters.has_more();
-        if usize::from(replied) + stand_ins.left() < usize::from(needed) || cannot_bind {
+        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !validators.has_more();
+        if usize::from(replied) + fallbacks.left() < usize::from(needed) || cannot_bind {
             return Err(RequestError::Unavailable { replied, needed });
         }
 
@@ -129,7 +129,7 @@ impl Write {
             tally,
             others: primaries.iter().copied().collect(),
             primaries,
-            stand_ins,
+            fallbacks,
             patience: None,
             place,
             partition,
@@ -138,7 +138,7 @@ impl Write {
             bound: None,
             weak,
             returns_delta: false,
-            admitters,
+            validators,
             binders: SortedSet::new(),
             waiting: SortedSet::new(),
             behind: SortedSet::new(),
@@ -151,8 +151,8 @@ impl Write {
     }
 
     /// Adds the quorums of newly active layouts, and sends the delta to their holders.
-    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
-        if self.has_answered() {
+    pub(crate) fn view_changed(&mut self, cx: &mut OpContext<'_>) {
+        if self.has_responded() {
             return;
         }
 
@@ -160,13 +160,13 @@ impl Write {
             self.tally.also(tally);
         }
 
-        let is_admitted = self.admitters.at().is_none() && self.may_be_stored;
+        let is_validated = self.validators.at().is_none() && self.may_be_stored;
         for node in cx.around.rings.owners(self.partition) {
             if self.primaries.contains(&node) {
                 continue;
             }
             self.primaries.push(node);
-            if !is_admitted {
+            if !is_validated {
                 self.others.insert(node);
             } else if cx.around.alive.contains(&node) {
                 self.send(cx, node);
@@ -176,29 +176,29 @@ impl Write {
         }
     }
 
-    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
-        self.admitters.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
-        let step = self.ask_next_admitter(cx);
+    pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.validators.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
+        let step = self.send_to_next_validator(cx);
         self.settle(cx, false);
         step
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
-        if !matches!(response, PeerResponse::Admitted) {
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if !matches!(response, PeerResponse::Validated) {
             self.waiting.remove(&from);
         }
         let is_binder = self.binders.remove(&from);
-        let is_late = is_binder && (self.has_answered() || !self.is_unbound());
+        let is_late = is_binder && (self.has_responded() || !self.is_unbound());
 
         let step = match (response, is_late) {
             (response, true) => self.bound_late(cx, from, &response),
             (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
-            (PeerResponse::Admitted, false) => {
-                self.admitted_by(cx, from);
+            (PeerResponse::Validated, false) => {
+                self.validated_by(cx, from);
                 self.decide(cx)
             }
             (PeerResponse::Applied(applied), false) => {
-                self.admitted_by(cx, from);
+                self.validated_by(cx, from);
                 self.acked(cx, from, applied);
                 self.decide(cx)
             }
@@ -206,7 +206,7 @@ impl Write {
                 Ok(object) => {
                     self.bound = Some((object.context().clone(), object.hlc_max()));
                     self.payload = Payload::Bound { delta, visitor: None };
-                    self.admitted_by(cx, from);
+                    self.validated_by(cx, from);
                     self.acked(cx, from, applied);
                     self.decide(cx)
                 }
@@ -222,51 +222,51 @@ impl Write {
     }
 
     /// Continues without `node`, which will not respond but may have accepted the write.
-    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         let step = self.gone(cx, node);
         self.settle(cx, false);
         step
     }
 
     /// Repeats requests that were refused because of a differing view, and replaces slow replicas.
-    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
         for node in std::mem::take(&mut self.behind) {
             self.send(cx, node);
         }
         let now = cx.around.now.instant;
-        let is_open = self.admitters.until().is_none_or(|until| until > now);
+        let is_open = self.validators.until().is_none_or(|until| until > now);
         let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
-        if let Some(at) = self.admitters.until().or(self.patience).filter(|at| *at > now) {
+        if let Some(at) = self.validators.until().or(self.patience).filter(|at| *at > now) {
             cx.wake_at(at);
         }
         step
     }
 
     /// Responds to the client at its deadline, if that has not happened yet, and keeps waiting for acks.
-    pub(crate) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.has_answered() {
+    pub(crate) fn out_of_time(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.has_responded() {
             return Step::Pending;
         }
         let verdict = Err(self.outcome_unknown());
-        self.stage = self.stage.max(WriteStage::Answered);
+        self.stage = self.stage.max(WriteStage::Responded);
         self.settle(cx, false);
-        Step::Answer(verdict)
+        Step::Respond(verdict)
     }
 
     /// Ends the write at its deadline. Missing acks are noted for handoff.
-    pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
         let verdict = Err(self.outcome_unknown());
-        self.stage = self.stage.max(WriteStage::Answered);
+        self.stage = self.stage.max(WriteStage::Responded);
         self.settle(cx, true);
-        Step::Answer(verdict)
+        Step::Respond(verdict)
     }
 
     pub(crate) fn payload_bytes(&self) -> usize {
         self.payload.bytes_count()
     }
 
-    pub(crate) fn has_answered(&self) -> bool {
-        self.stage >= WriteStage::Answered
+    pub(crate) fn has_responded(&self) -> bool {
+        self.stage >= WriteStage::Responded
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -275,12 +275,12 @@ impl Write {
 
     /// Returns the error of a write without quorum: `Unknown` if some replica may have stored it.
     fn outcome_unknown(&self) -> RequestError {
-        let (acked, needed) = (self.tally.answered_count(), self.tally.needed());
+        let (acked, needed) = (self.tally.responses_count(), self.tally.needed());
         if self.may_apply() || acked > 0 {
             RequestError::Unknown { acked, needed }
         } else if self.is_full {
             RequestError::DiskFull
-        } else if self.stand_ins.is_full() {
+        } else if self.fallbacks.is_full() {
             RequestError::HintsFull
         } else {
             RequestError::Unavailable { replied: acked, needed }
@@ -293,17 +293,17 @@ impl Write {
     }
 
     /// Stops waiting for `node`, which may have accepted the write.
-    fn gone(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+    fn gone(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
         self.may_be_stored |= !self.binders.remove(&node);
         self.lose(node);
-        self.admitters.close(node);
-        if self.admitters.at() == Some(node) {
+        self.validators.close(node);
+        if self.validators.at() == Some(node) {
             return match self.payload {
-                Payload::Bound { .. } => self.ask_next_admitter(cx),
-                Payload::Unbound { .. } if !self.may_be_stored => self.ask_next_admitter(cx),
-                Payload::Unbound { .. } | Payload::Sent => self.answer(Err(self.outcome_unknown())),
+                Payload::Bound { .. } => self.send_to_next_validator(cx),
+                Payload::Unbound { .. } if !self.may_be_stored => self.send_to_next_validator(cx),
+                Payload::Unbound { .. } | Payload::Sent => self.respond(Err(self.outcome_unknown())),
             };
         }
         self.decide(cx)
@@ -311,47 +311,47 @@ impl Write {
 
     /// Stops counting on an ack of `node`, be it a primary or a fallback.
     fn lose(&mut self, node: NodeId) {
-        if let Some(primary) = self.stand_ins.lose(node) {
+        if let Some(primary) = self.fallbacks.lose(node) {
             if !self.waiting.contains(&primary) && !self.acks.has(primary) {
                 self.tally.lose(primary);
             }
-        } else if !self.stand_ins.stands_in(node) {
+        } else if !self.fallbacks.covers(node) {
             self.tally.lose(node);
         }
     }
 
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
-    fn acked(&mut self, cx: &StepContext<'_>, from: NodeId, applied: Applied) {
-        self.tally.answer(self.stand_ins.hold(from).unwrap_or(from));
+    fn acked(&mut self, cx: &OpContext<'_>, from: NodeId, applied: Applied) {
+        self.tally.count_response(self.fallbacks.note_stored(from).unwrap_or(from));
         self.acks.take(from, applied);
         let void: Vec<NodeId> = self.acks.void(cx.around.replaced).collect();
         for node in void {
-            let primary = self.stand_ins.lose(node).unwrap_or(node);
-            let is_acked = self.acks.counts(primary, cx.around.replaced) || self.stand_ins.holds_for(primary);
+            let primary = self.fallbacks.lose(node).unwrap_or(node);
+            let is_acked = self.acks.counts(primary, cx.around.replaced) || self.fallbacks.has_hint_for(primary);
             if !is_acked {
                 self.tally.revoke(primary);
             }
         }
     }
 
-    fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.has_answered() || self.admitters.at().is_some() {
+    fn decide(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.has_responded() || self.validators.at().is_some() {
             return Step::Pending;
         }
-        self.ask_stand_ins(cx);
+        self.send_to_fallbacks(cx);
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
             // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
-            QuorumVerdict::Impossible => self.answer(Err(self.outcome_unknown())),
+            QuorumVerdict::Impossible => self.respond(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
                 let delta = match &self.payload {
                     Payload::Bound { delta, .. } if self.returns_delta => delta.clone(),
                     Payload::Bound { .. } | Payload::Unbound { .. } | Payload::Sent => Bytes::new(),
                 };
-                self.answer(Ok(ClientResponse::Written(Written {
-                    acks: self.tally.answered_count(),
+                self.respond(Ok(ClientResponse::Written(Written {
+                    acks: self.tally.responses_count(),
                     fallbacks: self.fallbacks_count(),
                     context: EncodedContext::seal(cx.around.context_keys, &self.place, &context),
                     weak: self.weak,
@@ -363,30 +363,30 @@ impl Write {
         }
     }
 
-    fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
-        self.stage = self.stage.max(WriteStage::Answered);
-        self.admitters.leave();
-        Step::Answer(result)
+    fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.stage = self.stage.max(WriteStage::Responded);
+        self.validators.leave();
+        Step::Respond(result)
     }
 
     /// Returns the number of acks that came from fallbacks.
     fn fallbacks_count(&self) -> u8 {
-        let stood_in = |node: &&NodeId| self.stand_ins.holds_for(**node) && !self.acks.has(**node);
-        saturating_u8(self.primaries.iter().filter(stood_in).count())
+        let covered = |node: &&NodeId| self.fallbacks.has_hint_for(**node) && !self.acks.has(**node);
+        saturating_u8(self.primaries.iter().filter(covered).count())
     }
 
     /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
     /// Once `patience` is over, they also stand in for primaries that have not responded yet.
-    fn ask_stand_ins(&mut self, cx: &mut StepContext<'_>) {
-        if self.stand_ins.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
+    fn send_to_fallbacks(&mut self, cx: &mut OpContext<'_>) {
+        if self.fallbacks.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;
         }
 
         let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
         for primary in self.primaries.clone() {
             let verdict = self.tally.verdict();
-            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.answered_count()));
-            let is_slow = !is_patient && self.waiting.contains(&primary) && self.stand_ins.open_count() < missing;
+            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.responses_count()));
+            let is_slow = !is_patient && self.waiting.contains(&primary) && self.fallbacks.open_count() < missing;
             let is_needed = match verdict {
                 QuorumVerdict::Reached => false,
                 QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
@@ -396,20 +396,20 @@ impl Write {
                 continue;
             }
 
-            let can_be_asked = |node| cx.around.alive.contains(&node);
-            if let Some(fallback) = self.stand_ins.ask(primary, can_be_asked) {
+            let is_available = |node| cx.around.alive.contains(&node);
+            if let Some(fallback) = self.fallbacks.choose(primary, is_available) {
                 self.tally.hope(primary);
                 self.send(cx, fallback);
             }
         }
     }
 
-    fn send(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
-        let role = match self.stand_ins.primary_of(node) {
-            Some(target) => WriteRole::Hold { target },
+    fn send(&mut self, cx: &mut OpContext<'_>, node: NodeId) {
+        let role = match self.fallbacks.primary_of(node) {
+            Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.
-            None if self.is_unbound() && (node != cx.around.me || self.admitters.has_passed()) => WriteRole::Bind,
-            None if self.admitters.at().is_some() => WriteRole::Admit,
+            None if self.is_unbound() && (node != cx.around.me || self.validators.has_passed()) => WriteRole::Bind,
+            None if self.validators.at().is_some() => WriteRole::Validate,
             None => WriteRole::Apply,
         };
         if matches!(role, WriteRole::Bind) {
@@ -418,14 +418,14 @@ impl Write {
         // `None` if every replica was sent the write already.
         let Some(request) = self.payload.request(&self.place, role) else { return };
         self.waiting.insert(node);
-        cx.ask(node, request);
+        cx.send_request(node, request);
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.tally.check_invariants()?;
         // The view may know of further replaced stores, but the write looks at it only with the next ack.
         let is_valid = |node: NodeId| self.acks.counts(node, &BTreeMap::new());
-        let has_ack = |node: &NodeId| is_valid(*node) || self.stand_ins.holds_for(*node);
+        let has_ack = |node: &NodeId| is_valid(*node) || self.fallbacks.has_hint_for(*node);
         ensure("W counts only valid acks", self.tally.counted().iter().all(has_ack))
     }
 }

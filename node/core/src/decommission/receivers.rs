@@ -6,24 +6,24 @@
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
 
-use super::{Departure, DepartureView};
+use super::{Decommission, DecommissionView};
 
 /// The nodes that are to get the hints for a target.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Receivers {
     pub(crate) nodes: Vec<NodeId>,
     /// The target, if they are to keep the hints for it. `None` if they are to apply the writes themselves.
-    pub(crate) hold_for: Option<NodeId>,
+    pub(crate) hint_for: Option<NodeId>,
 }
 
-impl Departure {
+impl Decommission {
     /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
     /// it is no longer one of them; or, if this node drains or leaves and cannot reach it, a fallback that keeps the
     /// hints in this node's place. Without such a fallback the reachable holders get them, if there are at least W.
     /// They also get them if the target `is_away` for so long that the horizon does not wait for it.
     pub(crate) fn receivers(
         &self,
-        view: &DepartureView<'_>,
+        view: &DecommissionView<'_>,
         target: NodeId,
         partition: Partition,
         is_away: bool,
@@ -31,10 +31,10 @@ impl Departure {
         let Some(rings) = view.rings else { return Receivers::default() };
         let preference = rings.target().preference(partition);
         if !rings.is_owner(target, partition) {
-            return Receivers { nodes: preference.primaries.clone(), hold_for: None };
+            return Receivers { nodes: preference.primaries.clone(), hint_for: None };
         }
         if view.alive.contains(&target) || self.presence(view) == Presence::Stays && !is_away {
-            return Receivers { nodes: vec![target], hold_for: None };
+            return Receivers { nodes: vec![target], hint_for: None };
         }
 
         // This node cannot wait for the target.
@@ -43,13 +43,13 @@ impl Departure {
             view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
         };
         if let Some(fallback) = preference.fallbacks.iter().copied().find(stays).filter(|_| !is_away) {
-            return Receivers { nodes: vec![fallback], hold_for: Some(target) };
+            return Receivers { nodes: vec![fallback], hint_for: Some(target) };
         }
 
         // On fewer holders, the write would be on fewer disks than were acknowledged.
         let holders: Vec<NodeId> =
             rings.owners(partition).into_iter().filter(|node| view.alive.contains(node)).collect();
         let is_enough = holders.len() >= usize::from(rings.target().numbers(partition.class).w);
-        Receivers { nodes: if is_enough { holders } else { Vec::new() }, hold_for: None }
+        Receivers { nodes: if is_enough { holders } else { Vec::new() }, hint_for: None }
     }
 }

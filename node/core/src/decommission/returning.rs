@@ -13,7 +13,7 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
-use super::{DepartureView, Effect};
+use super::{DecommissionView, Effect};
 
 /// When each peer returned, and which peers repair was last told to leave alone.
 #[derive(Debug, Default)]
@@ -34,12 +34,12 @@ impl Returning {
     }
 
     /// Notes a request of a peer. It can come before this node can reach the peer, or although it never can.
-    pub(super) fn asks(&mut self, now: Instant, node: NodeId) {
+    pub(super) fn on_request(&mut self, now: Instant, node: NodeId) {
         self.returned_at.entry(node).or_insert(now);
     }
 
     /// Tells repair which peers are getting pending handoffs, if that has changed.
-    pub(super) fn notify_repair(&mut self, now: Instant, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
+    pub(super) fn notify_repair(&mut self, now: Instant, view: &DecommissionView<'_>, out: &mut Vec<Effect>) {
         let put_off = self.put_off(now, view);
         if put_off != self.told {
             self.told = put_off.clone();
@@ -48,10 +48,10 @@ impl Returning {
     }
 
     /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy meanwhile.
-    pub(super) fn put_off(&self, now: Instant, view: &DepartureView<'_>) -> BTreeSet<NodeId> {
+    pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
         let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
         let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
-        view.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+        view.handoff.pending_handoff_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 
     /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.
@@ -69,12 +69,12 @@ mod tests {
 
     /// Pending handoffs cannot be delivered to such a node, so only anti-entropy can repair it.
     #[test]
-    fn a_node_that_asks_but_cannot_be_reached_is_not_put_off_for_ever() {
+    fn a_node_that_sends_requests_but_cannot_be_reached_is_not_put_off_for_ever() {
         let mut returning = Returning::default();
         let node = NodeId(1);
         let began = Instant(1_000_000);
-        returning.asks(began, node);
-        returning.asks(began + PUT_OFF_MAX / 2, node);
+        returning.on_request(began, node);
+        returning.on_request(began + PUT_OFF_MAX / 2, node);
         assert!(returning.is_back(began + PUT_OFF_MAX / 2, node));
         assert!(!returning.is_back(began + PUT_OFF_MAX, node));
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::{Day, Instant};
 
-use super::{ForgettingConfig, ForgettingView};
+use super::{GcConfig, GcView};
 use crate::cluster::metadata::Stability;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct Days {
 
 impl Days {
     /// Begins a day in `news` if one is due.
-    pub(super) fn advance(&mut self, view: &ForgettingView<'_>, config: ForgettingConfig, news: &mut Stability) {
+    pub(super) fn advance(&mut self, view: &GcView<'_>, config: GcConfig, news: &mut Stability) {
         let today = news.today;
         let since = self.known.filter(|(day, _)| *day == today).map_or(view.now, |(_, since)| since);
         self.known = Some((today, since));
@@ -47,7 +47,7 @@ impl Days {
 }
 
 /// Notes in `news` that this node runs today. The days of a new member count from today.
-pub(super) fn attend(view: &ForgettingView<'_>, news: &mut Stability) {
+pub(super) fn attend(view: &GcView<'_>, news: &mut Stability) {
     for node in view.members().filter(|node| *node == view.me || view.progress(*node).seen.is_none()) {
         news.members.entry(node).or_default().seen = news.today;
     }

@@ -16,7 +16,7 @@ use shoal_storage::CellId;
 
 use super::record::Record;
 use super::round::partitions_of;
-use super::{COMPARE_AGAIN_AFTER, Effect, ForgettingView};
+use super::{ANTI_ENTROPY_RETRY, Effect, GcView};
 use crate::repair::NoSource;
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Following {
         if matches!(self.stage, Stage::TakingOver { .. }) { self.behind.len() } else { 0 }
     }
 
-    pub(super) fn advance(&mut self, view: &ForgettingView<'_>, record: &mut Record, out: &mut Vec<Effect>) {
+    pub(super) fn advance(&mut self, view: &GcView<'_>, record: &mut Record, out: &mut Vec<Effect>) {
         match &mut self.stage {
             Stage::Flushing if view.own.is_flushed => {
                 let cells: BTreeSet<CellId> = (0..view.own.cells_count).map(CellId).collect();
@@ -73,14 +73,14 @@ impl Following {
                 self.advance(view, record, out);
             }
             Stage::TakingOver { request_at } if *request_at <= view.now => {
-                *request_at = view.now + COMPARE_AGAIN_AFTER;
+                *request_at = view.now + ANTI_ENTROPY_RETRY;
                 self.request(view, out);
             }
             Stage::InStep if record.swept < self.horizon && view.own.is_complete => {
-                out.push(Effect::Forget(self.horizon, record.complete.clone()));
+                out.push(Effect::Purge(self.horizon, record.complete.clone()));
                 self.stage = Stage::Sweeping;
             }
-            Stage::Sweeping if view.own.forgotten == self.horizon => {
+            Stage::Sweeping if view.own.purged == self.horizon => {
                 record.swept = self.horizon;
                 record.flushed.clone_from(&view.own.flushed);
                 self.stage = Stage::InStep;
@@ -114,7 +114,7 @@ impl Following {
             Stage::Listing { .. } => self.stage = Stage::Flushing,
             Stage::Sweeping => {
                 self.stage = Stage::InStep;
-                out.push(Effect::StopForgetting);
+                out.push(Effect::StopPurging);
             }
             Stage::Flushing | Stage::TakingOver { .. } | Stage::InStep => {}
         }
@@ -130,13 +130,13 @@ impl Following {
     /// the rows that it has. Returns whether it was the last one that was behind.
     pub(super) fn refused(
         &mut self,
-        view: &ForgettingView<'_>,
+        view: &GcView<'_>,
         NoSource { partition, with, is_shown }: NoSource,
         out: &mut Vec<Effect>,
     ) -> bool {
         let Some(unfit) = self.behind.get_mut(&partition) else { return false };
         // A store of the round shows nothing while it starts, and is complete all the same.
-        let store = view.system.state().incarnation(with);
+        let store = view.metadata.state().incarnation(with);
         if is_shown || store.is_none_or(|store| !view.stability().horizon.stores.contains(&store)) {
             unfit.insert(with);
         }
@@ -150,7 +150,7 @@ impl Following {
     }
 
     /// Begins to follow the horizon, if it has moved.
-    pub(super) fn begin(&mut self, view: &ForgettingView<'_>, record: &mut Record, out: &mut Vec<Effect>) {
+    pub(super) fn begin(&mut self, view: &GcView<'_>, record: &mut Record, out: &mut Vec<Effect>) {
         let horizon = &view.stability().horizon;
         if horizon.day == self.horizon {
             return;
@@ -169,8 +169,8 @@ impl Following {
     }
 
     /// Asks for an anti-entropy exchange of each partition that is behind with its other holders.
-    fn request(&mut self, view: &ForgettingView<'_>, out: &mut Vec<Effect>) {
-        let classes = view.system.state().classes();
+    fn request(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
+        let classes = view.metadata.state().classes();
         let before = self.behind.len();
         self.behind
             .retain(|partition, _| classes.contains(&partition.class) && sources(view, *partition).next().is_some());
@@ -182,7 +182,7 @@ impl Following {
         for partition in self.behind.keys() {
             sources(view, *partition).for_each(|node| _ = wanted.entry(node).or_default().insert(*partition));
         }
-        out.push(Effect::Compare(wanted));
+        out.push(Effect::AntiEntropy(wanted));
     }
 
     fn tell_repair(&self) -> Effect {
@@ -191,7 +191,7 @@ impl Following {
 }
 
 /// Returns the other holders of a partition, without those that an operator has declared lost.
-fn sources(view: &ForgettingView<'_>, partition: Partition) -> impl Iterator<Item = NodeId> {
+fn sources(view: &GcView<'_>, partition: Partition) -> impl Iterator<Item = NodeId> {
     let owners = view.rings.into_iter().flat_map(move |rings| rings.owners(partition));
-    owners.filter(|node| *node != view.me && !view.system.state().is_given_up(*node))
+    owners.filter(|node| *node != view.me && !view.metadata.state().is_given_up(*node))
 }

@@ -1,4 +1,4 @@
-//! The inputs of `Forgetting`, and the work that it requests.
+//! The inputs of `TombstoneGc`, and the work that it requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,11 +53,11 @@ pub(crate) enum Effect {
     /// List the partitions that have rows in a store. Result: `Listed`.
     List(CellId),
     /// End the running anti-entropy exchanges, so that every later result is from one that begins now.
-    CompareAnew,
+    RestartAntiEntropy,
     /// Run anti-entropy on these partitions with each peer soon. Results: `Equal`, `NoSource`.
-    Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
+    AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
     /// Let the stores purge the actors that have ended by the horizon, in these partitions.
-    Forget(Day, BTreeSet<Partition>),
-    /// End the work of the last `Forget`.
-    StopForgetting,
+    Purge(Day, BTreeSet<Partition>),
+    /// End the work of the last `Purge`.
+    StopPurging,
 }

@@ -1,17 +1,17 @@
 //! The report on tombstone GC, for operators.
 
-use shoal_protocol::healing::{AwaitedMember, ForgettingReport};
+use shoal_protocol::healing::{AwaitedMember, GcReport};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Liveness;
 
 use super::days::days_away;
 use super::round::Round;
-use super::{Forgetting, ForgettingView};
+use super::{GcView, TombstoneGc};
 
-impl Forgetting {
+impl TombstoneGc {
     /// Returns how far tombstone GC has come, and which members the horizon waits for.
-    pub(crate) fn report(&self, view: &ForgettingView<'_>) -> ForgettingReport {
-        let (stability, calendar) = (view.stability(), view.system.calendar());
+    pub(crate) fn report(&self, view: &GcView<'_>) -> GcReport {
+        let (stability, calendar) = (view.stability(), view.metadata.calendar());
         let round = Round::of(view, self.config);
         let in_round = |node: &_| round.as_ref().is_none_or(|round| round.stores.contains_key(node));
         let members: Vec<_> = view.members().filter(in_round).collect();
@@ -33,7 +33,7 @@ impl Forgetting {
             let left_out_in = self.config.away_days.checked_sub(away).filter(|days| *days > 0 && is_down(node));
             AwaitedMember { node: *node, away_days: away as u64, left_out_in_days: left_out_in.map(|days| days as u64) }
         };
-        ForgettingReport {
+        GcReport {
             today: calendar.today,
             horizon: calendar.horizon,
             awaited: late.filter(|_| calendar.horizon < calendar.closed()).map(awaited).collect(),

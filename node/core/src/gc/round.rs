@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
 use super::days::days_away;
-use super::{ForgettingConfig, ForgettingView};
+use super::{GcConfig, GcView};
 use crate::cluster::metadata::{Horizon, RoundId, Stability};
 use crate::cluster::ring::Ring;
 
@@ -23,14 +23,14 @@ pub(super) struct Round {
     pub(super) id: RoundId,
     pub(super) day: Day,
     pub(super) stores: BTreeMap<NodeId, Actor>,
-    pub(super) classes: BTreeSet<Class>,
+    pub(super) classes: BTreeSet<ReplicationClass>,
 }
 
 impl Round {
     /// Returns the present round; `None` while layouts change, or if too many members are away.
-    pub(super) fn of(view: &ForgettingView<'_>, config: ForgettingConfig) -> Option<Self> {
+    pub(super) fn of(view: &GcView<'_>, config: GcConfig) -> Option<Self> {
         let ring = view.rings.filter(|rings| rings.older().is_empty())?.target();
-        let state = view.system.state();
+        let state = view.metadata.state();
         let present = view.members().filter(|node| !config.is_away(view.stability(), *node));
         let stores: BTreeMap<_, _> =
             present.map(|node| Some((node, state.incarnation(node)?))).collect::<Option<_>>()?;
@@ -47,7 +47,7 @@ impl Round {
     }
 
     /// Returns the next horizon, if all stores have settled the same day in this round.
-    pub(super) fn horizon(self, view: &ForgettingView<'_>) -> Option<Horizon> {
+    pub(super) fn horizon(self, view: &GcView<'_>) -> Option<Horizon> {
         let mut settled = self.stores.keys().map(|node| view.progress(*node).settled);
         let (day, id) = settled.next()??;
         let is_agreed = id == self.id && settled.all(|other| other == Some((day, id)));
@@ -55,7 +55,7 @@ impl Round {
     }
 }
 
-impl ForgettingConfig {
+impl GcConfig {
     /// Returns whether a member has not run for so long that rounds leave it out.
     pub(crate) fn is_away(self, stability: &Stability, node: NodeId) -> bool {
         stability.members.get(&node).is_some_and(|member| days_away(stability, member.seen) >= self.away_days)
@@ -63,11 +63,11 @@ impl ForgettingConfig {
 }
 
 /// Returns all partitions of these replication classes.
-pub(super) fn partitions_of(classes: &BTreeSet<Class>) -> impl Iterator<Item = Partition> {
+pub(super) fn partitions_of(classes: &BTreeSet<ReplicationClass>) -> impl Iterator<Item = Partition> {
     classes.iter().flat_map(|class| (0..PARTITIONS_COUNT).map(|index| Partition { class: *class, index }))
 }
 
-fn has_enough_holders(ring: &Ring, classes: &BTreeSet<Class>, stores: &BTreeMap<NodeId, Actor>) -> bool {
+fn has_enough_holders(ring: &Ring, classes: &BTreeSet<ReplicationClass>, stores: &BTreeMap<NodeId, Actor>) -> bool {
     partitions_of(classes).all(|partition| {
         let numbers = ring.numbers(partition.class);
         let present = ring.preference(partition).primaries.iter().filter(|node| stores.contains_key(node)).count();

@@ -15,7 +15,7 @@ use shoal_storage::rules::Rule;
 
 use super::record::{Record, Settlement};
 use super::round::{Round, partitions_of};
-use super::{COMPARE_AGAIN_AFTER, Effect, ForgettingView};
+use super::{ANTI_ENTROPY_RETRY, Effect, GcView};
 use crate::cluster::metadata::{RoundId, Stability};
 
 #[derive(Debug, Default)]
@@ -23,12 +23,12 @@ pub(super) struct Settling {
     /// The day that is being closed, and since when replicas refuse its actors.
     closing: Option<(Day, Instant)>,
     closed: Day,
-    running: Option<Comparisons>,
+    running: Option<RoundExchanges>,
 }
 
 /// The anti-entropy exchanges of one round.
 #[derive(Debug)]
-struct Comparisons {
+struct RoundExchanges {
     round: Round,
     partitions: BTreeSet<Partition>,
     /// The partitions that need an anti-entropy exchange with each peer.
@@ -40,7 +40,7 @@ impl Settling {
     /// Takes the next steps of this store in `round`.
     pub(super) fn advance(
         &mut self,
-        view: &ForgettingView<'_>,
+        view: &GcView<'_>,
         round: Option<&Round>,
         record: &mut Record,
         out: &mut Vec<Effect>,
@@ -48,8 +48,8 @@ impl Settling {
         let done = record.settled_day().max(view.stability().horizon.day);
         let round = round.filter(|round| round.day > done && round.stores.contains_key(&view.me));
         if self.running.as_ref().map(|running| &running.round) != round {
-            self.running = round.map(|round| Comparisons::of(view, round));
-            out.extend(round.map(|_| Effect::CompareAnew));
+            self.running = round.map(|round| RoundExchanges::of(view, round));
+            out.extend(round.map(|_| Effect::RestartAntiEntropy));
         }
 
         // The round's day must stay the same until the slowest store has settled it.
@@ -59,21 +59,21 @@ impl Settling {
             record.settled = Some(Settlement { day: running.round.day, round: running.round.id, partitions });
             self.running = None;
         } else if running.request_at <= view.now {
-            running.request_at = view.now + COMPARE_AGAIN_AFTER;
-            out.push(Effect::Compare(running.left.clone()));
+            running.request_at = view.now + ANTI_ENTROPY_RETRY;
+            out.push(Effect::AntiEntropy(running.left.clone()));
         }
     }
 
     /// Notes in `news` the days that this store has closed and, durably, settled.
-    pub(super) fn attest(&self, view: &ForgettingView<'_>, settled: Option<(Day, RoundId)>, news: &mut Stability) {
+    pub(super) fn attest(&self, view: &GcView<'_>, settled: Option<(Day, RoundId)>, news: &mut Stability) {
         let Some(own) = news.members.get_mut(&view.me) else { return };
         own.closed = own.closed.max((!self.closed.is_none()).then_some((self.closed, view.own.incarnation)));
         own.settled = own.settled.max(settled);
     }
 
     /// Notes that an anti-entropy exchange has made a partition equal to a peer's. Returns whether it was the last one.
-    pub(super) fn compared(&mut self, partition: Partition, with: NodeId) -> bool {
-        let Some(Comparisons { left, .. }) = &mut self.running else { return false };
+    pub(super) fn exchanged(&mut self, partition: Partition, with: NodeId) -> bool {
+        let Some(RoundExchanges { left, .. }) = &mut self.running else { return false };
         if left.get_mut(&with).is_some_and(|partitions| partitions.remove(&partition) && partitions.is_empty()) {
             left.remove(&with);
         }
@@ -85,8 +85,8 @@ impl Settling {
         *self = Self::default();
     }
 
-    fn close(&mut self, view: &ForgettingView<'_>) {
-        let over = view.system.calendar().closed();
+    fn close(&mut self, view: &GcView<'_>) {
+        let over = view.metadata.calendar().closed();
         if over <= self.closed {
             return;
         }
@@ -97,21 +97,21 @@ impl Settling {
     }
 }
 
-impl Comparisons {
-    fn of(view: &ForgettingView<'_>, round: &Round) -> Self {
-        let mut comparisons =
+impl RoundExchanges {
+    fn of(view: &GcView<'_>, round: &Round) -> Self {
+        let mut exchanges =
             Self { round: round.clone(), partitions: BTreeSet::new(), left: BTreeMap::new(), request_at: view.now };
-        let Some(rings) = view.rings else { return comparisons };
+        let Some(rings) = view.rings else { return exchanges };
         for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
-            comparisons.partitions.insert(partition);
+            exchanges.partitions.insert(partition);
             let is_peer = |node: &NodeId| *node != view.me && round.stores.contains_key(node);
             for peer in rings.owners(partition).into_iter().filter(is_peer) {
-                comparisons.left.entry(peer).or_default().insert(partition);
+                exchanges.left.entry(peer).or_default().insert(partition);
             }
         }
-        if Rule::SettlesByComparing.is_broken() {
-            comparisons.left.clear();
+        if Rule::SettlesByAntiEntropy.is_broken() {
+            exchanges.left.clear();
         }
-        comparisons
+        exchanges
     }
 }

@@ -1,16 +1,16 @@
-//! The parts of the node that `Forgetting` reads.
+//! The parts of the node that `TombstoneGc` reads.
 
 use shoal_gossip::Gossip;
 use shoal_protocol::id::{Actor, Lsn, NodeId};
 use shoal_protocol::time::{Day, Instant, WallTime};
 
-use crate::cluster::metadata::{MemberProgress, Stability, System};
+use crate::cluster::metadata::{ClusterMetadata, MemberProgress, Stability};
 use crate::cluster::ring::Rings;
 
-pub(crate) struct ForgettingView<'a> {
+pub(crate) struct GcView<'a> {
     pub(crate) now: Instant,
     pub(crate) me: NodeId,
-    pub(crate) system: &'a System,
+    pub(crate) metadata: &'a ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(crate) rings: Option<&'a Rings>,
     pub(crate) gossip: &'a Gossip,
@@ -29,24 +29,24 @@ pub(crate) struct StoreReadiness {
     pub(crate) is_proven: bool,
     /// Whether the node is not catching up, all its stores serve, and it knows all its hints.
     pub(crate) is_complete: bool,
-    /// Whether everything from before the last `Effect::Horizon` or `Effect::Forget` is in the rows.
+    /// Whether everything from before the last `Effect::Horizon` or `Effect::Purge` is in the rows.
     pub(crate) is_flushed: bool,
     /// How far the rows of each store go.
     pub(crate) flushed: Vec<Lsn>,
-    /// The horizon of the last `Effect::Forget` that all stores have finished.
-    pub(crate) forgotten: Day,
+    /// The horizon of the last `Effect::Purge` that all stores have finished.
+    pub(crate) purged: Day,
     /// When the oldest hint that is not delivered yet was stored.
     pub(crate) oldest_hint: Option<Instant>,
 }
 
-impl ForgettingView<'_> {
+impl GcView<'_> {
     pub(super) const fn stability(&self) -> &Stability {
-        self.system.state().stability()
+        self.metadata.state().stability()
     }
 
     /// Returns the members of the target layout.
     pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.system.target().into_iter().flat_map(|layout| layout.members()).copied()
+        self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied()
     }
 
     pub(super) fn progress(&self, node: NodeId) -> MemberProgress {
@@ -56,7 +56,7 @@ impl ForgettingView<'_> {
     /// Returns the latest day that the newest store of a node has closed.
     pub(super) fn closed_by(&self, node: NodeId) -> Day {
         let closed = self.progress(node).closed;
-        let is_newest = |store| self.system.state().incarnation(node) == Some(store);
+        let is_newest = |store| self.metadata.state().incarnation(node) == Some(store);
         closed.filter(|(_, store)| is_newest(*store)).map_or(Day::NONE, |(day, _)| day)
     }
 }

@@ -88,12 +88,12 @@ impl Caller {
 impl Node {
     /// Returns the valid credentials, as far as this node knows them.
     pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
-        self.cluster.system.state().credentials().values()
+        self.cluster.metadata.state().credentials().values()
     }
 
     #[must_use]
     pub fn credential(&self, id: CredentialId) -> Option<&Credential> {
-        self.cluster.system.state().credentials().get(&id)
+        self.cluster.metadata.state().credentials().get(&id)
     }
 
     /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
@@ -103,8 +103,8 @@ impl Node {
     /// # Errors
     /// `not_serving`: the client can try again, here or at another node.
     pub fn knows_credentials(&self) -> Result<(), RequestError> {
-        let Some(target) = self.cluster.system.target() else { return Err(self.not_serving()) };
-        let is_heard = |node: &&NodeId| **node == self.config.node || self.cluster.system.has_met(**node);
+        let Some(target) = self.cluster.metadata.target() else { return Err(self.not_serving()) };
+        let is_heard = |node: &&NodeId| **node == self.config.node || self.cluster.metadata.has_met(**node);
         if target.members().iter().filter(is_heard).count() >= target.majority() {
             return Ok(());
         }
@@ -139,7 +139,8 @@ impl Node {
 
     /// Returns the keyspaces that a caller with these rights may see, sorted by name.
     pub(super) fn keyspaces_for(&self, rights: &Rights) -> Vec<KeyspaceInfo> {
-        let all = self.cluster.system.keyspaces().values().filter(|info| !self.cluster.system.is_spreading(info.id));
+        let all =
+            self.cluster.metadata.keyspaces().values().filter(|info| !self.cluster.metadata.is_spreading(info.id));
         let mut found: Vec<_> = all.filter(|info| rights.reach(&info.name)).cloned().collect();
         found.sort_by(|one, other| one.name.cmp(&other.name));
         found
@@ -155,7 +156,7 @@ mod tests {
         AccessRequest, BatchItem, DataRequest, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
     };
     use shoal_protocol::cluster::LayoutChange;
-    use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal, Stamp, Ticket, Version};
+    use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
     use shoal_protocol::id::{KeyspaceId, NodeId};
     use shoal_protocol::object::Operation;
     use shoal_protocol::watch::Watch;
@@ -211,8 +212,9 @@ mod tests {
             }
             DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
             DataRequest::Propose(Proposal { write: None, .. }) => {
-                let (change, ticket) = (Change::Release { fence: Version(1) }, Ticket { lane: 1, stamp: Stamp(1) });
-                let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+                let (change, idempotency_key) =
+                    (Change::Release { fence: Version(1) }, IdempotencyKey { slot: 1, stamp: Stamp(1) });
+                let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
                 DataRequest::Propose(Proposal { place, write, is_failover: false })
             }
             DataRequest::Propose(_) => return None,
@@ -267,10 +269,10 @@ mod tests {
         let mut last = None;
         let mut allowed = Vec::new();
         while let Some(request) = after(last.as_ref(), place) {
-            let answer = rig.ask_as(principal.clone(), request.clone());
-            let refused = match &answer {
+            let response = rig.request_as(principal.clone(), request.clone());
+            let refused = match &response {
                 Ok(ClientResponse::Batch(items)) => items[0].as_ref().err(),
-                answer => answer.as_ref().err(),
+                response => response.as_ref().err(),
             };
             if refused.map(RequestError::code) != Some("forbidden") {
                 assert!(refused.is_none(), "{request:?}: {refused:?}");
@@ -290,7 +292,7 @@ mod tests {
         assert_eq!(allowed(&mut rig, "admin:other", &place), ["Keyspace List", "Cluster Routes", "Cluster Status"]);
         let principal = Principal { rights: Rights::of(&["admin:other".parse().unwrap()]), ..Principal::operator() };
         assert_eq!(
-            rig.ask_as(principal, ClientRequest::Keyspace(KeyspaceRequest::List)),
+            rig.request_as(principal, ClientRequest::Keyspace(KeyspaceRequest::List)),
             Ok(ClientResponse::Keyspaces(Vec::new()))
         );
     }
@@ -313,7 +315,7 @@ mod tests {
         for name in names {
             rig.keyspace_named(KeyspaceName::new(name).unwrap());
         }
-        let Ok(ClientResponse::Keyspaces(listed)) = rig.ask(ClientRequest::Keyspace(KeyspaceRequest::List)) else {
+        let Ok(ClientResponse::Keyspaces(listed)) = rig.request(ClientRequest::Keyspace(KeyspaceRequest::List)) else {
             panic!()
         };
         assert_eq!(listed.iter().map(|info| info.name.as_str()).collect::<String>(), "abcde");

@@ -35,14 +35,14 @@ impl Node {
 
     pub(super) fn own_store_generation(&self, partition: Partition) -> StoreGeneration {
         let incarnation = self.cells.incarnation();
-        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
+        let generation = self.cluster.metadata.store_generation().map_or(0, |store| store.generation);
         let refill = self.cells.refills().count(self.config.node, partition, incarnation);
         StoreGeneration { generation, incarnation, refill }
     }
 
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.
     fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
-        let newest = self.cluster.system.store_generation_of(node)?;
+        let newest = self.cluster.metadata.store_generation_of(node)?;
         // A store that comes back from a copy has a new generation, and may have lost its refill counts.
         let is_newest = |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
         let store = self.cells.refills().latest(node, partition).filter(is_newest).unwrap_or(newest);

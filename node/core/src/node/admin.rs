@@ -10,7 +10,7 @@ use shoal_protocol::time::Now;
 use super::calls::Owner;
 use super::clients::{self, WaitingClient};
 use super::{ClientTag, Effect, Node};
-use crate::cluster::metadata::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, SystemInput};
+use crate::cluster::metadata::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput};
 use crate::coordinator::Call;
 
 impl Node {
@@ -26,21 +26,21 @@ impl Node {
             KeyspaceRequest::Create { name, spec } => KeyspaceCommand::Create { name, spec },
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
-            KeyspaceRequest::Show { name } => return clients::answer(tag, self.show_keyspace(name), out),
+            KeyspaceRequest::Show { name } => return clients::respond(tag, self.show_keyspace(name), out),
             KeyspaceRequest::List => {
                 let listed = self.keyspaces_for(&rights);
-                return clients::answer(tag, Ok(ClientResponse::Keyspaces(listed)), out);
+                return clients::respond(tag, Ok(ClientResponse::Keyspaces(listed)), out);
             }
         };
 
-        let request = self.routing.calls.fresh(Owner::System);
-        self.routing.system_calls.changes.insert(request, tag);
-        self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
+        let request = self.routing.calls.fresh(Owner::Metadata);
+        self.routing.metadata_calls.changes.insert(request, tag);
+        self.notify_metadata(now, MetadataInput::Change(KeyspaceCall { request, deadline, command }), out);
     }
 
     /// Describes a keyspace to a client.
     pub(super) fn show_keyspace(&self, name: KeyspaceName) -> Result<ClientResponse, RequestError> {
-        self.cluster.system.show_keyspace(name).map(ClientResponse::Keyspace)
+        self.cluster.metadata.show_keyspace(name).map(ClientResponse::Keyspace)
     }
 
     /// Handles an operator's command to change the layout.
@@ -57,7 +57,7 @@ impl Node {
             LayoutChange::Remove { node, accept_data_loss } => self.operator_view().removal(node, accept_data_loss),
         };
         match command {
-            Err(error) => clients::answer(client.tag, Err(error), out),
+            Err(error) => clients::respond(client.tag, Err(error), out),
             Ok(command) => self.intend(now, client, command, out),
         }
     }
@@ -66,14 +66,14 @@ impl Node {
     /// it.
     pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
         let WaitingClient { tag, deadline } = client;
-        let request = self.routing.calls.fresh(Owner::System);
+        let request = self.routing.calls.fresh(Owner::Metadata);
         let is_about_access = matches!(command, IntentCommand::Register(_) | IntentCommand::Revoke(_));
         let report = if is_about_access {
             Self::credentials_report
         } else {
             |node: &Self| ClientResponse::Layouts(node.layouts_report())
         };
-        self.routing.system_calls.intents.insert(request, (tag, report));
-        self.notify_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
+        self.routing.metadata_calls.intents.insert(request, (tag, report));
+        self.notify_metadata(now, MetadataInput::Intend(IntentCall { request, deadline, command }), out);
     }
 }

@@ -8,7 +8,7 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node};
-use crate::cluster::leases::{self, LeaseAnswer, LeaseCheck};
+use crate::cluster::leases::{self, LeaseCheck, LeaseResponse};
 use crate::paxos::ProposerInput;
 use crate::repair::RepairInput;
 use crate::report;
@@ -20,11 +20,11 @@ pub(super) enum Owner {
     Coordinator = 0,
     /// The module `repair`. It numbers its requests itself.
     Repair,
-    System,
+    Metadata,
     /// The module `leases` numbers the requests of this owner and of the next two.
     Leases,
-    Rivals,
-    Doubles,
+    DuplicateClaims,
+    DuplicateConnections,
     Lookups,
     /// The module `operator`. It numbers its requests itself.
     Gatherings,
@@ -58,7 +58,7 @@ impl CallId {
 
 /// Another node's response to a request of this node.
 #[derive(Debug)]
-pub(super) struct PeerAnswer {
+pub(super) struct ReceivedResponse {
     pub(super) from: NodeId,
     pub(super) request: RequestId,
     pub(super) response: PeerResponse,
@@ -79,24 +79,26 @@ impl CallNumbers {
 
 impl Node {
     /// Passes a peer's response to the module that sent the request.
-    pub(super) fn peer_answer(&mut self, now: Now, id: CallId, answer: PeerAnswer, out: &mut Vec<Effect>) {
-        let (CallId { owner, number }, from) = (id, answer.from);
+    pub(super) fn on_peer_response(&mut self, now: Now, id: CallId, received: ReceivedResponse, out: &mut Vec<Effect>) {
+        let (CallId { owner, number }, from) = (id, received.from);
         let about_leases =
-            |check| leases::Input::Answered(check, LeaseAnswer { from, number, response: &answer.response });
+            |check| leases::Input::Response(check, LeaseResponse { from, number, response: &received.response });
 
         match owner {
-            Owner::Repair => {
-                self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
-            }
-            Owner::System => self.system_answered(now, answer, out),
+            Owner::Repair => self.repair(
+                now,
+                RepairInput::Response { request_id: RequestId(number), response: received.response },
+                out,
+            ),
+            Owner::Metadata => self.on_metadata_response(now, received, out),
             Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
-            Owner::Rivals => self.notify_leases(now, about_leases(LeaseCheck::Rival), out),
-            Owner::Doubles => self.notify_leases(now, about_leases(LeaseCheck::Double), out),
-            Owner::Lookups => self.look_up_answered(now, answer, out),
+            Owner::DuplicateClaims => self.notify_leases(now, about_leases(LeaseCheck::DuplicateClaim), out),
+            Owner::DuplicateConnections => self.notify_leases(now, about_leases(LeaseCheck::DuplicateConnection), out),
+            Owner::Lookups => self.on_lookup_response(now, received, out),
             Owner::Gatherings => {
-                self.run_operator(now, report::Input::Answered { from, number, response: answer.response }, out)
+                self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
             }
-            Owner::Handoff => self.handoff_answered(now, answer, out),
+            Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators and proposers.
             Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
         }
@@ -113,17 +115,15 @@ impl Node {
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
                 Owner::Proposer => {
-                    self.in_each_worker(now, out, |worker, turn| {
-                        worker.run_proposer(turn, ProposerInput::PeerDown(node))
-                    });
+                    self.in_each_worker(now, out, |worker, cx| worker.run_proposer(cx, ProposerInput::PeerDown(node)));
                 }
-                Owner::System => self.system_lost(now, node, out),
+                Owner::Metadata => self.metadata_lost(now, node, out),
                 Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The leases were told above, and the response to a drain is ignored.
-                Owner::Rivals | Owner::Doubles | Owner::Drain => {}
+                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain => {}
             }
         }
     }
@@ -131,10 +131,10 @@ impl Node {
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
 const OWNERS: [Owner; 11] = [
-    Owner::System,
+    Owner::Metadata,
     Owner::Leases,
-    Owner::Rivals,
-    Owner::Doubles,
+    Owner::DuplicateClaims,
+    Owner::DuplicateConnections,
     Owner::Lookups,
     Owner::Gatherings,
     Owner::Repair,

@@ -17,18 +17,18 @@ use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, Memory, PersistTicket, Store, WriteVolume};
+use shoal_storage::{CellId, CellPlace, Memory, PersistId, Store, WriteVolume};
 
 use super::work::Work;
 use super::worker::WorkerWork;
-use super::{Asker, Effect, WorkerId};
+use super::{Effect, Requester, WorkerId};
 use crate::replica::{DurableRefills, RefillsError, Repaired, Replica};
-use crate::report::StoreFigures;
+use crate::report::StoreMetrics;
 
 #[derive(Debug)]
 pub(super) struct Cells {
     /// The cells of each worker, in the order of their numbers. A worker that is lent has taken them along.
-    groups: Vec<Vec<Replica<Asker>>>,
+    groups: Vec<Vec<Replica<Requester>>>,
     count: u8,
     workers_count: u8,
     /// Copies from the home cell, which the acks of all workers need.
@@ -87,21 +87,21 @@ impl Cells {
         (worker.0..self.count).step_by(self.workers_count.into()).map(CellId)
     }
 
-    pub(super) fn of_worker(&self, worker: WorkerId) -> &[Replica<Asker>] {
+    pub(super) fn of_worker(&self, worker: WorkerId) -> &[Replica<Requester>] {
         &self.groups[usize::from(worker.0)]
     }
 
-    pub(super) fn of_worker_mut(&mut self, worker: WorkerId) -> &mut [Replica<Asker>] {
+    pub(super) fn of_worker_mut(&mut self, worker: WorkerId) -> &mut [Replica<Requester>] {
         &mut self.groups[usize::from(worker.0)]
     }
 
-    pub(super) fn lend(&mut self, worker: WorkerId) -> Vec<Replica<Asker>> {
+    pub(super) fn lend(&mut self, worker: WorkerId) -> Vec<Replica<Requester>> {
         std::mem::take(&mut self.groups[usize::from(worker.0)])
     }
 
     /// Takes the cells of a worker back. The home cell passes work to the node whenever it changes what is copied here, so
     /// the copies are renewed before it handles another input.
-    pub(super) fn put_back(&mut self, worker: WorkerId, cells: Vec<Replica<Asker>>) {
+    pub(super) fn put_back(&mut self, worker: WorkerId, cells: Vec<Replica<Requester>>) {
         if worker == WorkerId::FIRST {
             self.incarnation = cells[0].store().leases().incarnation;
             self.refills.follow(cells[0].refills());
@@ -110,39 +110,39 @@ impl Cells {
     }
 
     /// Returns all cells in the order of their numbers.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (CellId, &Replica<Asker>)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (CellId, &Replica<Requester>)> {
         (0..self.count).map(|number| (CellId(number), self.get(CellId(number))))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Replica<Asker>)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Replica<Requester>)> {
         let (count, step) = (self.count, usize::from(self.workers_count));
         (0..).zip(&mut self.groups).flat_map(move |(first, cells)| (first..count).step_by(step).map(CellId).zip(cells))
     }
 
-    pub(super) fn of(&mut self, partition: Partition) -> (CellId, &mut Replica<Asker>) {
+    pub(super) fn of(&mut self, partition: Partition) -> (CellId, &mut Replica<Requester>) {
         let cell = self.id_of(partition);
         (cell, self.get_mut(cell))
     }
 
-    pub(super) fn get(&self, cell: CellId) -> &Replica<Asker> {
+    pub(super) fn get(&self, cell: CellId) -> &Replica<Requester> {
         &self.of_worker(self.worker_of(cell))[self.position(cell)]
     }
 
-    pub(super) fn get_mut(&mut self, cell: CellId) -> &mut Replica<Asker> {
+    pub(super) fn get_mut(&mut self, cell: CellId) -> &mut Replica<Requester> {
         let position = self.position(cell);
         &mut self.of_worker_mut(self.worker_of(cell))[position]
     }
 
-    fn replicas(&self) -> impl Iterator<Item = &Replica<Asker>> {
+    fn replicas(&self) -> impl Iterator<Item = &Replica<Requester>> {
         self.iter().map(|(_, replica)| replica)
     }
 
     /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the id.
-    pub(super) fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<Effect>) -> PersistTicket {
+    pub(super) fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<Effect>) -> PersistId {
         let mut effects = Vec::new();
-        let ticket = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
+        let persist_id = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
-        ticket
+        persist_id
     }
 
     /// Returns the durable incarnation of the home store.
@@ -171,7 +171,7 @@ impl Cells {
 
     /// Returns the incarnation and the end of the dot lease of each store, the home store first.
     pub(super) fn leases(&self) -> Vec<StoreLease> {
-        let lease = |cell: &Replica<Asker>| {
+        let lease = |cell: &Replica<Requester>| {
             let leases = cell.store().leases();
             StoreLease { incarnation: leases.incarnation, lease_end: leases.dots_end }
         };
@@ -179,34 +179,34 @@ impl Cells {
     }
 
     /// Returns the metrics of all cells together.
-    pub(super) fn figures(&self, now: Instant) -> StoreFigures {
-        let mut sum = StoreFigures {
+    pub(super) fn metrics(&self, now: Instant) -> StoreMetrics {
+        let mut sum = StoreMetrics {
             count: self.count(),
             failed_count: self.replicas().filter(|cell| !cell.store().is_serving()).count(),
             stalled_count: self.replicas().filter(|cell| cell.is_stalled(now)).count(),
             waiting_count: self.waiting_count(),
             pressure: self.replicas().map(|cell| cell.store().pressure()).fold(0.0, f32::max),
-            disk_space: self.replicas().map(|cell| cell.store().room()).max().unwrap_or_default(),
+            disk_space: self.replicas().map(|cell| cell.store().free_space()).max().unwrap_or_default(),
             writes_near_limits: self.replicas().map(Replica::writes_near_limits).sum(),
             written: WriteVolume::default(),
-            log_bytes: 0,
+            wal_bytes: 0,
             memory: Memory::default(),
             repaired: Repaired::default(),
             keyspaces: BTreeMap::new(),
-            forgotten: Amount::default(),
-            reclaimable_bytes: self.replicas().map(|cell| cell.store().stock().reclaimable_bytes).sum(),
+            purged: Amount::default(),
+            reclaimable_bytes: self.replicas().map(|cell| cell.store().row_stats().reclaimable_bytes).sum(),
         };
 
         for cell in self.replicas() {
-            let (written, log_bytes) = cell.store().written();
+            let (written, wal_bytes) = cell.store().written();
             sum.written.add(&written);
-            sum.log_bytes += log_bytes;
-            sum.forgotten.keys += cell.store().freed().keys;
-            sum.forgotten.bytes += cell.store().freed().bytes;
+            sum.wal_bytes += wal_bytes;
+            sum.purged.keys += cell.store().freed().keys;
+            sum.purged.bytes += cell.store().freed().bytes;
             sum.memory.add(&cell.store().memory());
             sum.repaired.add(cell.repaired());
-            for (keyspace, tally) in &cell.store().stock().keyspaces {
-                sum.keyspaces.entry(*keyspace).or_default().add(tally);
+            for (keyspace, counts) in &cell.store().row_stats().keyspaces {
+                sum.keyspaces.entry(*keyspace).or_default().add(counts);
             }
         }
         sum
@@ -255,7 +255,7 @@ mod tests {
 
     /// Reads, as another node, an object of a partition in this cell.
     fn get_from(rig: &mut Rig, keyspace: KeyspaceId, cell: u8) {
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Get {
+        rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get {
             place: place_in(keyspace, cell, COUNT),
             have: None,
             bytes_max: None,
@@ -332,18 +332,18 @@ mod tests {
         let mut rig = Rig::start(COUNT);
         let place = place_in(rig.keyspace(), 1, COUNT);
         let operation = Operation::Enable.into();
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Mint {
+        rig.peer_request(PeerRequest::Replica(ReplicaRequest::Mint {
             place: place.clone(),
             operation,
             expires_at: None,
             observed: None,
             dated_after: Default::default(),
         }));
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }));
+        rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }));
         assert_eq!((rig.refusals.len(), rig.node.cells.waiting_count()), (0, 2));
 
         let role = RoleChange { weight: Some(50), ..RoleChange::default() };
-        rig.ask(ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::Set {
+        rig.request(ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::Set {
             node: NodeId(1),
             role,
             staged: false,

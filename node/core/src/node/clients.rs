@@ -20,7 +20,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Day, Instant, Now};
 
 use super::{ClientTag, Effect, Node, Principal};
-use crate::admission::Hold;
+use crate::admission::Reservation;
 use crate::cluster::metadata::{IntentCommand, SessionKey};
 use crate::coordinator::{Call, names, session_lives};
 use crate::report::{self, GatherRequest, Topic};
@@ -88,8 +88,8 @@ impl Node {
 
     /// Returns the key that proves sessions, and the present day.
     fn session_key(&self, now: Now) -> Result<(SessionKey, Day), RequestError> {
-        let keys = self.cluster.system.keys().ok_or_else(|| self.not_serving())?;
-        Ok((keys.session, self.cluster.system.calendar().day_at(now.wall)))
+        let keys = self.cluster.metadata.keys().ok_or_else(|| self.not_serving())?;
+        Ok((keys.session, self.cluster.metadata.calendar().day_at(now.wall)))
     }
 
     /// Carries out an admitted request, or first looks up the keyspaces that it names.
@@ -107,14 +107,14 @@ impl Node {
         let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
             ClientRequest::Data(_) | ClientRequest::Batch(_) => {
-                let mut turn = self.begin_turn(now, out);
+                let mut cx = self.begin_step(now, out);
                 let id = self.worker_of_client(tag.connection);
-                self.in_worker(id, |worker| worker.begin(&mut turn, tag, client.with(request)));
-                self.route(turn);
+                self.in_worker(id, |worker| worker.begin(&mut cx, tag, client.with(request)));
+                self.route(cx);
             }
             ClientRequest::Keyspace(request) => self.manage_keyspaces(now, tag, client.with(request), out),
             ClientRequest::Cluster(request) => self.manage_cluster(now, tag, client.with(request), out),
-            ClientRequest::Access(AccessRequest::List) => answer(tag, Ok(self.credentials_report()), out),
+            ClientRequest::Access(AccessRequest::List) => respond(tag, Ok(self.credentials_report()), out),
             ClientRequest::Access(AccessRequest::Add(credential)) => {
                 self.intend(now, waiting, IntentCommand::Register(credential), out);
             }
@@ -127,7 +127,7 @@ impl Node {
     fn manage_cluster(&mut self, now: Now, tag: ClientTag, call: Call<ClusterRequest>, out: &mut Vec<Effect>) {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
-        let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
+        let about = |topic, reservation| GatherRequest { tag, deadline: client.deadline, topic, reservation };
 
         match request {
             // Only a client that may ask for the views of all members can make this node ask them. A status is
@@ -139,48 +139,48 @@ impl Node {
             {
                 let topic = Topic::Status(Box::new(self.status(now.instant)));
                 let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
-                self.gather(now, GatherRequest { tag, deadline, topic, held: None }, out);
+                self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
             }
-            ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out),
+            ClusterRequest::Status => respond(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out),
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
             ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
             ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
             ClusterRequest::Explain { place } => match self.topic_of(now.instant, &client, place) {
-                Ok((topic, held)) => self.gather(now, about(topic, Some(held)), out),
-                Err(error) => answer(tag, Err(error), out),
+                Ok((topic, reservation)) => self.gather(now, about(topic, Some(reservation)), out),
+                Err(error) => respond(tag, Err(error), out),
             },
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
-            ClusterRequest::Layouts => answer(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
+            ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
             ClusterRequest::Routes { class } => {
                 let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
-                answer(tag, routes.map(ClientResponse::Routes), out);
+                respond(tag, routes.map(ClientResponse::Routes), out);
             }
         }
     }
 
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
-    fn topic_of(&self, now: Instant, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
+    fn topic_of(&self, now: Instant, client: &Call<()>, place: Place) -> Result<(Topic, Reservation), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
-        let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
+        let info = self.cluster.metadata.keyspace_by_id(place.keyspace).ok_or(gone)?;
         names(&place.collection, &place.key)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         let partition = place.partition(info.spec.class);
         // The response contains the object of each replica.
-        let held = client.account.reserve(self.budget.merged_answer_bytes());
-        let held = held.filter(|_| self.gatherings.admits_key(now, client.account.name()));
-        let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
-        Ok((Topic::Key(place, partition), held))
+        let reservation = client.account.reserve(self.budget.merged_response_bytes());
+        let reservation = reservation.filter(|_| self.gatherings.admits_key(now, client.account.name()));
+        let reservation = reservation.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        Ok((Topic::Key(place, partition), reservation))
     }
 
     pub(super) fn not_serving(&self) -> RequestError {
-        let reason = report::formation_progress(&self.cluster.system, &self.cluster.peers.failed_seeds);
+        let reason = report::formation_progress(&self.cluster.metadata, &self.cluster.peers.failed_seeds);
         RequestError::NotServing { reason }
     }
 }
 
-pub(super) fn answer(tag: ClientTag, result: Result<ClientResponse, RequestError>, out: &mut Vec<Effect>) {
-    out.push(Effect::AnswerClient { connection: tag.connection, request: tag.request, result, held: None });
+pub(super) fn respond(tag: ClientTag, result: Result<ClientResponse, RequestError>, out: &mut Vec<Effect>) {
+    out.push(Effect::RespondToClient { connection: tag.connection, request: tag.request, result, reservation: None });
 }
 
 /// Returns the proof that this cluster granted a session to a principal of this name.
@@ -247,8 +247,8 @@ mod tests {
         let mut out = Vec::new();
         let later = Now { instant: now().instant + STATUS_DEADLINE / 2, ..now() };
         rig.node.run_operator(later, report::Input::Tick, &mut out);
-        let Some(Effect::AnswerClient { result: Ok(ClientResponse::Status(status)), .. }) = out.first() else {
-            panic!("{:?}", rig.answers)
+        let Some(Effect::RespondToClient { result: Ok(ClientResponse::Status(status)), .. }) = out.first() else {
+            panic!("{:?}", rig.client_responses)
         };
         assert!(status.members[0].linked && !status.members[1].linked);
     }

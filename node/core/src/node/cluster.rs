@@ -10,13 +10,13 @@ use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Instant, Now, WallTime};
 
 use super::clocks::Clocks;
-use crate::cluster::metadata::System;
+use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
 
 #[derive(Debug)]
 pub(super) struct ClusterState {
-    pub(super) system: System,
+    pub(super) metadata: ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(super) rings: Option<Rings>,
     /// The newest store generation of each holder that is catching up, from the durable cluster metadata.
@@ -44,7 +44,7 @@ pub(super) struct Membership {
 }
 
 impl ClusterState {
-    pub(super) fn new(me: NodeId, system: System, gossip: Gossip, now: Now) -> Self {
+    pub(super) fn new(me: NodeId, metadata: ClusterMetadata, gossip: Gossip, now: Now) -> Self {
         let peers = Membership {
             gossip,
             linked: BTreeMap::new(),
@@ -55,26 +55,26 @@ impl ClusterState {
             failed_seeds: BTreeMap::new(),
             has_left: false,
         };
-        Self { system, rings: None, replaced: BTreeMap::new(), peers }
+        Self { metadata, rings: None, replaced: BTreeMap::new(), peers }
     }
 
     /// Returns what coordinator and proposer know; `None` until there is a layout.
     pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
-        let (rings, keys) = (self.rings.as_ref()?, self.system.keys()?);
+        let (rings, keys) = (self.rings.as_ref()?, self.metadata.keys()?);
         Some(ClusterView {
             now,
             clocks_differ: self.peers.clocks.differed_lately(now.instant),
             clock_dispute_ms: self.peers.clocks.dispute_ms(),
-            calendar: self.system.calendar(),
+            calendar: self.metadata.calendar(),
             me,
             rings,
-            view: self.system.view(),
+            view: self.metadata.view(),
             alive: &self.peers.alive,
             suspects: &self.peers.suspects,
             far: self.peers.gossip.far(),
             in_other_zones: &self.peers.in_other_zones,
             replaced: &self.replaced,
-            keyspaces: self.system.keyspaces(),
+            keyspaces: self.metadata.keyspaces(),
             context_keys: &keys.contexts,
             digest_key: &keys.digest,
         })
@@ -82,6 +82,6 @@ impl ClusterState {
 
     /// Returns a time that the clocks of a majority of the members have reached; see `Clocks::passed`.
     pub(super) fn passed(&self, now: Instant) -> Option<WallTime> {
-        self.peers.clocks.passed(now, self.system.target()?.members().len())
+        self.peers.clocks.passed(now, self.metadata.target()?.members().len())
     }
 }

@@ -82,30 +82,31 @@ mod tests {
     use crate::node::{Caller, ConnectionId, Effect, Input, NodeConfig, Principal};
 
     #[test]
-    fn only_an_operator_can_change_keyspaces_without_a_pause() {
+    fn only_an_operator_can_change_keyspaces_without_a_rate_limit() {
         let mut rig = Rig::start(1);
         let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
-        let mut is_slowed = |name: &str, grant: &str, count| {
+        let mut is_throttled = |name: &str, grant: &str, count| {
             let rights = Rights::of(&[grant.parse().unwrap()]);
             let principal = Principal { name: name.into(), rights, ..Principal::operator() };
-            (0..count)
-                .any(|_| matches!(rig.ask_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. })))
+            (0..count).any(|_| {
+                matches!(rig.request_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. }))
+            })
         };
-        assert!(is_slowed("hog", "admin:mine", 30));
-        assert!(!is_slowed("other", "admin:mine", 10) && !is_slowed("operator", "admin:*", 30));
+        assert!(is_throttled("hog", "admin:mine", 30));
+        assert!(!is_throttled("other", "admin:mine", 10) && !is_throttled("operator", "admin:*", 30));
     }
 
     #[test]
-    fn a_reader_can_ask_for_costly_reports_only_now_and_then() {
+    fn a_reader_can_request_costly_reports_only_now_and_then() {
         use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
         let rights = Rights::of(&["read:*".parse().unwrap()]);
         let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
-        for (question, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
+        for (request, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
             let mut rig = Rig::with(NodeConfig { workers_count: 2, ..config() }, 2);
             for number in 1..=300 {
                 let caller =
                     Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
-                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(question.clone()) };
+                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(request.clone()) };
                 // The connections alternate between the workers.
                 let input = Input::ClientCall {
                     connection: ConnectionId(number % 2),
@@ -119,8 +120,8 @@ mod tests {
                     input,
                     &mut out,
                 );
-                let is_refused = matches!(out[..], [Effect::AnswerClient { result: Err(_), .. }]);
-                assert_eq!(is_refused, number > admitted_count, "{question:?} {number}");
+                let is_refused = matches!(out[..], [Effect::RespondToClient { result: Err(_), .. }]);
+                assert_eq!(is_refused, number > admitted_count, "{request:?} {number}");
             }
         }
     }

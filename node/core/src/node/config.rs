@@ -7,7 +7,7 @@ use shoal_protocol::object::Limits;
 use shoal_storage::StoreBudget;
 
 use crate::cluster::metadata::JoinMode;
-use crate::gc::ForgettingConfig;
+use crate::gc::GcConfig;
 use crate::repair::{HandoffLimits, RepairConfig};
 
 /// The identity of a node and its settings.
@@ -60,7 +60,7 @@ pub struct NodeLimits {
     pub handoff: HandoffLimits,
     /// Intervals and rates of repair.
     pub repair: RepairConfig,
-    pub forgetting: ForgettingConfig,
+    pub tombstone_gc: GcConfig,
 }
 
 impl NodeConfig {
@@ -93,7 +93,7 @@ impl Default for NodeLimits {
             storage: StoreBudget::default(),
             handoff: HandoffLimits::default(),
             repair: RepairConfig::default(),
-            forgetting: ForgettingConfig::default(),
+            tombstone_gc: GcConfig::default(),
         }
     }
 }

@@ -7,14 +7,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Presence;
 use shoal_protocol::peer::{NodeRequest, PeerRequest};
-use shoal_protocol::repair::RepairAsk;
+use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::Now;
 
 use super::calls::Owner;
 use super::cluster::ClusterState;
-use super::work::Turn;
+use super::work::StepContext;
 use super::{ClientTag, Effect, Node, clients};
-use crate::decommission::{self, DepartureView, OwnData};
+use crate::decommission::{self, DecommissionView, OwnData};
 use crate::repair::{Handoff, RepairInput};
 
 impl Node {
@@ -28,55 +28,53 @@ impl Node {
     /// does no harm: the client repeats it until the node is ready.
     pub(super) fn let_drain(&mut self, now: Now, tag: ClientTag, node: NodeId, out: &mut Vec<Effect>) {
         if node == self.config.node {
-            self.run_departure(now, decommission::Input::Drain, out);
+            self.run_decommission(now, decommission::Input::Drain, out);
         } else if self.cluster.peers.alive.contains(&node) {
             let id = self.routing.calls.fresh(Owner::Drain);
-            out.push(self.call(node, id, DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain)));
+            out.push(self.call(node, id, DRAIN_TIMEOUT, PeerRequest::Node(NodeRequest::Drain)));
         } else {
             let reason = format!("node {node} cannot be reached from here");
-            return clients::answer(tag, Err(RequestError::NotServing { reason }), out);
+            return clients::respond(tag, Err(RequestError::NotServing { reason }), out);
         }
-        clients::answer(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out);
+        clients::respond(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out);
     }
 
     /// Passes an input to the decommission module, and delivers everything that follows from it.
-    pub(super) fn run_departure(&mut self, now: Now, input: decommission::Input, out: &mut Vec<Effect>) {
-        let mut turn = self.begin_turn(now, out);
-        self.notify_departure(&mut turn, input);
-        self.route(turn);
+    pub(super) fn run_decommission(&mut self, now: Now, input: decommission::Input, out: &mut Vec<Effect>) {
+        let mut cx = self.begin_step(now, out);
+        self.notify_decommission(&mut cx, input);
+        self.route(cx);
     }
 
     /// Passes an input to the decommission module, and performs the effects.
-    pub(super) fn notify_departure(&mut self, turn: &mut Turn<'_>, input: decommission::Input) {
+    pub(super) fn notify_decommission(&mut self, cx: &mut StepContext<'_>, input: decommission::Input) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data());
-        self.departure.handle(turn.now.instant, &view, input, &mut effects);
+        self.decommission.handle(cx.now.instant, &view, input, &mut effects);
 
         for effect in effects {
             match effect {
-                decommission::Effect::PassHintsOn(passes_on) => {
-                    self.repairs.handoff.hand_on(turn.now.instant, passes_on)
-                }
-                decommission::Effect::Describe => self.describe(turn.now, turn.out),
-                decommission::Effect::PutOff(peers) => self.notify_repair(turn, RepairInput::GivenTo(peers)),
+                decommission::Effect::PassHintsOn(passes_on) => self.repairs.handoff.hand_on(cx.now.instant, passes_on),
+                decommission::Effect::Describe => self.describe(cx.now, cx.out),
+                decommission::Effect::PutOff(peers) => self.notify_repair(cx, RepairInput::GivenTo(peers)),
             }
         }
     }
 
     /// Returns whether a peer has to repeat this request later.
-    pub(super) fn is_put_off(&mut self, turn: &mut Turn<'_>, from: NodeId, request: &RepairAsk) -> bool {
-        if !matches!(request, RepairAsk::Roots { .. }) {
+    pub(super) fn is_put_off(&mut self, cx: &mut StepContext<'_>, from: NodeId, request: &RepairRequest) -> bool {
+        if !matches!(request, RepairRequest::Roots { .. }) {
             return false;
         }
-        self.notify_departure(turn, decommission::Input::RootsAsked(from));
-        self.departure.is_put_off(turn.now.instant, &self.departure_view(), from)
+        self.notify_decommission(cx, decommission::Input::RootsRequested(from));
+        self.decommission.is_put_off(cx.now.instant, &self.decommission_view(), from)
     }
 
     pub(super) fn presence(&self) -> Presence {
-        self.departure.presence(&self.departure_view())
+        self.decommission.presence(&self.decommission_view())
     }
 
-    pub(super) fn departure_view(&self) -> DepartureView<'_> {
+    pub(super) fn decommission_view(&self) -> DecommissionView<'_> {
         view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data())
     }
 
@@ -89,8 +87,8 @@ impl Node {
     }
 }
 
-fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data: OwnData) -> DepartureView<'a> {
-    DepartureView {
+fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data: OwnData) -> DecommissionView<'a> {
+    DecommissionView {
         me,
         rings: cluster.rings.as_ref(),
         replaced: &cluster.replaced,
@@ -102,7 +100,7 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data
 }
 
 /// The response is ignored, so this only ends the request.
-const DRAIN_ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -127,7 +125,11 @@ mod tests {
             let mint = Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
             let sibling = Operation::AddSibling { value: value.clone() };
             let delta = bind(&sibling, &mint, &Object::default()).unwrap().encode();
-            rig.asked(PeerRequest::Replica(ReplicaRequest::Hold { target: NodeId(9), place: place.clone(), delta }));
+            rig.peer_request(PeerRequest::Replica(ReplicaRequest::StoreHint {
+                target: NodeId(9),
+                place: place.clone(),
+                delta,
+            }));
         }
         assert_eq!(rig.refusals, [const { Refusal::Full }; 6]);
     }
@@ -139,22 +141,22 @@ mod tests {
             let place = place_in(rig.keyspace(), 0, 1);
             let target = NodeId(9);
             let delta = Object::default().encode();
-            let hold = ReplicaRequest::Hold { target, place: place.clone(), delta };
+            let store_hint = ReplicaRequest::StoreHint { target, place: place.clone(), delta };
             if holds {
-                rig.asked(PeerRequest::Replica(hold.clone()));
+                rig.peer_request(PeerRequest::Replica(store_hint.clone()));
             }
             assert_eq!((rig.refusals.as_slice(), rig.node.presence()), (&[][..], Presence::Stays));
             let Ok(ClientResponse::Status(status)) =
-                rig.ask(ClientRequest::Cluster(ClusterRequest::Drain { node: NodeId(1) }))
+                rig.request(ClientRequest::Cluster(ClusterRequest::Drain { node: NodeId(1) }))
             else {
                 panic!("it drains");
             };
             // There is no other node to take the hint.
             let presence = if holds { Presence::Parting } else { Presence::Parted };
             assert_eq!((status.members[0].presence, status.serving.is_err()), (presence, true));
-            rig.asked(PeerRequest::Replica(hold));
+            rig.peer_request(PeerRequest::Replica(store_hint));
             assert_eq!(rig.refusals, [Refusal::NotReplica]);
-            let refused = rig.ask(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None })));
+            let refused = rig.request(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None })));
             assert!(matches!(refused, Err(RequestError::NotServing { .. })), "{refused:?}");
         }
     }

@@ -8,22 +8,22 @@ use shoal_protocol::peer::{PeerCall, PeerResponse};
 use shoal_storage::{CellId, StoreEffect};
 
 use super::{ConnectionId, LinkId, Parcel, Traced};
-use crate::admission::Hold;
+use crate::admission::Reservation;
 
 /// Work for the host.
 #[derive(Debug)]
 pub enum Effect {
     /// Respond to a client.
-    AnswerClient {
+    RespondToClient {
         /// The client's connection.
         connection: ConnectionId,
         /// The client's id for the request.
         request: RequestId,
         result: Result<ClientResponse, RequestError>,
         /// The memory that the response takes of the client's share until the client has read it.
-        held: Option<Hold>,
+        reservation: Option<Reservation>,
     },
-    /// Ask another node. The response comes back as `Input::PeerAnswer`.
+    /// Ask another node. The response comes back as `Input::PeerResponse`.
     Call {
         to: NodeId,
         /// This node's id for the request.
@@ -31,7 +31,7 @@ pub enum Effect {
         call: PeerCall,
     },
     /// Respond to another node.
-    AnswerPeer {
+    RespondToPeer {
         /// The connection on which the request came.
         link: LinkId,
         /// The other node's id for the request.

@@ -3,92 +3,97 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_protocol::healing::{Amount, ForgettingReport};
+use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::{Instant, Now};
-use shoal_storage::{CellId, PersistTicket, Store, StoreEffect};
+use shoal_storage::{CellId, PersistId, Store, StoreEffect};
 
 use super::cluster::ClusterState;
 use super::rebalancing::ListedFor;
-use super::work::Turn;
+use super::work::StepContext;
 use super::{Effect, Node};
-use crate::cluster::metadata::SystemInput;
+use crate::cluster::metadata::MetadataInput;
 use crate::cluster::rebalancing;
-use crate::gc::{self, ForgettingView, StoreReadiness};
+use crate::gc::{self, GcView, StoreReadiness};
 use crate::repair::RepairInput;
 
 impl Node {
     /// Passes an input to tombstone GC, and delivers everything that follows from it.
-    pub(super) fn run_forgetting(&mut self, now: Now, input: gc::Input, out: &mut Vec<Effect>) {
-        let mut turn = self.begin_turn(now, out);
-        self.notify_forgetting(&mut turn, input);
-        self.route(turn);
+    pub(super) fn run_gc(&mut self, now: Now, input: gc::Input, out: &mut Vec<Effect>) {
+        let mut cx = self.begin_step(now, out);
+        self.notify_gc(&mut cx, input);
+        self.route(cx);
     }
 
     /// Passes an input to tombstone GC, and performs the effects.
-    pub(super) fn notify_forgetting(&mut self, turn: &mut Turn<'_>, input: gc::Input) {
+    pub(super) fn notify_gc(&mut self, cx: &mut StepContext<'_>, input: gc::Input) {
         let mut effects = Vec::new();
-        let view = view_of(self.config.node, &self.cluster, turn.now.instant, self.own_stores());
-        self.forgetting.handle(&view, input, &mut effects);
-        effects.into_iter().for_each(|effect| self.perform_forgetting(turn, effect));
+        let view = view_of(self.config.node, &self.cluster, cx.now.instant, self.own_stores());
+        self.tombstone_gc.handle(&view, input, &mut effects);
+        effects.into_iter().for_each(|effect| self.perform_gc(cx, effect));
     }
 
-    fn perform_forgetting(&mut self, turn: &mut Turn<'_>, effect: gc::Effect) {
+    fn perform_gc(&mut self, cx: &mut StepContext<'_>, effect: gc::Effect) {
         match effect {
-            gc::Effect::Attest(news) => self.notify_system(turn.now, SystemInput::Stability(news), turn.out),
+            gc::Effect::Attest(news) => self.notify_metadata(cx.now, MetadataInput::Stability(news), cx.out),
             gc::Effect::Persist(record) => {
-                self.routing.record_write = Some(self.cells.persist(FORGETTING_BLOB, record, turn.out));
+                self.routing.record_write = Some(self.cells.persist(GC_BLOB, record, cx.out));
             }
             gc::Effect::Horizon(horizon, behind) => {
-                self.each_store(turn, Store::set_barrier);
-                self.repairs.handoff.restart(turn.now.instant);
-                self.notify_repair(turn, RepairInput::Horizon { horizon, behind });
+                self.each_store(cx, Store::set_barrier);
+                self.repairs.handoff.restart(cx.now.instant);
+                self.notify_repair(cx, RepairInput::Horizon { horizon, behind });
             }
-            gc::Effect::Behind(partitions) => self.notify_repair(turn, RepairInput::Behind(partitions)),
-            gc::Effect::List(cell) => self.list_partitions_of(cell, ListedFor::Forgetting, turn.out),
-            gc::Effect::CompareAnew => self.notify_repair(turn, RepairInput::Restart),
-            gc::Effect::Compare(wanted) => self.notify_repair(turn, RepairInput::Compare(wanted)),
-            gc::Effect::Forget(horizon, partitions) => {
+            gc::Effect::Behind(partitions) => self.notify_repair(cx, RepairInput::Behind(partitions)),
+            gc::Effect::List(cell) => self.list_partitions_of(cell, ListedFor::Gc, cx.out),
+            gc::Effect::RestartAntiEntropy => self.notify_repair(cx, RepairInput::Restart),
+            gc::Effect::AntiEntropy(wanted) => self.notify_repair(cx, RepairInput::AntiEntropy(wanted)),
+            gc::Effect::Purge(horizon, partitions) => {
                 let partitions = Arc::new(partitions);
-                self.each_store(turn, |store, effects| store.forget(horizon, Arc::clone(&partitions), effects));
+                self.each_store(cx, |store, effects| store.purge(horizon, Arc::clone(&partitions), effects));
             }
-            gc::Effect::StopForgetting => self.each_store(turn, Store::set_barrier),
+            gc::Effect::StopPurging => self.each_store(cx, Store::set_barrier),
         }
     }
 
     /// Handles the sizes of a store's partitions, which tombstone GC has asked for.
-    pub(super) fn listed_at_horizon(&mut self, turn: &mut Turn<'_>, cell: CellId, sizes: &BTreeMap<Partition, Amount>) {
+    pub(super) fn listed_at_horizon(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        cell: CellId,
+        sizes: &BTreeMap<Partition, Amount>,
+    ) {
         let rings = self.cluster.rings.as_ref();
         let is_kept = |partition| rings.is_none_or(|rings| rings.is_owner(self.config.node, partition));
         // A partition that was given away keeps its counts. It has rows only if a merge of repair came after the drop.
         let filled = sizes.iter().filter(|(partition, size)| size.keys > 0 || is_kept(**partition));
         let partitions: BTreeSet<Partition> = filled.map(|(partition, _)| *partition).collect();
 
-        self.notify_transition(turn, rebalancing::Input::Listed(partitions.clone()));
-        self.notify_forgetting(turn, gc::Input::Listed { cell, partitions });
+        self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.clone()));
+        self.notify_gc(cx, gc::Input::Listed { cell, partitions });
     }
 
     /// Handles a blob that has become durable, if it is the record.
-    pub(super) fn record_persisted(&mut self, turn: &mut Turn<'_>, ticket: PersistTicket) {
-        if self.routing.record_write.take_if(|open| *open == ticket).is_some() {
-            self.notify_forgetting(turn, gc::Input::Persisted);
+    pub(super) fn record_persisted(&mut self, cx: &mut StepContext<'_>, persist_id: PersistId) {
+        if self.routing.record_write.take_if(|open| *open == persist_id).is_some() {
+            self.notify_gc(cx, gc::Input::Persisted);
         }
     }
 
     /// Returns whether a member has not run for so long that the horizon does not wait for it.
     pub(super) fn is_away(&self, node: NodeId) -> bool {
-        self.config.limits.forgetting.is_away(self.cluster.system.state().stability(), node)
+        self.config.limits.tombstone_gc.is_away(self.cluster.metadata.state().stability(), node)
     }
 
-    pub(super) fn forgetting_report(&self, now: Instant) -> ForgettingReport {
-        self.forgetting.report(&view_of(self.config.node, &self.cluster, now, self.own_stores()))
+    pub(super) fn gc_report(&self, now: Instant) -> GcReport {
+        self.tombstone_gc.report(&view_of(self.config.node, &self.cluster, now, self.own_stores()))
     }
 
-    fn each_store(&mut self, turn: &mut Turn<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
+    fn each_store(&mut self, cx: &mut StepContext<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             run(replica.store_mut(), &mut effects);
-            turn.store(cell, effects);
+            cx.store(cell, effects);
         }
     }
 
@@ -102,16 +107,16 @@ impl Node {
             is_complete: self.leases.is_proven() && self.is_synced() && stores().all(Store::is_serving) && knows_hints,
             is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
-            forgotten: stores().map(Store::forgotten).min().unwrap_or_default(),
+            purged: stores().map(Store::purged).min().unwrap_or_default(),
             oldest_hint: self.repairs.handoff.pending_hints().1,
         }
     }
 }
 
-fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness) -> ForgettingView<'_> {
+fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness) -> GcView<'_> {
     let (rings, gossip) = (cluster.rings.as_ref(), &cluster.peers.gossip);
-    ForgettingView { now, me, system: &cluster.system, rings, gossip, passed: cluster.passed(now), own }
+    GcView { now, me, metadata: &cluster.metadata, rings, gossip, passed: cluster.passed(now), own }
 }
 
 /// The name of the blob that holds the record of tombstone GC.
-pub(super) const FORGETTING_BLOB: &str = "forgetting";
+pub(super) const GC_BLOB: &str = "forgetting";

@@ -22,13 +22,13 @@ use shoal_storage::{
     ScanPage, data_partition, hint_partition,
 };
 
-use super::calls::{Owner, PeerAnswer};
-use super::work::Turn;
-use super::{Asker, Effect, Node};
-use crate::coordinator::MissedWrite;
+use super::calls::{Owner, ReceivedResponse};
+use super::work::StepContext;
+use super::{Effect, Node, Requester};
+use crate::coordinator::PendingHandoff;
 use crate::decommission::{self, Receivers};
 use crate::repair::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, MissedWritesNotice, Notices, RepairInput,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffNotice, HandoffRow, HintsPage, JobId, Notices, RepairInput,
 };
 
 /// The requests of handoff that wait for a response.
@@ -54,28 +54,34 @@ impl HandoffCalls {
 impl Node {
     /// Notes a write that a primary did not acknowledge. If another node has to deliver it, that node is
     /// notified later.
-    pub(super) fn write_missed(&mut self, turn: &mut Turn<'_>, missed: MissedWrite) {
-        let MissedWrite { target, partition, by, lsn } = missed;
+    pub(super) fn on_pending_handoff(&mut self, cx: &mut StepContext<'_>, handoff: PendingHandoff) {
+        let PendingHandoff { target, partition, by, lsn } = handoff;
         if !self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
             return;
         }
         let after = lsn.map(|lsn| Lsn(lsn.0.saturating_sub(1)));
         if by == self.config.node {
-            self.note_missed_writes(turn, target, partition, after);
+            self.note_pending_handoffs(cx, target, partition, after);
         } else {
-            let notice = MissedWritesNotice { by, target, partition };
-            self.repairs.handoff_calls.notices.add(turn.now.instant, notice, after);
+            let notice = HandoffNotice { by, target, partition };
+            self.repairs.handoff_calls.notices.add(cx.now.instant, notice, after);
         }
     }
 
     /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
     /// be listed, so repair runs anti-entropy on the partition.
-    fn note_missed_writes(&mut self, turn: &mut Turn<'_>, target: NodeId, partition: Partition, after: Option<Lsn>) {
+    fn note_pending_handoffs(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        target: NodeId,
+        partition: Partition,
+        after: Option<Lsn>,
+    ) {
         if let Some(after) = after {
-            self.repairs.handoff.note_missed_write(turn.now.instant, target, partition, after);
+            self.repairs.handoff.note_pending_handoff(cx.now.instant, target, partition, after);
         } else {
             let partitions = BTreeSet::from([partition]);
-            self.notify_repair(turn, RepairInput::Lost { peer: target, partitions });
+            self.notify_repair(cx, RepairInput::Lost { peer: target, partitions });
         }
     }
 
@@ -85,17 +91,17 @@ impl Node {
     }
 
     /// Drops the pending handoffs of nodes that no longer hold the partition.
-    pub(super) fn forget_missed_writes(&mut self) {
+    pub(super) fn prune_pending_handoffs(&mut self) {
         let Some(rings) = &self.cluster.rings else { return };
         // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
-        self.repairs.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
+        self.repairs.handoff.retain_pending_handoffs(|target, partition| rings.is_owner(target, partition));
         self.repairs.handoff_calls.notices.retain(|node, partition| rings.is_owner(node, partition));
     }
 
     /// Handles another node's notice that this node has writes which `target` missed.
-    pub(super) fn missed_writes_reported(
+    pub(super) fn on_handoff_notice(
         &mut self,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
         target: NodeId,
         partition: Partition,
         after: Option<Lsn>,
@@ -104,14 +110,14 @@ impl Node {
         if !holds(self.config.node) || !holds(target) {
             return PeerResponse::Refused(Refusal::NotReplica);
         }
-        self.note_missed_writes(turn, target, partition, after);
-        PeerResponse::Owed
+        self.note_pending_handoffs(cx, target, partition, after);
+        PeerResponse::HandoffNoted
     }
 
     /// Returns the partition in which to store a hint, if it may be stored.
-    pub(super) fn check_hold(
+    pub(super) fn check_store_hint(
         &mut self,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
         key: HintKey<'_>,
         delta: &Bytes,
         of: Option<PrincipalId>,
@@ -130,15 +136,15 @@ impl Node {
         if !replica.store().is_serving() {
             return Err(Refusal::Storage);
         }
-        if replica.store().room() >= DiskSpace::Low {
+        if replica.store().free_space() >= DiskSpace::Low {
             return Err(Refusal::Full);
         }
 
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
         let (key, mut stored_bytes) = (key.row_key(partition), None);
-        self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_weight(&key));
-        let keys = self.cluster.system.keys().ok_or(Refusal::NotSynced)?;
+        self.run_cell(cx, cell, |replica, _| stored_bytes = replica.object_weight(&key));
+        let keys = self.cluster.metadata.keys().ok_or(Refusal::NotSynced)?;
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
         let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
         // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
@@ -148,7 +154,7 @@ impl Node {
         }
 
         let bytes = hint_bytes(&key, delta);
-        if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
+        if self.repairs.handoff.admit(cx.now.instant, (target, partition), of, bytes) {
             self.repairs.handoff.note_hint_bytes(digest, delta.len());
             Ok(partition)
         } else {
@@ -176,29 +182,29 @@ impl Node {
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn handoff_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
+    pub(super) fn handoff_stored(&mut self, cx: &mut StepContext<'_>, cell: CellId, event: RepairEvent) {
         let mut effects = Vec::new();
         match event {
             RepairEvent::Feed { id, page } => {
                 if let Some(job) = self.repairs.handoff_calls.feeds.remove(&(cell, id)) {
-                    self.repairs.handoff.feed_read(turn.now.instant, job, page, &mut effects);
+                    self.repairs.handoff.feed_read(cx.now.instant, job, page, &mut effects);
                 }
             }
             RepairEvent::Scanned { id, page } if self.repairs.handoff_calls.searches.get(&cell) == Some(&id) => {
-                self.found_hints(turn.now, cell, &page, turn.out);
+                self.found_hints(cx.now, cell, &page, cx.out);
             }
             RepairEvent::Scanned { id, page } => {
                 if let Some((job, at)) = self.repairs.handoff_calls.scans.remove(&(cell, id)) {
                     let page = self.hints_page(page, at);
-                    self.repairs.handoff.hints_read(turn.now.instant, job, page, &mut effects);
+                    self.repairs.handoff.hints_read(cx.now.instant, job, page, &mut effects);
                 }
             }
             RepairEvent::Dropped { id, partition } => {
                 if let Some(job) = self.repairs.handoff_calls.drops.remove(&(cell, id)) {
-                    self.repairs.handoff.dropped(turn.now.instant, job);
-                    self.notify_departure(turn, decommission::Input::Changed);
+                    self.repairs.handoff.dropped(cx.now.instant, job);
+                    self.notify_decommission(cx, decommission::Input::Changed);
                 }
-                self.repair_stored(turn, cell, RepairEvent::Dropped { id, partition });
+                self.repair_stored(cx, cell, RepairEvent::Dropped { id, partition });
             }
             RepairEvent::Digests { .. }
             | RepairEvent::Partitions { .. }
@@ -208,27 +214,27 @@ impl Node {
             | RepairEvent::Purged { .. }
             | RepairEvent::Verified { .. } => {}
         }
-        self.perform_handoff(turn, effects);
+        self.perform_handoff(cx, effects);
     }
 
     /// Handles the response to a request of handoff.
-    pub(super) fn handoff_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
-        let PeerAnswer { from, request, response } = answer;
-        let is_confirmed = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
-        self.repairs.handoff_calls.notices.answered(now.instant, from, request, is_confirmed);
+    pub(super) fn on_handoff_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
+        let ReceivedResponse { from, request, response } = received;
+        let is_confirmed = matches!(response, PeerResponse::HandoffNoted | PeerResponse::Refused(Refusal::NotReplica));
+        self.repairs.handoff_calls.notices.on_response(now.instant, from, request, is_confirmed);
 
         let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
         else {
             return;
         };
         self.repairs.handoff_calls.deliveries.remove(&request);
-        let mut turn = self.begin_turn(now, out);
-        self.handoff_delivered(&mut turn, id, &response);
-        self.route(turn);
+        let mut cx = self.begin_step(now, out);
+        self.handoff_delivered(&mut cx, id, &response);
+        self.route(cx);
     }
 
     /// Handles the response to a delivered object. It can come from this node's own replica.
-    pub(super) fn handoff_delivered(&mut self, turn: &mut Turn<'_>, id: DeliveryId, response: &PeerResponse) {
+    pub(super) fn handoff_delivered(&mut self, cx: &mut StepContext<'_>, id: DeliveryId, response: &PeerResponse) {
         let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
             DeliveryOutcome::Taken
@@ -238,8 +244,8 @@ impl Node {
             DeliveryOutcome::Failed
         };
         let mut effects = Vec::new();
-        self.repairs.handoff.given(turn.now.instant, id, outcome, &mut effects);
-        self.perform_handoff(turn, effects);
+        self.repairs.handoff.given(cx.now.instant, id, outcome, &mut effects);
+        self.perform_handoff(cx, effects);
     }
 
     /// Gives up the requests to a node that cannot be reached any more.
@@ -263,9 +269,9 @@ impl Node {
         let mut effects = Vec::new();
         self.repairs.handoff.tick(now.instant, &mut effects);
         self.send_notices(now.instant, out);
-        let mut turn = self.begin_turn(now, out);
-        self.perform_handoff(&mut turn, effects);
-        self.route(turn);
+        let mut cx = self.begin_step(now, out);
+        self.perform_handoff(&mut cx, effects);
+        self.route(cx);
     }
 
     pub(super) fn handoff_deadline(&self) -> Option<Instant> {
@@ -275,21 +281,21 @@ impl Node {
     /// Sends the notices of pending handoffs that are due.
     fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
         self.repairs.handoff_calls.notices.send_due(now, &self.cluster.peers.alive, |notice, after| {
-            let MissedWritesNotice { by, target, partition } = notice;
+            let HandoffNotice { by, target, partition } = notice;
             let id = self.routing.calls.fresh(Owner::Handoff);
-            let ask = PeerRequest::Node(NodeRequest::Owe { target, partition, after });
-            out.push(Effect::Call { to: by, request: id, call: PeerCall::new(DELIVERY_DEADLINE, None, ask) });
+            let request = PeerRequest::Node(NodeRequest::NoteHandoff { target, partition, after });
+            out.push(Effect::Call { to: by, request: id, call: PeerCall::new(DELIVERY_DEADLINE, None, request) });
             id
         });
     }
 
     /// Performs the effects of `Handoff`.
-    fn perform_handoff(&mut self, turn: &mut Turn<'_>, effects: Vec<HandoffEffect>) {
+    fn perform_handoff(&mut self, cx: &mut StepContext<'_>, effects: Vec<HandoffEffect>) {
         for effect in effects {
             match effect {
-                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(turn, job, partition, after),
+                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(cx, job, partition, after),
                 HandoffEffect::ReadHints { job, target, partition, after } => {
-                    self.read_hints(job, HintGroup { target, partition }, after, turn.out);
+                    self.read_hints(job, HintGroup { target, partition }, after, cx.out);
                 }
                 HandoffEffect::DropHints { job, target, partition, through } => {
                     let (cell, replica) = self.cells.of(partition);
@@ -299,32 +305,32 @@ impl Node {
                     if let Some(id) = replica.store_mut().drop_rows(extent, through, &mut effects) {
                         self.repairs.handoff_calls.drops.insert((cell, id), job);
                     }
-                    turn.store(cell, effects);
+                    cx.store(cell, effects);
                 }
-                HandoffEffect::Give { id, to, hold_for, row } => {
-                    self.deliver(turn, id, to, delivery_request(row, hold_for))
+                HandoffEffect::Give { id, to, hint_for, row } => {
+                    self.deliver(cx, id, to, delivery_request(row, hint_for))
                 }
                 HandoffEffect::Lost { peer, partition } => {
                     tracing::warn!(node = %peer, ?partition, "cannot list its pending handoffs: running anti-entropy");
                     let partitions = BTreeSet::from([partition]);
-                    self.notify_repair(turn, RepairInput::Lost { peer, partitions });
+                    self.notify_repair(cx, RepairInput::Lost { peer, partitions });
                 }
             }
         }
-        self.notify_departure(turn, decommission::Input::HandoffAdvanced);
+        self.notify_decommission(cx, decommission::Input::HandoffAdvanced);
     }
 
-    fn read_feed(&mut self, turn: &mut Turn<'_>, job: JobId, partition: Partition, after: Lsn) {
+    fn read_feed(&mut self, cx: &mut StepContext<'_>, job: JobId, partition: Partition, after: Lsn) {
         let (cell, replica) = self.cells.of(partition);
         // A feed shows rows and memtables apart. Either one can have a value whose removal the target has purged.
-        if !self.forgetting.is_in_step() || !replica.store().is_past_barrier() {
-            return self.repairs.handoff.failed(turn.now.instant, job);
+        if !self.tombstone_gc.is_in_step() || !replica.store().is_past_barrier() {
+            return self.repairs.handoff.failed(cx.now.instant, job);
         }
         let mut effects = Vec::new();
         let request = FeedRequest { id: FeedId(0), partition, after, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
         let id = replica.store_mut().feed(request, &mut effects);
         self.repairs.handoff_calls.feeds.insert((cell, id), job);
-        turn.store(cell, effects);
+        cx.store(cell, effects);
     }
 
     fn read_hints(&mut self, job: JobId, hints: HintGroup, after: Option<(Bytes, Bytes)>, out: &mut Vec<Effect>) {
@@ -343,17 +349,22 @@ impl Node {
         let next = last.filter(|_| !page.finished).map(|place| (place.collection, place.key));
         let rows = page.rows.iter().filter_map(|row| {
             let place = HintKey::place_of(&row.key)?;
-            Some(HandoffRow { place, delta: sifted(&row.object, self.cluster.system.calendar().horizon) })
+            Some(HandoffRow { place, delta: sifted(&row.object, self.cluster.metadata.calendar().horizon) })
         });
-        let rows = rows.filter(|row| !self.cluster.system.state().is_dropped(row.place.keyspace));
+        let rows = rows.filter(|row| !self.cluster.metadata.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
 
         let receivers = page.rows.first().map(|row| {
             let HintGroup { target, partition } = HintGroup::of(&row.key);
-            self.departure.receivers(&self.departure_view(), target, data_partition(partition), self.is_away(target))
+            self.decommission.receivers(
+                &self.decommission_view(),
+                target,
+                data_partition(partition),
+                self.is_away(target),
+            )
         });
-        let Receivers { nodes: receivers, hold_for } = receivers.unwrap_or_default();
-        HintsPage { rows: rows.collect(), receivers, hold_for, next, is_damaged, at }
+        let Receivers { nodes: receivers, hint_for } = receivers.unwrap_or_default();
+        HintsPage { rows: rows.collect(), receivers, hint_for, next, is_damaged, at }
     }
 
     fn found_hints(&mut self, now: Now, cell: CellId, page: &ScanPage, out: &mut Vec<Effect>) {
@@ -365,23 +376,23 @@ impl Node {
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);
         }
-        self.run_departure(now, decommission::Input::Changed, out);
+        self.run_decommission(now, decommission::Input::Changed, out);
     }
 
-    fn deliver(&mut self, turn: &mut Turn<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
+    fn deliver(&mut self, cx: &mut StepContext<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
         if to == self.config.node {
-            let deadline = turn.now.instant + DELIVERY_DEADLINE;
-            self.serve(turn, Asker::Handoff(id), deadline, request);
+            let deadline = cx.now.instant + DELIVERY_DEADLINE;
+            self.serve(cx, Requester::Handoff(id), deadline, request);
             return;
         }
         if !self.cluster.peers.alive.contains(&to) {
             // The node counts as reachable only so that its hints go to others.
-            return self.handoff_delivered(turn, id, &PeerResponse::Refused(Refusal::NotReplica));
+            return self.handoff_delivered(cx, id, &PeerResponse::Refused(Refusal::NotReplica));
         }
         let request_id = self.routing.calls.fresh(Owner::Handoff);
         self.repairs.handoff_calls.deliveries.insert(request_id, (id, to));
         let call = self.without_view(DELIVERY_DEADLINE, PeerRequest::Replica(request));
-        turn.out.push(Effect::Call { to, request: request_id, call });
+        cx.out.push(Effect::Call { to, request: request_id, call });
     }
 }
 
@@ -390,11 +401,11 @@ fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
     HINT_BYTES + key.as_bytes().len() + delta.len()
 }
 
-/// Returns the request to apply a row, or to keep it as a hint for `hold_for`.
-fn delivery_request(row: HandoffRow, hold_for: Option<NodeId>) -> ReplicaRequest {
+/// Returns the request to apply a row, or to keep it as a hint for `hint_for`.
+fn delivery_request(row: HandoffRow, hint_for: Option<NodeId>) -> ReplicaRequest {
     let HandoffRow { place, delta } = row;
-    match hold_for {
-        Some(target) => ReplicaRequest::Hold { target, place, delta },
+    match hint_for {
+        Some(target) => ReplicaRequest::StoreHint { target, place, delta },
         None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
     }
 }
@@ -430,22 +441,22 @@ mod tests {
     use super::*;
 
     /// Returns whether the node takes the `n`th sibling of a key as a hint. The effects are not performed, so the row is never read.
-    fn holds(rig: &mut Rig, place: &Place, n: u64, bytes: usize) -> bool {
+    fn stores_hint(rig: &mut Rig, place: &Place, n: u64, bytes: usize) -> bool {
         let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
         let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };
         let delta = bind(&add, &mint, &Object::default()).unwrap().encode();
         let mut effects = Vec::new();
-        let mut turn = rig.node.begin_turn(super::super::rig::now(), &mut effects);
+        let mut cx = rig.node.begin_step(super::super::rig::now(), &mut effects);
         let key = HintKey { target: NodeId(2), place };
-        rig.node.check_hold(&mut turn, key, &delta, Some(PrincipalId(1))).is_ok()
+        rig.node.check_store_hint(&mut cx, key, &delta, Some(PrincipalId(1))).is_ok()
     }
 
     #[test]
     fn a_hint_stops_growing_also_while_its_row_is_not_in_memory() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
-        assert!(!holds(&mut rig, &place, 1, 5 << 20), "no primary would take it");
-        assert_eq!([2, 3, 4].map(|n| holds(&mut rig, &place, n, 3 << 20)), [true, true, false]);
+        assert!(!stores_hint(&mut rig, &place, 1, 5 << 20), "no primary would take it");
+        assert_eq!([2, 3, 4].map(|n| stores_hint(&mut rig, &place, n, 3 << 20)), [true, true, false]);
     }
 
     #[test]
@@ -453,8 +464,8 @@ mod tests {
         let counted = |byte: u8| {
             let mut rig = Rig::start(1);
             let place = Place { keyspace: rig.keyspace(), collection: vec![byte; 100].into(), key: "key".into() };
-            assert!(holds(&mut rig, &place, 1, 1));
-            rig.node.repairs.handoff.figures(super::super::rig::now().instant).hints_bytes
+            assert!(stores_hint(&mut rig, &place, 1, 1));
+            rig.node.repairs.handoff.metrics(super::super::rig::now().instant).hints_bytes
         };
         assert_eq!(counted(0), counted(1) + 100, "a zero is stored as two bytes");
     }
@@ -465,7 +476,7 @@ mod tests {
         let victim = place_in(rig.keyspace(), 0, 1);
         let mut places = (0..).map(|number: u32| Place { key: format!("k{number}").into(), ..victim.clone() });
         let aimed = places.find(|place| (place.row_hash() ^ victim.row_hash()).trailing_zeros() >= 16).unwrap();
-        assert_eq!([1, 2, 3].map(|n| holds(&mut rig, &aimed, n, 3 << 20)), [true, true, false]);
-        assert!(holds(&mut rig, &victim, 1, 1));
+        assert_eq!([1, 2, 3].map(|n| stores_hint(&mut rig, &aimed, n, 3 << 20)), [true, true, false]);
+        assert!(stores_hint(&mut rig, &victim, 1, 1));
     }
 }

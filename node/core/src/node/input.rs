@@ -86,7 +86,7 @@ pub enum Input {
         reason: String,
     },
     /// Another node refuses this process, because another process runs under the same node id.
-    Doubled,
+    DuplicateNode,
     /// Another node has sent a request.
     PeerCall {
         link: LinkId,
@@ -97,7 +97,7 @@ pub enum Input {
         call: PeerCall,
     },
     /// Another node has responded to a request.
-    PeerAnswer {
+    PeerResponse {
         from: NodeId,
         /// This node's id for the request.
         request: RequestId,

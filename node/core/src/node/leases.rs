@@ -7,14 +7,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::peer::{PeerHello, PeerRequest};
 use shoal_protocol::time::Now;
-use shoal_storage::{CellId, CellPlace, PersistTicket, Store};
+use shoal_storage::{CellId, CellPlace, PersistId, Store};
 
 use super::calls::{CallId, Owner};
 use super::cells::Cells;
 use super::cluster::ClusterState;
 use super::{Effect, Node, NodeConfig, PeerTag};
 use crate::cluster::leases::{self, LeaseCheck, LeasesView, OwnStores};
-use crate::cluster::metadata::SystemInput;
+use crate::cluster::metadata::MetadataInput;
 use crate::cluster::rebalancing;
 
 impl Node {
@@ -22,15 +22,15 @@ impl Node {
     /// processes of the same node.
     ///
     /// # Errors
-    /// Those of `check_peer`. `Doubled`: another process of its node is connected and stays. `NotServing`:
+    /// Those of `check_peer`. `DuplicateNode`: another process of its node is connected and stays. `NotServing`:
     /// this is not known yet, and the process can try again.
     pub fn greet(&mut self, now: Now, hello: &PeerHello, out: &mut Vec<Effect>) -> Result<(), RequestError> {
         self.check_peer(hello)?;
         let mut effects = Vec::new();
         let view = leases_view(&self.config, &self.cluster, &self.cells);
-        let admitted = self.leases.admit_process(now.instant, &view, &hello.member, &mut effects);
+        let accepted = self.leases.accept_process(now.instant, &view, &hello.member, &mut effects);
         self.perform_leases(now, effects, out);
-        admitted
+        accepted
     }
 
     /// Passes an input to the leases, and performs the effects.
@@ -45,32 +45,32 @@ impl Node {
     fn perform_leases(&mut self, now: Now, effects: Vec<leases::Effect<PeerTag>>, out: &mut Vec<Effect>) {
         for effect in effects {
             match effect {
-                leases::Effect::Ask { to, check, number, within, request } => {
+                leases::Effect::Request { to, check, number, within, request } => {
                     let owner = match check {
                         LeaseCheck::Confirmation => Owner::Leases,
-                        LeaseCheck::Rival => Owner::Rivals,
-                        LeaseCheck::Double => Owner::Doubles,
+                        LeaseCheck::DuplicateClaim => Owner::DuplicateClaims,
+                        LeaseCheck::DuplicateConnection => Owner::DuplicateConnections,
                     };
                     out.push(self.call(to, CallId { owner, number }.into(), within, PeerRequest::Node(request)));
                 }
-                leases::Effect::Answer { to, response } => out.push(to.answer(response)),
+                leases::Effect::Respond { to, response } => out.push(to.respond(response)),
                 leases::Effect::Persist(bytes) => {
                     self.routing.leases_write = Some(self.cells.persist(LEASES_BLOB, bytes, out))
                 }
                 leases::Effect::Confirmed { cell, lease } => {
-                    let mut turn = self.begin_turn(now, out);
-                    self.run_cell(&mut turn, cell, |replica, effects| replica.lease_confirmed(now, lease, effects));
-                    self.route(turn);
+                    let mut cx = self.begin_step(now, out);
+                    self.run_cell(&mut cx, cell, |replica, effects| replica.lease_confirmed(now, lease, effects));
+                    self.route(cx);
                 }
-                leases::Effect::Proven => self.notify_system(now, SystemInput::Proven, out),
+                leases::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
                 leases::Effect::Renew(cells) => self.begin_incarnations(cells, out),
             }
         }
     }
 
     /// Handles a blob that has become durable, if it is the one with the leases.
-    pub(super) fn leases_persisted(&mut self, now: Now, ticket: PersistTicket, out: &mut Vec<Effect>) {
-        if self.routing.leases_write.take_if(|open| *open == ticket).is_some() {
+    pub(super) fn leases_persisted(&mut self, now: Now, persist_id: PersistId, out: &mut Vec<Effect>) {
+        if self.routing.leases_write.take_if(|open| *open == persist_id).is_some() {
             self.notify_leases(now, leases::Input::Persisted, out);
         }
     }
@@ -83,12 +83,12 @@ impl Node {
             self.cells.renewing.remove(&cell);
             if cell.is_home() {
                 self.notify_leases(now, leases::Input::HomeRenewed, out);
-                self.notify_system(now, SystemInput::Replaced { incarnation: durable }, out);
+                self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable }, out);
             }
         }
         self.describe(now, out);
         self.notify_leases(now, leases::Input::Changed, out);
-        self.run_transition(now, rebalancing::Input::Leased, out);
+        self.run_rebalancing(now, rebalancing::Input::Leased, out);
     }
 
     /// Gives these cells new incarnations, because they have lost acknowledged writes and must not continue
@@ -135,7 +135,7 @@ fn leases_view<'a>(config: &'a NodeConfig, cluster: &'a ClusterState, cells: &'a
     LeasesView {
         me: config.node,
         name: &config.name,
-        system: &cluster.system,
+        metadata: &cluster.metadata,
         layout: cluster.rings.as_ref().map(|rings| rings.target().layout()),
         linked: &cluster.peers.linked,
         alive: &cluster.peers.alive,

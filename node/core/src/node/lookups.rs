@@ -23,11 +23,11 @@ use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Instant, Now};
 
-use super::calls::{Owner, PeerAnswer};
+use super::calls::{Owner, ReceivedResponse};
 use super::{ClientTag, Effect, Node, clients};
 use crate::admission::Audit;
 use crate::admission::CountedRequest;
-use crate::cluster::metadata::SystemInput;
+use crate::cluster::metadata::MetadataInput;
 use crate::cluster::ring::Ring;
 use crate::coordinator::Call;
 
@@ -71,7 +71,7 @@ struct LookupRound {
 
 /// The responses of a round, compared with those that are needed.
 #[derive(Clone, Copy, Debug)]
-struct AnswerCount {
+struct ResponseCount {
     replied: u8,
     needed: u8,
 }
@@ -87,24 +87,24 @@ impl Lookups {
 
     /// Drops the requests of clients that have gone.
     pub(super) fn forget(&mut self, gone: impl Fn(ClientTag) -> bool) {
-        self.open.retain(|asked| !gone(asked.tag));
-        self.next.retain(|asked| !gone(asked.tag));
+        self.open.retain(|lookup| !gone(lookup.tag));
+        self.next.retain(|lookup| !gone(lookup.tag));
     }
 
     /// Gives up the peer requests to a node that cannot be reached any more.
     pub(super) fn lose(&mut self, node: NodeId) {
         if let Some(round) = &mut self.round {
-            round.waiting.retain(|_, asked| *asked != node);
+            round.waiting.retain(|_, to| *to != node);
         }
     }
 
     /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells whether the state
     /// of `from` is known now.
-    fn answered(&mut self, from: NodeId, question: RequestId, heard: bool) -> bool {
-        let Some(round) = self.round.as_mut().filter(|round| round.waiting.get(&question) == Some(&from)) else {
+    fn on_response(&mut self, from: NodeId, request_id: RequestId, heard: bool) -> bool {
+        let Some(round) = self.round.as_mut().filter(|round| round.waiting.get(&request_id) == Some(&from)) else {
             return false;
         };
-        round.waiting.remove(&question);
+        round.waiting.remove(&request_id);
         if heard {
             round.heard.insert(from);
         }
@@ -127,7 +127,7 @@ impl Node {
             ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
             ClientRequest::Keyspace(
                 KeyspaceRequest::Show { name } | KeyspaceRequest::Set { name, .. } | KeyspaceRequest::Drop { name },
-            ) => self.cluster.system.keyspace_by_name(name).is_none(),
+            ) => self.cluster.metadata.keyspace_by_name(name).is_none(),
             ClientRequest::Keyspace(KeyspaceRequest::Create { .. } | KeyspaceRequest::List)
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => false,
@@ -136,7 +136,7 @@ impl Node {
 
     /// Returns whether this node knows the keyspace, or knows that it was dropped.
     fn knows(&self, id: KeyspaceId) -> bool {
-        self.cluster.system.keyspace_by_id(id).is_some() || self.cluster.system.state().is_dropped(id)
+        self.cluster.metadata.keyspace_by_id(id).is_some() || self.cluster.metadata.state().is_dropped(id)
     }
 
     /// Lets a request wait until other nodes were asked about the keyspaces that it names.
@@ -152,14 +152,14 @@ impl Node {
     /// Begins a round for the requests in `next`: asks all reachable nodes to compare their cluster metadata.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.lookups.open = std::mem::take(&mut self.lookups.next);
-        let fingerprint = self.cluster.system.state().fingerprint();
+        let fingerprint = self.cluster.metadata.state().fingerprint();
         let peers: Vec<NodeId> =
             self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
         let mut waiting = BTreeMap::new();
         for to in peers {
             let id = self.routing.calls.fresh(Owner::Lookups);
             waiting.insert(id, to);
-            out.push(self.call(to, id, ROUND_MAX, self.comparison(fingerprint)));
+            out.push(self.call(to, id, ROUND_MAX, self.compare_metadata_request(fingerprint)));
         }
         let heard = BTreeSet::from([self.config.node]);
         let until = now.instant + ROUND_MAX;
@@ -173,14 +173,14 @@ impl Node {
     }
 
     /// Handles the response to a peer request of a lookup.
-    pub(super) fn look_up_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
-        let PeerAnswer { from, request, response } = answer;
-        let is_heard = matches!(response, PeerResponse::System { .. } | PeerResponse::Same);
-        if !self.lookups.answered(from, request, is_heard) {
+    pub(super) fn on_lookup_response(&mut self, now: Now, received: ReceivedResponse, out: &mut Vec<Effect>) {
+        let ReceivedResponse { from, request, response } = received;
+        let is_heard = matches!(response, PeerResponse::Metadata { .. } | PeerResponse::Same);
+        if !self.lookups.on_response(from, request, is_heard) {
             return;
         }
-        if let PeerResponse::System { state } = response {
-            self.notify_system(now, SystemInput::Heard { from, state }, out);
+        if let PeerResponse::Metadata { state } = response {
+            self.notify_metadata(now, MetadataInput::Heard { from, state }, out);
         }
         self.advance_lookups(now, out);
     }
@@ -195,7 +195,7 @@ impl Node {
                 return;
             }
             // The last responses of a round may still have to become durable.
-            if !self.lookups.open.is_empty() && !self.cluster.system.is_settled() {
+            if !self.lookups.open.is_empty() && !self.cluster.metadata.is_settled() {
                 return;
             }
             self.lookups.round = None;
@@ -212,42 +212,42 @@ impl Node {
         let until = round.until;
         let for_name = self.heard(round, |ring| ring.layout().majority());
         let for_id = self.heard(round, |ring| ring.layout().members().len());
-        let is_settled = self.cluster.system.is_settled();
+        let is_settled = self.cluster.metadata.is_settled();
 
         // After the end of the round, its requests wait for the cluster metadata to become durable, which needs no
         // timer.
         let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
-        for asked in std::mem::take(&mut self.lookups.open) {
-            let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
-            if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
+        for lookup in std::mem::take(&mut self.lookups.open) {
+            let ResponseCount { replied, needed } = if lookup.is_for_name() { for_name } else { for_id };
+            if !self.names_unknown(&lookup.call.request) || (is_settled && replied >= needed) {
                 // A batch has counted as one request so far, and now becomes one for each of its items.
-                let id = self.worker_of_client(asked.tag.connection);
-                match self.in_worker(id, |worker| worker.check_requests_count(&asked.call.account)) {
-                    Ok(()) => self.begin(now, asked.tag, asked.call, out),
-                    Err(error) => clients::answer(asked.tag, Err(error), out),
+                let id = self.worker_of_client(lookup.tag.connection);
+                match self.in_worker(id, |worker| worker.check_requests_count(&lookup.call.account)) {
+                    Ok(()) => self.begin(now, lookup.tag, lookup.call, out),
+                    Err(error) => clients::respond(lookup.tag, Err(error), out),
                 }
-            } else if (is_settled && is_over) || asked.call.deadline <= now.instant {
-                clients::answer(asked.tag, Err(RequestError::Unavailable { replied, needed }), out);
+            } else if (is_settled && is_over) || lookup.call.deadline <= now.instant {
+                clients::respond(lookup.tag, Err(RequestError::Unavailable { replied, needed }), out);
             } else {
-                look_at = look_at.min(asked.call.deadline);
-                self.lookups.open.push(asked);
+                look_at = look_at.min(lookup.call.deadline);
+                self.lookups.open.push(lookup);
             }
         }
 
         // Requests can also expire while they wait for the next round.
-        for asked in self.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
-            let AnswerCount { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
-            clients::answer(asked.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
+        for lookup in self.lookups.next.extract_if(.., |lookup| lookup.call.deadline <= now.instant) {
+            let ResponseCount { needed, .. } = if lookup.is_for_name() { for_name } else { for_id };
+            clients::respond(lookup.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
         }
 
         if let Some(round) = &mut self.lookups.round {
-            round.look_at = self.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
+            round.look_at = self.lookups.next.iter().map(|lookup| lookup.call.deadline).fold(look_at, Instant::min);
         }
     }
 
     /// Returns how many members have responded and how many must, in the active layout that lacks most responses.
     /// Members that are catching up do not count, because they may have lost the keyspace.
-    fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> AnswerCount {
+    fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> ResponseCount {
         let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let count = |ring: &Ring| {
             let counts = |node: &&NodeId| ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node);
@@ -255,7 +255,7 @@ impl Node {
         };
         let missing = |(heard, needed): &(usize, usize)| needed.saturating_sub(*heard);
         let furthest = self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
-        furthest.map_or(AnswerCount { replied: 0, needed: u8::MAX }, |(heard, needed)| AnswerCount {
+        furthest.map_or(ResponseCount { replied: 0, needed: u8::MAX }, |(heard, needed)| ResponseCount {
             replied: saturating_u8(heard),
             needed: saturating_u8(needed),
         })

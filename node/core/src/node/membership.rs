@@ -13,7 +13,7 @@ use shoal_protocol::time::Now;
 
 use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
-use crate::cluster::metadata::SystemInput;
+use crate::cluster::metadata::MetadataInput;
 use crate::cluster::{leases, rebalancing};
 use crate::decommission;
 use crate::repair::RepairInput;
@@ -60,7 +60,7 @@ impl Node {
                         boot_nonce,
                         "another process runs under this node's id: is its data directory a copy?"
                     );
-                    self.notify_leases(now, leases::Input::DoubleSeen, out);
+                    self.notify_leases(now, leases::Input::DuplicateSeen, out);
                 }
                 Output::LeaveSpread => self.cluster.peers.has_left = true,
             }
@@ -77,7 +77,7 @@ impl Node {
 
     /// Returns this node's own description.
     pub(super) fn own_member(&self) -> Member {
-        let layouts = self.cluster.system.layouts().iter().map(|layout| layout.id());
+        let layouts = self.cluster.metadata.layouts().iter().map(|layout| layout.id());
         Member { presence: self.presence(), ..self.config.member(self.cells.leases(), layouts.collect()) }
     }
 
@@ -94,7 +94,7 @@ impl Node {
             self.cluster.peers.in_other_zones.insert(node);
         }
         if self.cluster.peers.alive.contains(&node) {
-            self.notify_system_of(now, node, out);
+            self.notify_metadata_of(now, node, out);
         }
     }
 
@@ -111,23 +111,23 @@ impl Node {
         }
 
         if is_alive && self.cluster.peers.alive.insert(node) {
-            self.notify_system_of(now, node, out);
+            self.notify_metadata_of(now, node, out);
             self.notify_leases(now, leases::Input::Changed, out);
-            self.run_departure(now, decommission::Input::PeerReachable(node), out);
+            self.run_decommission(now, decommission::Input::PeerReachable(node), out);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);
-            self.run_transition(now, rebalancing::Input::Changed, out);
+            self.run_rebalancing(now, rebalancing::Input::Changed, out);
         } else if !is_alive && self.cluster.peers.alive.remove(&node) {
-            self.run_departure(now, decommission::Input::PeerUnreachable(node), out);
+            self.run_decommission(now, decommission::Input::PeerUnreachable(node), out);
             self.lose(now, node, out);
-            self.run_transition(now, rebalancing::Input::Changed, out);
+            self.run_rebalancing(now, rebalancing::Input::Changed, out);
         }
     }
 
-    fn notify_system_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+    fn notify_metadata_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         let Some(incarnation) = member.incarnation() else { return };
         let role = role(member.zone.clone(), member.weight);
-        self.notify_system(now, SystemInput::PeerUp { node, role, incarnation }, out);
+        self.notify_metadata(now, MetadataInput::PeerUp { node, role, incarnation }, out);
     }
 }

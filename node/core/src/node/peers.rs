@@ -7,7 +7,7 @@
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, KeyspaceId, Partition, SystemId};
+use shoal_protocol::id::{KeyspaceId, MetadataId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
@@ -16,12 +16,12 @@ use shoal_protocol::time::Instant;
 use shoal_storage::HintKey;
 
 use super::clocks::ClockReport;
-use super::work::{PassedWork, Turn, refused};
-use super::{Asker, Node, PeerTag};
+use super::work::{PassedWork, StepContext, refused};
+use super::{Node, PeerTag, Requester};
 use crate::cluster::leases::{self, Claim};
-use crate::cluster::metadata::SystemAsk;
+use crate::cluster::metadata::MetadataRequest;
 use crate::decommission;
-use crate::replica::Question;
+use crate::replica::IncomingRequest;
 
 impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
@@ -32,8 +32,8 @@ impl Node {
             versions: PROTOCOL_VERSIONS,
             cluster: self.config.cluster,
             member: self.own_member(),
-            view: self.cluster.system.view(),
-            founded: self.cluster.system.state().formed().map(Layout::id),
+            view: self.cluster.metadata.view(),
+            founded: self.cluster.metadata.state().formed().map(Layout::id),
             wall,
             agreed_wall: agreed,
         }
@@ -41,18 +41,18 @@ impl Node {
 
     /// Returns the request that compares the cluster metadata, and tells the other node the time and how far the stores
     /// are synced.
-    pub(super) fn comparison(&self, fingerprint: SystemId) -> PeerRequest {
+    pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
         let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
         let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
         let synced = SyncedStores { boot_nonce: self.config.boot_nonce, incarnation: self.cells.incarnation(), held };
-        PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall, agreed_wall: agreed, synced: Some(synced) })
+        PeerRequest::Node(NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall: agreed, synced: Some(synced) })
     }
 
     /// Checks whether this node may work with the sender of a hello.
     ///
     /// # Errors
     /// `Incompatible`: the sender belongs to another cluster, or there is no common protocol version.
-    /// `Doubled`: it is another process of this node, and this process stays. `NotServing`: it is another
+    /// `DuplicateNode`: it is another process of this node, and this process stays. `NotServing`: it is another
     /// process of this node, and the data of this process was not confirmed yet.
     pub fn check_peer(&self, hello: &PeerHello) -> Result<(), RequestError> {
         let incompatible = |reason: String| Err(RequestError::Incompatible { reason });
@@ -65,13 +65,13 @@ impl Node {
 
         if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
             return Err(if self.leases.is_proven() {
-                RequestError::Doubled { name: hello.member.name.clone() }
+                RequestError::DuplicateNode { name: hello.member.name.clone() }
             } else {
                 RequestError::NotServing { reason: "another process of this node is starting, too".into() }
             });
         }
 
-        let founded = self.cluster.system.state().formed().map(Layout::id);
+        let founded = self.cluster.metadata.state().formed().map(Layout::id);
         if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
             return incompatible("this is another cluster, which was formed with the same name and secret".into());
         }
@@ -79,30 +79,30 @@ impl Node {
     }
 
     /// Handles a request of another node that is not for a replica.
-    pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
+    pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
         // The worker has checked it, but the work that other workers have passed may have changed the horizon since.
         let is_full = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
-        if !self.admits_call(turn, peer, &call, is_full) {
+        if !self.admits_call(cx, peer, &call, is_full) {
             return;
         }
-        let asker = peer.asker(&call);
+        let requester = peer.requester(&call);
         match call.request {
-            PeerRequest::Node(ask) => self.node_asked(turn, peer, ask),
-            PeerRequest::Repair(ask) if self.is_put_off(turn, peer.from, &ask) => {
-                turn.work.push_back(refused(asker, Refusal::Overloaded));
+            PeerRequest::Node(request) => self.on_node_request(cx, peer, request),
+            PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
+                cx.work.push_back(refused(requester, Refusal::Overloaded));
             }
-            PeerRequest::Repair(ask) => self.compare_asked(turn, asker, ask),
+            PeerRequest::Repair(request) => self.on_anti_entropy_request(cx, requester, request),
             PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
         }
     }
 
     /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many requests wait in the cells.
-    pub(super) fn admits_call(&self, turn: &mut Turn<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
+    pub(super) fn admits_call(&self, cx: &mut StepContext<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
         let is_for_node = matches!(call.request, PeerRequest::Node(_));
         let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
         let why = if !self.shares_horizon(call) {
             Refusal::OtherEpoch
-        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.system.view()) {
+        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
             Refusal::UnknownView
         } else if needs_cell && is_full {
             Refusal::Overloaded
@@ -110,62 +110,69 @@ impl Node {
             return true;
         };
         if why != Refusal::Overloaded {
-            turn.pass(PassedWork::Differs(peer.from));
+            cx.pass(PassedWork::Differs(peer.from));
         }
-        turn.out.push(peer.answer(PeerResponse::Refused(why)));
+        cx.out.push(peer.respond(PeerResponse::Refused(why)));
         false
     }
 
     /// Returns whether a request is served at this node's horizon. A view includes the horizon, and hints are sifted when they
     /// are delivered.
     fn shares_horizon(&self, call: &PeerCall) -> bool {
-        let is_free = matches!(call.request, PeerRequest::Node(_) | PeerRequest::Replica(ReplicaRequest::Hold { .. }));
-        is_free || call.view.is_some() || call.horizon == self.cluster.system.calendar().horizon
+        let is_free =
+            matches!(call.request, PeerRequest::Node(_) | PeerRequest::Replica(ReplicaRequest::StoreHint { .. }));
+        is_free || call.view.is_some() || call.horizon == self.cluster.metadata.calendar().horizon
     }
 
     /// Responds to a peer without asking a replica.
-    fn node_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, ask: NodeRequest) {
-        let (now, out) = (turn.now, &mut *turn.out);
-        let response = match ask {
-            NodeRequest::CompareSystem { fingerprint, wall, agreed_wall, synced } => {
+    fn on_node_request(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, request: NodeRequest) {
+        let (now, out) = (cx.now, &mut *cx.out);
+        let response = match request {
+            NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced } => {
                 synced.iter().for_each(|synced| self.leases.note_synced(synced));
                 self.cluster.peers.clocks.heard(peer.from, ClockReport { wall, agreed: agreed_wall }, now.instant);
-                return self.system_asked(now, peer, SystemAsk::Compare(fingerprint), out);
+                return self.on_metadata_request(now, peer, MetadataRequest::Compare(fingerprint), out);
             }
-            NodeRequest::JoinSystem { state } => {
-                return self.system_asked(now, peer, SystemAsk::Join(state), out);
+            NodeRequest::JoinMetadata { state } => {
+                return self.on_metadata_request(now, peer, MetadataRequest::Join(state), out);
             }
             NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held } => {
                 let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier, held };
                 return self.notify_leases(now, leases::Input::Claimed(claim), out);
             }
-            NodeRequest::Owe { target, partition, after } => {
-                self.missed_writes_reported(turn, target, partition, after)
+            NodeRequest::NoteHandoff { target, partition, after } => {
+                self.on_handoff_notice(cx, target, partition, after)
             }
-            NodeRequest::Refill { place, store } => return self.refill_asked(turn, peer, place, store),
+            NodeRequest::Refill { place, store } => return self.on_refill_request(cx, peer, place, store),
             NodeRequest::Members => self.members_report(),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
-                self.run_departure(now, decommission::Input::Drain, out);
+                self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report()
             }
         };
-        turn.out.push(peer.answer(response));
+        cx.out.push(peer.respond(response));
     }
 
     /// Passes a request to the worker with the cell of its partition. A hint is first checked against the limits of handoff.
-    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
-        let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
-            self.check_hold(turn, HintKey { target: *target, place }, delta, from.principal())
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        from: Requester,
+        deadline: Instant,
+        request: ReplicaRequest,
+    ) {
+        let partition = if let ReplicaRequest::StoreHint { target, place, delta } = &request {
+            self.check_store_hint(cx, HintKey { target: *target, place }, delta, from.principal())
         } else {
             self.partition_of(&request)
         };
         match partition {
             Ok(partition) => {
-                let question = Question { from, deadline, partition, principal: from.principal(), request };
-                self.in_worker(self.worker_of(partition), |worker| worker.serve_question(turn, question));
+                let incoming = IncomingRequest { from, deadline, partition, principal: from.principal(), request };
+                self.in_worker(self.worker_of(partition), |worker| worker.dispatch_request(cx, incoming));
             }
-            Err(why) => turn.work.push_back(refused(from, why)),
+            Err(why) => cx.work.push_back(refused(from, why)),
         }
     }
 
@@ -177,7 +184,7 @@ impl Node {
     /// Checks that the keyspace of a request exists, and that this node may serve its partition.
     pub(super) fn check_holder(
         &self,
-        Question { from, partition, request, .. }: &Question<Asker>,
+        IncomingRequest { from, partition, request, .. }: &IncomingRequest<Requester>,
     ) -> Result<(), Refusal> {
         // Hints are stored in partitions of other replication classes. So this also keeps them from being scanned.
         if partition.class != self.class_of(request.keyspace())? {
@@ -187,17 +194,17 @@ impl Node {
         if !rings.is_owner(self.config.node, *partition) {
             return Err(Refusal::NotReplica);
         }
-        if self.forgetting.is_behind(*partition) && !matches!(request, ReplicaRequest::Apply { .. }) {
+        if self.tombstone_gc.is_behind(*partition) && !matches!(request, ReplicaRequest::Apply { .. }) {
             return Err(Refusal::NotSynced);
         }
-        self.transition.check_may_serve(&self.transition_view(), *partition, request, from.is_repair())
+        self.rebalancing.check_may_serve(&self.rebalancing_view(), *partition, request, from.is_repair())
     }
 
     /// Returns the replication class of a keyspace.
-    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<Class, Refusal> {
-        match self.cluster.system.keyspace_by_id(keyspace) {
+    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<ReplicationClass, Refusal> {
+        match self.cluster.metadata.keyspace_by_id(keyspace) {
             Some(info) => Ok(info.spec.class),
-            None if self.cluster.system.state().is_dropped(keyspace) => {
+            None if self.cluster.metadata.state().is_dropped(keyspace) => {
                 Err(Refusal::Request(RequestError::KeyspaceGone { id: keyspace }))
             }
             // The keyspace may have been created a moment ago, and this node has not heard of it yet.
@@ -232,7 +239,7 @@ mod tests {
         let delta = Object::of_context(dots).encode();
         // The rig never syncs its WAL, so the ack of a stored delta keeps waiting.
         for (cause, waiting_count) in [(ApplyCause::Unused, 0), (ApplyCause::Write, 1)] {
-            rig.asked(PeerRequest::Replica(ReplicaRequest::Apply {
+            rig.peer_request(PeerRequest::Replica(ReplicaRequest::Apply {
                 place: place.clone(),
                 delta: delta.clone(),
                 cause,
@@ -251,26 +258,26 @@ mod tests {
         let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
         let copied = position(&original);
         let operate = Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None };
-        original.ask(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
+        original.request(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
 
         let is_confirmed = |held| {
             let mut witness = Rig::start(1);
             let incarnation = Actor::incarnation(77);
-            let mut comparison = original.node.comparison(SystemId(0));
-            if let PeerRequest::Node(NodeRequest::CompareSystem { synced: Some(synced), .. }) = &mut comparison {
+            let mut comparison = original.node.compare_metadata_request(MetadataId(0));
+            if let PeerRequest::Node(NodeRequest::CompareMetadata { synced: Some(synced), .. }) = &mut comparison {
                 // All rigs have the same store.
                 synced.incarnation = incarnation;
             }
-            witness.asked(comparison);
+            witness.peer_request(comparison);
             let (stores, earlier) =
                 (vec![StoreLease { incarnation, lease_end: 9 }], vec![original.node.config.boot_nonce]);
-            witness.asked(PeerRequest::Node(NodeRequest::ConfirmLeases {
+            witness.peer_request(PeerRequest::Node(NodeRequest::ConfirmLeases {
                 stores,
                 boot_nonce: 2,
                 earlier,
                 held: vec![held],
             }));
-            matches!(witness.responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
+            matches!(witness.peer_responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
         };
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
     }
@@ -280,7 +287,7 @@ mod tests {
     fn repair_of_another_horizon_is_refused() {
         let mut rig = Rig::start(1);
         let (place, delta) = (place_in(rig.keyspace(), 0, 1), Object::default().encode());
-        let request = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::Exchange });
+        let request = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::AntiEntropy });
         let call = |horizon| PeerCall { horizon, ..PeerCall::new(Duration::from_secs(1), None, request.clone()) };
         rig.called(call(Day::NONE));
         assert_eq!(rig.refusals, []);
@@ -301,7 +308,7 @@ mod tests {
             observed: None,
             dated_after: Default::default(),
         });
-        rig.asked(bind.clone());
+        rig.peer_request(bind.clone());
         rig.stored(
             0,
             StoreDone::Loaded {
@@ -310,7 +317,7 @@ mod tests {
             },
         );
 
-        (0..4_096).for_each(|_| rig.asked(bind.clone()));
+        (0..4_096).for_each(|_| rig.peer_request(bind.clone()));
         assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
         assert_eq!(rig.refusals.last(), Some(&Refusal::Overloaded));
     }

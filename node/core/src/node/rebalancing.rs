@@ -9,10 +9,10 @@ use shoal_storage::{CellId, Extent};
 
 use super::cells::Cells;
 use super::cluster::ClusterState;
-use super::work::Turn;
+use super::work::StepContext;
 use super::{Effect, Node, PeerTag};
 use crate::cluster::leases::Leases;
-use crate::cluster::rebalancing::{self, TransitionView};
+use crate::cluster::rebalancing::{self, RebalancingView};
 use crate::decommission;
 use crate::repair::RepairInput;
 
@@ -20,8 +20,8 @@ use crate::repair::RepairInput;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListedFor {
     Repair,
-    Transition,
-    Forgetting,
+    Rebalancing,
+    Gc,
 }
 
 /// The lists of partitions that each store was asked for. A store responds in order.
@@ -29,8 +29,8 @@ pub(super) enum ListedFor {
 pub(super) struct PendingLists(BTreeMap<CellId, VecDeque<ListedFor>>);
 
 impl PendingLists {
-    pub(super) fn push(&mut self, cell: CellId, asker: ListedFor) {
-        self.0.entry(cell).or_default().push_back(asker);
+    pub(super) fn push(&mut self, cell: CellId, requester: ListedFor) {
+        self.0.entry(cell).or_default().push_back(requester);
     }
 
     pub(super) fn pop(&mut self, cell: CellId) -> Option<ListedFor> {
@@ -44,85 +44,85 @@ impl PendingLists {
 
 impl Node {
     /// Passes an input to rebalancing, and delivers everything that follows from it.
-    pub(super) fn run_transition(&mut self, now: Now, input: rebalancing::Input, out: &mut Vec<Effect>) {
-        let mut turn = self.begin_turn(now, out);
-        self.notify_transition(&mut turn, input);
-        self.route(turn);
+    pub(super) fn run_rebalancing(&mut self, now: Now, input: rebalancing::Input, out: &mut Vec<Effect>) {
+        let mut cx = self.begin_step(now, out);
+        self.notify_rebalancing(&mut cx, input);
+        self.route(cx);
     }
 
     /// Passes an input to rebalancing, and performs the effects.
-    pub(super) fn notify_transition(&mut self, turn: &mut Turn<'_>, input: rebalancing::Input) {
+    pub(super) fn notify_rebalancing(&mut self, cx: &mut StepContext<'_>, input: rebalancing::Input) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.cells, &self.leases);
-        self.transition.handle(turn.now.instant, &view, input, &mut effects);
+        self.rebalancing.handle(cx.now.instant, &view, input, &mut effects);
 
         for effect in effects {
             match effect {
-                rebalancing::Effect::Attest(step) => self.notify_system(turn.now, step, turn.out),
-                rebalancing::Effect::Pull(pulls) => self.repair(turn.now, RepairInput::Wanted { pulls }, turn.out),
+                rebalancing::Effect::Attest(step) => self.notify_metadata(cx.now, step, cx.out),
+                rebalancing::Effect::Pull(pulls) => self.repair(cx.now, RepairInput::Wanted { pulls }, cx.out),
                 rebalancing::Effect::WithdrawPulls => {
-                    self.repair(turn.now, RepairInput::Wanted { pulls: BTreeSet::new() }, turn.out);
-                    self.notify_transition(turn, rebalancing::Input::PullsWithdrawn);
+                    self.repair(cx.now, RepairInput::Wanted { pulls: BTreeSet::new() }, cx.out);
+                    self.notify_rebalancing(cx, rebalancing::Input::PullsWithdrawn);
                 }
-                rebalancing::Effect::Forget(node) => self.gossip(turn.now, GossipInput::Forget(node), turn.out),
-                rebalancing::Effect::ListPartitions => self.list_partitions(turn.out),
-                rebalancing::Effect::CompareLeftovers => {
+                rebalancing::Effect::Forget(node) => self.gossip(cx.now, GossipInput::Forget(node), cx.out),
+                rebalancing::Effect::ListPartitions => self.list_partitions(cx.out),
+                rebalancing::Effect::ExchangeLeftovers => {
                     if let Some(held) = self.newly_held() {
-                        self.notify_repair(turn, RepairInput::Held(held));
+                        self.notify_repair(cx, RepairInput::Held(held));
                     }
                 }
-                rebalancing::Effect::LeftoverCompared => self.notify_departure(turn, decommission::Input::Changed),
-                rebalancing::Effect::NoteLoss(partitions) => self.refill(turn, &partitions),
-                rebalancing::Effect::Drop(partition) => self.drop_partition(turn, partition),
+                rebalancing::Effect::LeftoverExchanged => self.notify_decommission(cx, decommission::Input::Changed),
+                rebalancing::Effect::NoteLoss(partitions) => self.refill(cx, &partitions),
+                rebalancing::Effect::Drop(partition) => self.drop_partition(cx, partition),
             }
         }
     }
 
-    pub(super) fn transition_view(&self) -> TransitionView<'_> {
+    pub(super) fn rebalancing_view(&self) -> RebalancingView<'_> {
         view_of(self.config.node, &self.cluster, &self.cells, &self.leases)
     }
 
     /// Returns whether this node has all its data.
     pub(super) fn is_synced(&self) -> bool {
-        self.transition.is_synced(&self.transition_view())
+        self.rebalancing.is_synced(&self.rebalancing_view())
     }
 
     /// Returns whether this node has, or may have, data of partitions that it gave away and that the owners lack.
     pub(super) fn has_leftovers(&self) -> bool {
-        let is_searching = self.routing.lists.0.values().any(|askers| askers.contains(&ListedFor::Transition));
-        is_searching || !self.transition.unsynced_leftovers().is_empty()
+        let is_searching = self.routing.lists.0.values().any(|requesters| requesters.contains(&ListedFor::Rebalancing));
+        is_searching || !self.rebalancing.unsynced_leftovers().is_empty()
     }
 
     fn list_partitions(&mut self, out: &mut Vec<Effect>) {
-        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Transition, out));
+        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Rebalancing, out));
     }
 
     /// Asks a store for the partitions that have rows. A store that has failed does not respond.
-    pub(super) fn list_partitions_of(&mut self, cell: CellId, asker: ListedFor, out: &mut Vec<Effect>) {
+    pub(super) fn list_partitions_of(&mut self, cell: CellId, requester: ListedFor, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         self.cells.get(cell).store().list_partitions(&mut effects);
         if !effects.is_empty() {
-            self.routing.lists.push(cell, asker);
+            self.routing.lists.push(cell, requester);
         }
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
-    fn drop_partition(&mut self, turn: &mut Turn<'_>, partition: Partition) {
+    fn drop_partition(&mut self, cx: &mut StepContext<'_>, partition: Partition) {
         let mut effects = Vec::new();
         let (cell, replica) = self.cells.of(partition);
         let extent = Extent { partition, keyspace: None };
         if let Some(id) = replica.store_mut().drop_rows(extent, Lsn(u64::MAX), &mut effects) {
-            self.notify_transition(turn, rebalancing::Input::Dropping { cell, id, partition });
+            self.notify_rebalancing(cx, rebalancing::Input::Dropping { cell, id, partition });
         }
-        turn.store(cell, effects);
+        cx.store(cell, effects);
     }
 }
 
-fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Leases<PeerTag>) -> TransitionView<'a> {
-    TransitionView {
+fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Leases<PeerTag>) -> RebalancingView<'a> {
+    RebalancingView {
         me,
         incarnation: cells.incarnation(),
-        system: &cluster.system,
+        metadata: &cluster.metadata,
         rings: cluster.rings.as_ref(),
         replaced: &cluster.replaced,
         gossip: &cluster.peers.gossip,

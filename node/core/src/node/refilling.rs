@@ -11,14 +11,14 @@ use shoal_protocol::address::Place;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_storage::CellId;
 
-use super::work::{Turn, refused};
-use super::{Asker, Node, PeerTag};
+use super::work::{StepContext, refused};
+use super::{Node, PeerTag, Requester};
 
 impl Node {
     /// Adds this store's refill count to a request of repair, if it fetches a whole row of a consistent keyspace.
     pub(super) fn naming_loss(&self, request: PeerRequest) -> PeerRequest {
         if let PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }) = &request
-            && let Some(info) = self.cluster.system.keyspace_by_id(place.keyspace)
+            && let Some(info) = self.cluster.metadata.keyspace_by_id(place.keyspace)
             && info.spec.is_consistent()
         {
             let store = self.own_store_generation(place.partition(info.spec.class));
@@ -30,28 +30,34 @@ impl Node {
     }
 
     /// Responds to `NodeRequest::Refill`.
-    pub(super) fn refill_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, place: Place, store: StoreGeneration) {
-        let asker = Asker::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
-        match self.note_loss(turn, peer, &place, store) {
+    pub(super) fn on_refill_request(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        peer: PeerTag,
+        place: Place,
+        store: StoreGeneration,
+    ) {
+        let requester = Requester::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
+        match self.note_loss(cx, peer, &place, store) {
             Ok(()) => {
-                let deadline = turn.now.instant + ANSWER_WITHIN;
-                self.serve(turn, asker, deadline, ReplicaRequest::Get { place, have: None, bytes_max: None });
+                let deadline = cx.now.instant + RESPONSE_TIMEOUT;
+                self.serve(cx, requester, deadline, ReplicaRequest::Get { place, have: None, bytes_max: None });
             }
-            Err(why) => turn.work.push_back(refused(asker, why)),
+            Err(why) => cx.work.push_back(refused(requester, why)),
         }
     }
 
     /// Notes the loss of another store. Fails until that is durable; repair asks again after a delay.
     fn note_loss(
         &mut self,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
         peer: PeerTag,
         place: &Place,
         store: StoreGeneration,
     ) -> Result<(), Refusal> {
         let partition = place.partition(self.class_of(place.keyspace)?);
         // Votes name only the losses of the newest store that this node knows.
-        let newest = self.cluster.system.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
+        let newest = self.cluster.metadata.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
         if (StoreGeneration { refill: store.refill, ..newest }) != store {
             return Err(Refusal::UnknownView);
         }
@@ -61,13 +67,13 @@ impl Node {
             return Ok(());
         }
         home.note_store_generation(peer.from, partition, store);
-        turn.store(CellId::HOME, home.store_effects());
+        cx.store(CellId::HOME, home.store_effects());
         Err(Refusal::NotSynced)
     }
 }
 
 /// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -86,9 +92,9 @@ mod tests {
         assert_eq!(rig.node.naming_loss(get(&consistent)), get(&consistent));
 
         let mut effects = Vec::new();
-        let mut turn = rig.node.begin_turn(now(), &mut effects);
-        rig.node.refill(&mut turn, &[usual.partition(CLASS), consistent.partition(CLASS)].into());
-        rig.node.route(turn);
+        let mut cx = rig.node.begin_step(now(), &mut effects);
+        rig.node.refill(&mut cx, &[usual.partition(CLASS), consistent.partition(CLASS)].into());
+        rig.node.route(cx);
         rig.perform(effects);
 
         let told = rig.node.naming_loss(get(&consistent));

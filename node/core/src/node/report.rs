@@ -4,16 +4,16 @@ use shoal_protocol::client::Status;
 use shoal_protocol::cluster::Layouts;
 use shoal_protocol::id::LayoutId;
 use shoal_protocol::peer::{PeerCall, PeerResponse};
-use shoal_protocol::repair::RepairAsk;
+use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{CallId, Owner};
 use super::cluster::ClusterState;
-use super::work::{Turn, answered};
-use super::{Asker, ClientTag, Effect, Node, NodeConfig};
-use crate::cluster::rebalancing::Transition;
+use super::work::{StepContext, response_work};
+use super::{ClientTag, Effect, Node, NodeConfig, Requester};
+use crate::cluster::rebalancing::Rebalancing;
 use crate::report::{
-    self, GatherRequest, Measures, NodeHealth, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
+    self, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
 };
 
 impl Node {
@@ -25,8 +25,8 @@ impl Node {
 
     /// Returns this node's metrics.
     #[must_use]
-    pub fn measures(&self, now: Instant) -> Measures {
-        self.report_view(now).measures(now)
+    pub fn metrics(&self, now: Instant) -> NodeMetrics {
+        self.report_view(now).metrics(now)
     }
 
     /// Returns this node's report on the layouts, without sizes.
@@ -38,7 +38,7 @@ impl Node {
     /// Returns the id of the layout that founded the cluster.
     #[must_use]
     pub fn founding(&self) -> Option<LayoutId> {
-        self.cluster.system.state().formed().map(|layout| layout.id())
+        self.cluster.metadata.state().formed().map(|layout| layout.id())
     }
 
     pub(super) fn members_report(&self) -> PeerResponse {
@@ -58,40 +58,40 @@ impl Node {
     /// Passes an input to the gatherings, and delivers everything that follows from it.
     pub(super) fn run_operator(&mut self, now: Now, input: report::Input<ClientTag>, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
-        let view = view_of(&self.config, &self.cluster, &self.transition, self.own_state());
+        let view = view_of(&self.config, &self.cluster, &self.rebalancing, self.own_state());
         self.gatherings.handle(now.instant, &view, input, &mut effects);
 
-        let mut turn = self.begin_turn(now, out);
+        let mut cx = self.begin_step(now, out);
         for effect in effects {
             match effect {
-                report::Effect::Ask { to, number, deadline, principal, query } if to == self.config.node => {
-                    self.answer_locally(&mut turn, Asker::Gathering { number, principal }, deadline, query)
+                report::Effect::Request { to, number, deadline, principal, query } if to == self.config.node => {
+                    self.respond_locally(&mut cx, Requester::Gathering { number, principal }, deadline, query)
                 }
-                report::Effect::Ask { to, number, deadline, principal, query } => {
+                report::Effect::Request { to, number, deadline, principal, query } => {
                     let request = CallId { owner: Owner::Gatherings, number }.into();
                     let call = self.without_view(deadline.since(now.instant), query.into());
-                    turn.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
+                    cx.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
                 }
-                report::Effect::Answer { to: ClientTag { connection, request }, response, held } => {
-                    turn.out.push(Effect::AnswerClient { connection, request, result: Ok(response), held });
+                report::Effect::Respond { to: ClientTag { connection, request }, response, reservation } => {
+                    cx.out.push(Effect::RespondToClient { connection, request, result: Ok(response), reservation });
                 }
             }
         }
-        self.route(turn);
+        self.route(cx);
     }
 
     /// Responds to the request that the other nodes get, too.
-    fn answer_locally(&mut self, turn: &mut Turn<'_>, asker: Asker, deadline: Instant, query: NodeQuery) {
+    fn respond_locally(&mut self, cx: &mut StepContext<'_>, requester: Requester, deadline: Instant, query: NodeQuery) {
         match query {
-            NodeQuery::Members => turn.work.push_back(answered(asker, self.members_report())),
-            NodeQuery::Repair => turn.work.push_back(answered(asker, self.repair_report(turn.now.instant))),
-            NodeQuery::Sizes => self.compare_asked(turn, asker, RepairAsk::Sizes),
-            NodeQuery::Object(request) => self.serve(turn, asker, deadline, request),
+            NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report())),
+            NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
+            NodeQuery::Sizes => self.on_anti_entropy_request(cx, requester, RepairRequest::Sizes),
+            NodeQuery::Object(request) => self.serve(cx, requester, deadline, request),
         }
     }
 
     pub(super) fn operator_view(&self) -> OperatorView<'_> {
-        view_of(&self.config, &self.cluster, &self.transition, self.own_state())
+        view_of(&self.config, &self.cluster, &self.rebalancing, self.own_state())
     }
 
     fn own_state(&self) -> OwnState {
@@ -109,21 +109,21 @@ impl Node {
             view: self.operator_view(),
             health: NodeHealth {
                 is_proven: self.leases.is_proven(),
-                has_double: self.leases.has_double(),
-                waits_for_double: self.leases.waits_for_double(now),
-                is_draining: self.departure.is_draining(),
+                has_duplicate: self.leases.has_duplicate(),
+                waits_for_duplicate: self.leases.waits_for_duplicate(now),
+                is_draining: self.decommission.is_draining(),
                 clock_ahead_ms: self.cluster.peers.clocks.is_off_by_ms(),
                 clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
                 failed_seeds: &self.cluster.peers.failed_seeds,
             },
-            stores: self.cells.figures(now),
+            stores: self.cells.metrics(now),
             coordinators: self.workers.iter().map(|(_, worker)| &worker.coordinator).collect(),
-            proposer: self.workers.iter().map(|(_, worker)| worker.proposer.figures()).sum(),
+            proposer: self.workers.iter().map(|(_, worker)| worker.proposer.metrics()).sum(),
             budget: &self.budget,
-            repair: &self.repairs.room,
+            repair: &self.repairs.anti_entropy,
             handoff: &self.repairs.handoff,
             unconfirmed_notices_count: self.unconfirmed_notices_count(),
-            forgetting: self.forgetting_report(now),
+            tombstone_gc: self.gc_report(now),
             allocations: self.config.allocations,
         }
     }
@@ -132,7 +132,7 @@ impl Node {
 fn view_of<'a>(
     config: &'a NodeConfig,
     cluster: &'a ClusterState,
-    transition: &'a Transition,
+    rebalancing: &'a Rebalancing,
     state: OwnState,
 ) -> OperatorView<'a> {
     OperatorView {
@@ -146,12 +146,12 @@ fn view_of<'a>(
             version: &config.version,
         },
         state,
-        system: &cluster.system,
+        metadata: &cluster.metadata,
         rings: cluster.rings.as_ref(),
         replaced: &cluster.replaced,
         gossip: &cluster.peers.gossip,
         linked: &cluster.peers.linked,
         alive: &cluster.peers.alive,
-        transition,
+        rebalancing,
     }
 }

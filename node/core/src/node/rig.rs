@@ -12,13 +12,13 @@ use shoal_protocol::client::{
     ClientCall, ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, QuorumMode, Status,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, Class, ClusterId, KeyspaceId, NodeId, RequestId};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_storage::{
-    CellId, DiskSpace, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
-    ScannedRows, StoreDone, StoreEffect, StoreLeases, is_hint_partition,
+    CellId, DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt, ScannedRows,
+    StoreDone, StoreEffect, StoreLeases, WalEffect, is_hint_partition,
 };
 
 use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeLimits, Principal};
@@ -28,11 +28,11 @@ pub(super) struct Rig {
     pub(super) node: Node,
     /// Cells that were asked to read objects.
     pub(super) reads: BTreeSet<CellId>,
-    pub(super) answers: Vec<Result<ClientResponse, RequestError>>,
+    pub(super) client_responses: Vec<Result<ClientResponse, RequestError>>,
     /// Refusals that were sent to other nodes.
     pub(super) refusals: Vec<Refusal>,
     /// The other responses to other nodes.
-    pub(super) responses: Vec<PeerResponse>,
+    pub(super) peer_responses: Vec<PeerResponse>,
     /// Whether all reads of rows are completed, and WAL records are synced at once.
     pub(super) is_storing: bool,
     /// The connection of the next request, which chooses its worker.
@@ -55,9 +55,9 @@ impl Rig {
         let mut rig = Self {
             node,
             reads: BTreeSet::new(),
-            answers: Vec::new(),
+            client_responses: Vec::new(),
             refusals: Vec::new(),
-            responses: Vec::new(),
+            peer_responses: Vec::new(),
             is_storing: false,
             connection: ConnectionId(1),
             now: now(),
@@ -80,16 +80,16 @@ impl Rig {
     pub(super) fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Lease(leases)) } => {
+                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Lease(leases)) } => {
                     self.stored(cell.0, StoreDone::Leased(leases));
                 }
-                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Persist { ticket, .. }) } => {
+                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Persist { persist_id, .. }) } => {
                     assert!(cell.is_home(), "only the home store keeps blobs");
-                    self.stored(cell.0, StoreDone::Persisted { ticket });
+                    self.stored(cell.0, StoreDone::Persisted { persist_id });
                 }
-                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Append(record)) } if self.is_storing => {
+                Effect::Store { cell, effect: StoreEffect::Wal(WalEffect::Append(record)) } if self.is_storing => {
                     self.appended_count += 1;
-                    self.stored(cell.0, StoreDone::Synced { through: record.lsn, log_end: 0 });
+                    self.stored(cell.0, StoreDone::Synced { through: record.lsn, wal_end: 0 });
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
                     if self.is_storing || keys.iter().all(|key| is_hint_partition(key.partition())) =>
@@ -113,9 +113,9 @@ impl Rig {
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {
                     self.stored(cell.0, StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }));
                 }
-                Effect::AnswerClient { result, .. } => self.answers.push(result),
-                Effect::AnswerPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
-                Effect::AnswerPeer { response, .. } => self.responses.push(response),
+                Effect::RespondToClient { result, .. } => self.client_responses.push(result),
+                Effect::RespondToPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
+                Effect::RespondToPeer { response, .. } => self.peer_responses.push(response),
                 Effect::DropPeerCall { .. }
                 | Effect::Call { .. }
                 | Effect::Gossip { .. }
@@ -128,12 +128,12 @@ impl Rig {
     }
 
     /// Sends a client's request, and returns the response.
-    pub(super) fn ask(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
-        self.ask_as(Principal::operator(), request)
+    pub(super) fn request(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+        self.request_as(Principal::operator(), request)
     }
 
     /// Sends the request of this principal, and returns the response.
-    pub(super) fn ask_as(
+    pub(super) fn request_as(
         &mut self,
         principal: Principal,
         request: ClientRequest,
@@ -143,11 +143,11 @@ impl Rig {
         let (connection, request) = (self.connection, RequestId(1));
         self.handle(Input::ClientCall { connection, request, caller, call });
         // Requests for large rows are queued.
-        while self.is_storing && self.answers.is_empty() {
+        while self.is_storing && self.client_responses.is_empty() {
             self.now.instant = self.now.instant + Duration::from_millis(1);
             self.handle(Input::Tick);
         }
-        self.answers.pop().expect("it responds at once")
+        self.client_responses.pop().expect("it responds at once")
     }
 
     pub(super) fn keyspace(&mut self) -> KeyspaceId {
@@ -163,14 +163,14 @@ impl Rig {
     }
 
     fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
-        match self.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec })) {
+        match self.request(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec })) {
             Ok(ClientResponse::Keyspace(info)) => info.id,
             other => panic!("{other:?}"),
         }
     }
 
     /// Sends a request of another node that has the same view.
-    pub(super) fn asked(&mut self, request: PeerRequest) {
+    pub(super) fn peer_request(&mut self, request: PeerRequest) {
         self.called(PeerCall::new(Duration::from_secs(1), Some(self.node.hello().view), request));
     }
 
@@ -212,7 +212,7 @@ pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
         cluster: Some(ClusterId(1)),
         leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), dots_end: 0, lsns_end: 0 },
         memtable: Memtable::default(),
-        room: DiskSpace::Enough,
+        free_space: DiskSpace::Enough,
         rows: RowsAt::default(),
         blobs: BTreeMap::new(),
         damaged_records,
@@ -240,4 +240,4 @@ pub(super) fn config() -> NodeConfig {
     }
 }
 
-pub(super) const CLASS: Class = Class { n: 1, r: 0, w: 0 };
+pub(super) const CLASS: ReplicationClass = ReplicationClass { n: 1, r: 0, w: 0 };

@@ -6,7 +6,7 @@ use shoal_protocol::id::Partition;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, is_hint_partition};
 
-use super::work::Turn;
+use super::work::StepContext;
 use super::{Effect, Node};
 
 impl Node {
@@ -14,19 +14,19 @@ impl Node {
     pub(super) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let passed = self.cluster.passed(now);
         // One store at a time compacts its file, because each copy takes space and the disk's time.
-        let turn =
-            self.cells.iter().max_by_key(|(_, replica)| replica.store().stock().compaction).map(|(cell, _)| cell);
+        let compacting =
+            self.cells.iter().max_by_key(|(_, replica)| replica.store().row_stats().compaction).map(|(cell, _)| cell);
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
-            replica.store_mut().sweep(now, passed, turn == Some(cell), &mut effects);
+            replica.store_mut().sweep(now, passed, compacting == Some(cell), &mut effects);
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
         }
     }
 
     /// Lets handoff count the hints of a store again, if a sweep has removed some.
-    pub(super) fn purged(&mut self, turn: &mut Turn<'_>, cell: CellId, partitions: &BTreeSet<Partition>) {
+    pub(super) fn purged(&mut self, cx: &mut StepContext<'_>, cell: CellId, partitions: &BTreeSet<Partition>) {
         if partitions.iter().copied().any(is_hint_partition) {
-            self.restart_handoff(turn.now, cell, turn.out);
+            self.restart_handoff(cx.now, cell, cx.out);
         }
     }
 }

@@ -12,9 +12,9 @@ use super::{ConnectionId, Effect, Node};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traced {
     /// The request was sent to a replica.
-    Asked {
+    RequestSent {
         /// This node's id for the replica request.
-        ask: RequestId,
+        request_id: RequestId,
         /// The node that is asked; can be this one.
         to: NodeId,
         /// The kind of the request, in one word.
@@ -22,10 +22,10 @@ pub enum Traced {
         /// The client's connection, and its id for the request.
         caller: (ConnectionId, RequestId),
     },
-    /// The final response has arrived. `Admitted` comes before it, and is not reported.
-    Answered {
+    /// The final response has arrived. `Validated` comes before it, and is not reported.
+    ResponseReceived {
         /// This node's id for the replica request.
-        ask: RequestId,
+        request_id: RequestId,
         /// Whether the replica refused.
         is_refused: bool,
     },
@@ -37,10 +37,10 @@ impl Node {
         self.is_traced = true;
     }
 
-    pub(super) fn trace_answer(&self, ask: RequestId, response: &PeerResponse, out: &mut Vec<Effect>) {
-        if self.is_traced && !matches!(response, PeerResponse::Admitted) {
+    pub(super) fn trace_response(&self, request_id: RequestId, response: &PeerResponse, out: &mut Vec<Effect>) {
+        if self.is_traced && !matches!(response, PeerResponse::Validated) {
             let is_refused = matches!(response, PeerResponse::Refused(_));
-            out.push(Effect::Traced(Traced::Answered { ask, is_refused }));
+            out.push(Effect::Traced(Traced::ResponseReceived { request_id, is_refused }));
         }
     }
 }
@@ -51,12 +51,12 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Apply { .. } => "apply",
         ReplicaRequest::Get { .. } => "get",
         ReplicaRequest::Scan(_) => "scan",
-        ReplicaRequest::Admit { .. } => "validate",
+        ReplicaRequest::Validate { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",
         ReplicaRequest::Propose(_) => "propose",
         ReplicaRequest::Vote { .. } => "vote",
         ReplicaRequest::Watch(_) => "watch",
-        ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. } => "repair",
+        ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. } => "repair",
     }
 }

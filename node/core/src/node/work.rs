@@ -4,9 +4,9 @@
 //! Delivering one can add others, so this goes on until only effects for the host are left. Only the workers
 //! and repair use the queue; the effects of other modules are performed at once, in the file of that name.
 //!
-//! A function that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` begins a `Turn`
-//! of its own if it needs one, and has delivered everything when it returns. So one input can cause many `Turn`s;
-//! they are not the iterations of the host's event loop.
+//! A function that takes a `StepContext` adds to the caller's queue. A function that takes `now` and `out` begins a
+//! `StepContext` of its own if it needs one, and has delivered everything when it returns. So one input can cause many
+//! `StepContext`s; they are not the iterations of the host's event loop.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,14 +14,14 @@ use shoal_protocol::client::ClientRequest;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::{PeerCall, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
-use shoal_storage::{CellId, PersistTicket, RepairEvent, StoreEffect, is_hint_partition};
+use shoal_storage::{CellId, PersistId, RepairEvent, StoreEffect, is_hint_partition};
 
-use super::calls::{CallId, CallNumbers, PeerAnswer};
-use super::metadata::SystemCalls;
+use super::calls::{CallId, CallNumbers, ReceivedResponse};
+use super::metadata::MetadataCalls;
 use super::rebalancing::PendingLists;
 use super::worker::WorkerWork;
-use super::{Asker, ClientTag, ConnectionId, Effect, Input, Node, PeerTag, WorkerId};
-use crate::cluster::metadata::SystemInput;
+use super::{ClientTag, ConnectionId, Effect, Input, Node, PeerTag, Requester, WorkerId};
+use crate::cluster::metadata::MetadataInput;
 use crate::cluster::{leases, rebalancing};
 use crate::coordinator::Call;
 use crate::decommission;
@@ -29,9 +29,9 @@ use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::ReplicaEffect;
 use crate::{gc, report};
 
-/// The context in which effects of modules are delivered. `Node::begin_turn` creates it, and `Node::route` ends it.
+/// The context in which effects of modules are delivered. `Node::begin_step` creates it, and `Node::route` ends it.
 #[derive(Debug)]
-pub(super) struct Turn<'a> {
+pub(super) struct StepContext<'a> {
     pub(super) now: Now,
     /// Effects of modules that were not delivered yet.
     pub(super) work: VecDeque<Work>,
@@ -39,7 +39,7 @@ pub(super) struct Turn<'a> {
     pub(super) out: &'a mut Vec<Effect>,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Passes work for the storage engine of a cell to the host.
     pub(super) fn store(&mut self, cell: CellId, effects: impl IntoIterator<Item = StoreEffect>) {
         self.out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
@@ -68,7 +68,7 @@ pub(super) enum Work {
     Worker(WorkerId, WorkerWork),
     Passed(Box<PassedWork>),
     Repair(RepairEffect),
-    Serve(ServeEffect<Asker>),
+    Serve(ServeEffect<Requester>),
 }
 
 /// Work that a worker cannot do, because it changes other modules or other workers.
@@ -81,18 +81,18 @@ pub(super) enum PassedWork {
     ClientsGone(BTreeSet<ConnectionId>),
     /// Another node's request that is not for a replica.
     PeerCall(PeerTag, PeerCall),
-    PeerAnswer(CallId, PeerAnswer),
+    PeerResponse(CallId, ReceivedResponse),
     Serve {
-        from: Asker,
+        from: Requester,
         deadline: Instant,
         request: ReplicaRequest,
     },
-    Answer {
-        to: Asker,
+    Respond {
+        to: Requester,
         response: PeerResponse,
     },
     /// An effect of a replica that is no response.
-    CellNews(CellId, ReplicaEffect<Asker>),
+    CellNews(CellId, ReplicaEffect<Requester>),
     /// This node has another view than that one.
     Differs(NodeId),
     /// The sweep of a store is due.
@@ -103,11 +103,11 @@ pub(super) enum PassedWork {
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,
-    pub(super) system_calls: SystemCalls,
+    pub(super) metadata_calls: MetadataCalls,
     /// The pending write of the noted leases.
-    pub(super) leases_write: Option<PersistTicket>,
+    pub(super) leases_write: Option<PersistId>,
     /// The pending write of the record of tombstone GC.
-    pub(super) record_write: Option<PersistTicket>,
+    pub(super) record_write: Option<PersistId>,
     pub(super) lists: PendingLists,
     /// A queue that is empty between inputs.
     spare_queue: VecDeque<Work>,
@@ -115,58 +115,58 @@ pub(super) struct Routing {
 
 impl Node {
     /// Returns a step context with an empty queue, to be filled and passed to `route`.
-    pub(super) fn begin_turn<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> Turn<'a> {
-        Turn { now, work: std::mem::take(&mut self.routing.spare_queue), out }
+    pub(super) fn begin_step<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> StepContext<'a> {
+        StepContext { now, work: std::mem::take(&mut self.routing.spare_queue), out }
     }
 
     /// Delivers effects until only those for the host are left.
-    pub(super) fn route(&mut self, mut turn: Turn<'_>) {
-        while let Some(next) = turn.work.pop_front() {
+    pub(super) fn route(&mut self, mut cx: StepContext<'_>) {
+        while let Some(next) = cx.work.pop_front() {
             match next {
                 Work::Worker(id, _) => {
-                    turn.work.push_front(next);
-                    self.in_worker(id, |worker| worker.deliver(&mut turn));
-                    self.take_missed_writes(&mut turn, id);
+                    cx.work.push_front(next);
+                    self.in_worker(id, |worker| worker.deliver(&mut cx));
+                    self.take_pending_handoffs(&mut cx, id);
                 }
-                Work::Passed(work) => self.route_passed(&mut turn, *work),
-                Work::Repair(effect) => self.route_repair(&mut turn, effect),
-                Work::Serve(effect) => self.route_serve(&mut turn, effect),
+                Work::Passed(work) => self.route_passed(&mut cx, *work),
+                Work::Repair(effect) => self.route_repair(&mut cx, effect),
+                Work::Serve(effect) => self.route_serve(&mut cx, effect),
             }
         }
-        self.routing.spare_queue = turn.into_queue();
+        self.routing.spare_queue = cx.into_queue();
     }
 
-    fn route_passed(&mut self, turn: &mut Turn<'_>, work: PassedWork) {
-        let now = turn.now;
+    fn route_passed(&mut self, cx: &mut StepContext<'_>, work: PassedWork) {
+        let now = cx.now;
         match work {
-            PassedWork::Input(input) => self.handle(now, input, turn.out),
-            PassedWork::ClientCall(tag, call) => self.client_call(now, tag, call, turn.out),
+            PassedWork::Input(input) => self.handle(now, input, cx.out),
+            PassedWork::ClientCall(tag, call) => self.client_call(now, tag, call, cx.out),
             PassedWork::ClientsGone(connections) => {
                 let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
                 self.lookups.forget(is_gone);
                 self.gatherings.forget(|tag| is_gone(*tag));
             }
-            PassedWork::PeerCall(peer, call) => self.peer_call(turn, peer, call),
-            PassedWork::PeerAnswer(id, answer) => self.peer_answer(now, id, answer, turn.out),
-            PassedWork::Serve { from, deadline, request } => self.serve(turn, from, deadline, request),
-            PassedWork::Answer { to, response } => self.answer_asker(turn, to, response),
-            PassedWork::CellNews(cell, news) => self.route_cell_news(turn, cell, news),
-            PassedWork::Differs(node) => self.notify_system(now, SystemInput::Differs(node), turn.out),
-            PassedWork::Sweep => self.sweep(now.instant, turn.out),
+            PassedWork::PeerCall(peer, call) => self.peer_call(cx, peer, call),
+            PassedWork::PeerResponse(id, response) => self.on_peer_response(now, id, response, cx.out),
+            PassedWork::Serve { from, deadline, request } => self.serve(cx, from, deadline, request),
+            PassedWork::Respond { to, response } => self.respond_to(cx, to, response),
+            PassedWork::CellNews(cell, news) => self.route_cell_news(cx, cell, news),
+            PassedWork::Differs(node) => self.notify_metadata(now, MetadataInput::Differs(node), cx.out),
+            PassedWork::Sweep => self.sweep(now.instant, cx.out),
         }
     }
 
-    fn route_cell_news(&mut self, turn: &mut Turn<'_>, cell: CellId, news: ReplicaEffect<Asker>) {
+    fn route_cell_news(&mut self, cx: &mut StepContext<'_>, cell: CellId, news: ReplicaEffect<Requester>) {
         match news {
-            ReplicaEffect::Answer { .. }
+            ReplicaEffect::Respond { .. }
             | ReplicaEffect::Ack { .. }
             | ReplicaEffect::Voted { .. }
             | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers responses"),
-            ReplicaEffect::Leased => self.leased(turn.now, cell, turn.out),
-            ReplicaEffect::Persisted(ticket) => {
-                self.system_persisted(turn.now, ticket, turn.out);
-                self.leases_persisted(turn.now, ticket, turn.out);
-                self.record_persisted(turn, ticket);
+            ReplicaEffect::Leased => self.leased(cx.now, cell, cx.out),
+            ReplicaEffect::Persisted(persist_id) => {
+                self.metadata_persisted(cx.now, persist_id, cx.out);
+                self.leases_persisted(cx.now, persist_id, cx.out);
+                self.record_persisted(cx, persist_id);
             }
             ReplicaEffect::Failed(failure) => {
                 let store = self.place(cell);
@@ -177,75 +177,76 @@ impl Node {
                 }
                 // The coordinator knows nodes, not cells. So it also gives up its requests to the cells that
                 // still work. At worst, writes that succeed are reported as `unknown`.
-                self.coordinate(turn.now, turn.out, |coordinator, view, effects| {
+                self.coordinate(cx.now, cx.out, |coordinator, view, effects| {
                     coordinator.peer_down(view, me, effects);
                 });
-                self.repair_failed(turn, cell);
+                self.repair_failed(cx, cell);
             }
             ReplicaEffect::Reopened { damaged_records } => {
                 self.cluster.peers.alive.insert(self.config.node);
-                self.restart_handoff(turn.now, cell, turn.out);
-                self.notify_transition(turn, rebalancing::Input::StoreReopened);
+                self.restart_handoff(cx.now, cell, cx.out);
+                self.notify_rebalancing(cx, rebalancing::Input::StoreReopened);
                 if cell.is_home() {
-                    self.persist_again(turn.out);
-                    self.notify_leases(turn.now, leases::Input::HomeReopened, turn.out);
+                    self.persist_again(cx.out);
+                    self.notify_leases(cx.now, leases::Input::HomeReopened, cx.out);
                 }
                 if damaged_records > 0 {
-                    self.found_damaged(cell, damaged_records, turn.out);
+                    self.found_damaged(cell, damaged_records, cx.out);
                 } else {
-                    self.renew_again(cell, turn.out);
+                    self.renew_again(cell, cx.out);
                 }
-                self.notify_forgetting(turn, gc::Input::StoreReopened { cell });
+                self.notify_gc(cx, gc::Input::StoreReopened { cell });
             }
             ReplicaEffect::Damaged(keys) => {
                 tracing::error!(rows = keys.len(), first = ?keys.first(), "rows cannot be read: restoring them");
                 // No other node has the damaged hints. What they contained is found when their targets are
                 // compared with other holders.
                 let keys = keys.into_iter().filter(|key| !is_hint_partition(key.partition())).collect();
-                self.notify_repair(turn, RepairInput::Damaged { keys });
+                self.notify_repair(cx, RepairInput::Damaged { keys });
             }
             ReplicaEffect::Refilled => {
-                self.notify_repair(turn, RepairInput::Refilled);
-                self.notify_transition(turn, rebalancing::Input::LossNoted);
+                self.notify_repair(cx, RepairInput::Refilled);
+                self.notify_rebalancing(cx, rebalancing::Input::LossNoted);
             }
             ReplicaEffect::Repair(
                 event @ (RepairEvent::Feed { .. } | RepairEvent::Scanned { .. } | RepairEvent::Dropped { .. }),
-            ) => self.handoff_stored(turn, cell, event),
+            ) => self.handoff_stored(cx, cell, event),
             ReplicaEffect::Repair(event) => {
                 let is_listed = matches!(event, RepairEvent::Partitions { .. });
-                self.repair_stored(turn, cell, event);
+                self.repair_stored(cx, cell, event);
                 if is_listed {
-                    self.notify_departure(turn, decommission::Input::Changed);
+                    self.notify_decommission(cx, decommission::Input::Changed);
                 }
             }
         }
     }
 
     /// Passes a response to the part of the node, or to the other node, that has asked.
-    pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
+    pub(super) fn respond_to(&mut self, cx: &mut StepContext<'_>, to: Requester, response: PeerResponse) {
         match to {
-            Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
-            Asker::Coordinator { ask, .. } | Asker::Proposer { ask, .. } => {
-                turn.work.push_front(Work::Worker(self.worker_of_ask(ask), WorkerWork::Answer { to, response }));
+            Requester::Peer { link, request, .. } => cx.out.push(Effect::RespondToPeer { link, request, response }),
+            Requester::Coordinator { request_id, .. } | Requester::Proposer { request_id, .. } => {
+                cx.work
+                    .push_front(Work::Worker(self.worker_of_request(request_id), WorkerWork::Respond { to, response }));
             }
-            Asker::Handoff(id) => self.handoff_delivered(turn, id, &response),
-            Asker::Repair(ask) => self.notify_repair(turn, RepairInput::Answered { ask, response }),
-            Asker::Gathering { number, .. } => {
-                let answered = report::Input::Answered { from: self.config.node, number, response };
-                self.run_operator(turn.now, answered, turn.out);
+            Requester::Handoff(id) => self.handoff_delivered(cx, id, &response),
+            Requester::Repair(request_id) => self.notify_repair(cx, RepairInput::Response { request_id, response }),
+            Requester::Gathering { number, .. } => {
+                let input = report::Input::Response { from: self.config.node, number, response };
+                self.run_operator(cx.now, input, cx.out);
             }
         }
     }
 }
 
 /// Returns a refusal that needs no cell.
-pub(super) fn refused(to: Asker, why: Refusal) -> Work {
-    answered(to, PeerResponse::Refused(why))
+pub(super) fn refused(to: Requester, why: Refusal) -> Work {
+    response_work(to, PeerResponse::Refused(why))
 }
 
 /// Returns a response that needs no cell.
-pub(super) fn answered(to: Asker, response: PeerResponse) -> Work {
-    Work::Passed(Box::new(PassedWork::Answer { to, response }))
+pub(super) fn response_work(to: Requester, response: PeerResponse) -> Work {
+    Work::Passed(Box::new(PassedWork::Respond { to, response }))
 }
 
 /// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one input.

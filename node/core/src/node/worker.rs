@@ -20,18 +20,18 @@ use shoal_protocol::id::RequestId;
 use shoal_protocol::peer::PeerCall;
 use shoal_protocol::time::{Instant, Now};
 
-use self::clients::{Accounts, QuickAnswers};
+use self::clients::{Accounts, QuickResponses};
 pub(super) use self::routing::WorkerWork;
 use shoal_storage::{CellId, DiskSpace};
 
-use super::calls::PeerAnswer;
-use super::work::{PassedWork, Turn, Work};
+use super::calls::ReceivedResponse;
+use super::work::{PassedWork, StepContext, Work};
 use super::writers::WriteSpace;
-use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
-use crate::admission::{Budget, Pauses};
+use super::{ClientTag, Effect, Input, Node, PeerTag, Requester};
+use crate::admission::{Budget, Throttles};
 use crate::cluster::leases::Acked;
-use crate::coordinator::{self, Coordinator, MissedWrite};
-use crate::paxos::{Proposer, ProposerInput, ReceiptLimits};
+use crate::coordinator::{self, Coordinator, PendingHandoff};
+use crate::paxos::{Proposer, ProposerInput, StoredResultLimits};
 use crate::replica::{Replica, ReplicaEffect};
 
 /// The number of a worker, from 0.
@@ -60,13 +60,13 @@ impl WorkerId {
     }
 
     /// Returns the worker whose coordinator or proposer has sent a request, among `count` workers.
-    pub(super) const fn of_ask(ask: RequestId, count: u8) -> Self {
-        Self::of_connection(ask.0 >> ASK_BITS, count)
+    pub(super) const fn of_request(request_id: RequestId, count: u8) -> Self {
+        Self::of_connection(request_id.0 >> REQUEST_ID_BITS, count)
     }
 
     /// Returns the number of this worker's first request. Half of its numbers are left for the later ones.
-    const fn first_ask(self, random: u64) -> u64 {
-        (self.0 as u64) << ASK_BITS | random >> (u64::BITS - ASK_BITS + 1)
+    const fn first_request_id(self, random: u64) -> u64 {
+        (self.0 as u64) << REQUEST_ID_BITS | random >> (u64::BITS - REQUEST_ID_BITS + 1)
     }
 }
 
@@ -74,7 +74,7 @@ impl WorkerId {
 #[derive(Debug)]
 pub struct Worker {
     pub(super) id: WorkerId,
-    pub(super) cells: Vec<Replica<Asker>>,
+    pub(super) cells: Vec<Replica<Requester>>,
     pub(super) state: Box<WorkerState>,
 }
 
@@ -82,10 +82,10 @@ pub struct Worker {
 #[derive(Debug)]
 pub(super) struct WorkerState {
     pub(super) coordinator: Coordinator<ClientTag>,
-    pub(super) proposer: Proposer<Asker>,
-    pauses: Pauses<(PeerTag, PeerCall)>,
+    pub(super) proposer: Proposer<Requester>,
+    throttles: Throttles<(PeerTag, PeerCall)>,
     accounts: Accounts,
-    quick_answers: QuickAnswers,
+    quick_responses: QuickResponses,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
@@ -93,13 +93,13 @@ pub(super) struct WorkerState {
     /// The acks of other nodes that the leases have not seen yet.
     pub(super) acked: Acked,
     /// The pending handoffs that handoff has not seen yet, and when it must see them.
-    pub(super) missed: Vec<MissedWrite>,
-    missed_due: Instant,
+    pub(super) pending_handoffs: Vec<PendingHandoff>,
+    handoffs_due: Instant,
     /// The work that waits for the whole node.
     pub(super) work: VecDeque<Work>,
     /// Buffers that are empty between inputs. They are kept because nearly every input needs them.
     coordinator_effects: Vec<coordinator::Effect<ClientTag>>,
-    replica_effects: Vec<ReplicaEffect<Asker>>,
+    replica_effects: Vec<ReplicaEffect<Requester>>,
 }
 
 /// What a worker has to do, as far as the limits of the whole node depend on it.
@@ -112,7 +112,7 @@ pub struct WorkerLoad {
     /// The highest pressure of a store.
     pressure: f32,
     /// The space on the fullest disk.
-    room: DiskSpace,
+    free_space: DiskSpace,
 }
 
 impl WorkerLoad {
@@ -123,7 +123,7 @@ impl WorkerLoad {
             requests_count: self.requests_count + other.requests_count,
             waiting_count: self.waiting_count + other.waiting_count,
             pressure: self.pressure.max(other.pressure),
-            room: self.room.max(other.room),
+            free_space: self.free_space.max(other.free_space),
         }
     }
 }
@@ -132,7 +132,7 @@ impl WorkerLoad {
 pub(super) struct WorkerRun<'a> {
     node: &'a Node,
     id: WorkerId,
-    cells: &'a mut [Replica<Asker>],
+    cells: &'a mut [Replica<Requester>],
     pub(super) state: &'a mut WorkerState,
 }
 
@@ -146,17 +146,17 @@ impl Worker {
     /// only. Afterwards the host must look at [`Worker::needs_node`].
     pub fn handle(&mut self, node: &Node, now: Now, input: Input, out: &mut Vec<Effect>) {
         debug_assert!(self.state.work.is_empty(), "the node has not taken this worker back");
-        let mut turn = Turn { now, work: std::mem::take(&mut self.state.work), out };
+        let mut cx = StepContext { now, work: std::mem::take(&mut self.state.work), out };
         let mut run = self.run(node);
-        run.take(&mut turn, input);
-        run.deliver(&mut turn);
-        self.state.work = turn.into_queue();
+        run.take(&mut cx, input);
+        run.deliver(&mut cx);
+        self.state.work = cx.into_queue();
     }
 
     /// Returns whether the node must take this worker back before its next input.
     #[must_use]
     pub fn needs_node(&self, now: Instant) -> bool {
-        !self.state.work.is_empty() || self.state.missed_deadline().is_some_and(|at| at <= now)
+        !self.state.work.is_empty() || self.state.handoffs_deadline().is_some_and(|at| at <= now)
     }
 
     /// Takes the processor time of the last input; see [`Node::took`].
@@ -202,44 +202,44 @@ impl WorkerState {
     pub(super) fn new(id: WorkerId, random: u64, budget: &Budget, mut seed: [u8; 32]) -> Self {
         seed[0] ^= id.0;
         Self {
-            coordinator: Coordinator::new(id.first_ask(random), budget.clone()),
-            proposer: Proposer::new(id.first_ask(random), ReceiptLimits::default(), seed),
-            pauses: Pauses::new(),
+            coordinator: Coordinator::new(id.first_request_id(random), budget.clone()),
+            proposer: Proposer::new(id.first_request_id(random), StoredResultLimits::default(), seed),
+            throttles: Throttles::new(),
             accounts: Accounts::default(),
-            quick_answers: QuickAnswers::default(),
+            quick_responses: QuickResponses::default(),
             others: WorkerLoad::default(),
             requests_count: 0,
             acked: Acked::default(),
-            missed: Vec::new(),
-            missed_due: Instant(0),
+            pending_handoffs: Vec::new(),
+            handoffs_due: Instant(0),
             work: VecDeque::new(),
             coordinator_effects: Vec::new(),
             replica_effects: Vec::new(),
         }
     }
 
-    pub(super) fn next_deadline(&self, cells: &[Replica<Asker>]) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, cells: &[Replica<Requester>]) -> Option<Instant> {
         let deadlines = [
             self.coordinator.next_deadline(),
             self.proposer.next_deadline(),
-            self.pauses.next_deadline(),
-            self.missed_deadline(),
+            self.throttles.next_deadline(),
+            self.handoffs_deadline(),
             cells.iter().filter_map(Replica::next_deadline).min(),
             next_sweep(cells),
         ];
         deadlines.into_iter().flatten().min()
     }
 
-    pub(super) fn is_behind(&self, cells: &[Replica<Asker>]) -> bool {
-        self.coordinator.has_backlog() || self.pauses.is_behind() || cells.iter().any(Replica::is_behind)
+    pub(super) fn is_behind(&self, cells: &[Replica<Requester>]) -> bool {
+        self.coordinator.has_backlog() || self.throttles.is_behind() || cells.iter().any(Replica::is_behind)
     }
 
-    pub(super) fn load(&self, cells: &[Replica<Asker>]) -> WorkerLoad {
-        let of_cell = |cell: &Replica<Asker>| WorkerLoad {
+    pub(super) fn load(&self, cells: &[Replica<Requester>]) -> WorkerLoad {
+        let of_cell = |cell: &Replica<Requester>| WorkerLoad {
             requests_count: 0,
             waiting_count: cell.waiting_count(),
             pressure: cell.store().pressure(),
-            room: cell.store().room(),
+            free_space: cell.store().free_space(),
         };
         let own = WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
         cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
@@ -250,29 +250,29 @@ impl WorkerState {
         self.coordinator.in_flight()
     }
 
-    fn missed_deadline(&self) -> Option<Instant> {
-        (!self.missed.is_empty()).then_some(self.missed_due)
+    fn handoffs_deadline(&self) -> Option<Instant> {
+        (!self.pending_handoffs.is_empty()).then_some(self.handoffs_due)
     }
 }
 
 impl WorkerRun<'_> {
     /// Begins the work for an input.
-    fn take(&mut self, turn: &mut Turn<'_>, input: Input) {
+    fn take(&mut self, cx: &mut StepContext<'_>, input: Input) {
         match input {
-            Input::Tick => self.tick(turn),
+            Input::Tick => self.tick(cx),
             Input::ClientCall { connection, request, caller, call } => {
-                self.client_called(turn, ClientTag { connection, request }, &caller, call);
+                self.client_called(cx, ClientTag { connection, request }, &caller, call);
             }
-            Input::ClientsGone { connections } => self.clients_gone(turn, connections),
+            Input::ClientsGone { connections } => self.clients_gone(cx, connections),
             Input::PeerCall { link, from, request, call } => {
-                self.peer_called(turn, PeerTag { link, from, request }, call);
+                self.peer_called(cx, PeerTag { link, from, request }, call);
             }
-            Input::PeerAnswer { from, request, response } => {
-                self.peer_answered(turn, PeerAnswer { from, request, response });
+            Input::PeerResponse { from, request, response } => {
+                self.on_peer_response(cx, ReceivedResponse { from, request, response });
             }
             Input::Stored { cell, done } => {
-                let now = turn.now;
-                self.run_cell(turn, cell, |replica, effects| replica.stored(now, done, effects));
+                let now = cx.now;
+                self.run_cell(cx, cell, |replica, effects| replica.stored(now, done, effects));
             }
             Input::PeerUp { .. }
             | Input::PeerDown { .. }
@@ -282,23 +282,23 @@ impl WorkerRun<'_> {
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }
-            | Input::Doubled => turn.pass(PassedWork::Input(input)),
+            | Input::DuplicateNode => cx.pass(PassedWork::Input(input)),
         }
     }
 
     /// Begins the work that is due.
-    fn tick(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now;
-        self.run_coordinator(turn, |coordinator, view, effects| coordinator.tick(view, effects));
+    fn tick(&mut self, cx: &mut StepContext<'_>) {
+        let now = cx.now;
+        self.run_coordinator(cx, |coordinator, view, effects| coordinator.tick(view, effects));
         if self.state.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
-            self.run_proposer(turn, ProposerInput::Tick);
+            self.run_proposer(cx, ProposerInput::Tick);
         }
         for cell in self.node.cells.ids_of(self.id) {
-            self.run_cell(turn, cell, |replica, effects| replica.tick(now, effects));
+            self.run_cell(cx, cell, |replica, effects| replica.tick(now, effects));
         }
-        self.resume_paused(turn);
+        self.resume_throttled(cx);
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
-            turn.pass(PassedWork::Sweep);
+            cx.pass(PassedWork::Sweep);
         }
     }
 
@@ -308,12 +308,12 @@ impl WorkerRun<'_> {
         let stores = || self.cells.iter().map(Replica::store);
         WriteSpace {
             pressure: stores().map(|store| store.pressure()).fold(self.state.others.pressure, f32::max),
-            room: stores().map(|store| store.room()).fold(self.state.others.room, Ord::max),
+            free_space: stores().map(|store| store.free_space()).fold(self.state.others.free_space, Ord::max),
         }
     }
 }
 
-fn next_sweep(cells: &[Replica<Asker>]) -> Option<Instant> {
+fn next_sweep(cells: &[Replica<Requester>]) -> Option<Instant> {
     cells.iter().filter_map(|cell| cell.store().next_sweep()).min()
 }
 
@@ -322,4 +322,4 @@ pub const WORKERS_COUNT_MAX: u8 = 1 << WORKER_BITS;
 /// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in the number of a
 /// request.
 const WORKER_BITS: u32 = 4;
-const ASK_BITS: u32 = super::calls::NUMBER_BITS - WORKER_BITS;
+const REQUEST_ID_BITS: u32 = super::calls::NUMBER_BITS - WORKER_BITS;

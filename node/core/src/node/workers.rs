@@ -13,12 +13,12 @@ use shoal_protocol::time::Now;
 use shoal_storage::CellId;
 
 use super::calls::{CallId, Owner};
-use super::work::Turn;
+use super::work::StepContext;
 use super::worker::{Worker, WorkerId, WorkerLoad, WorkerRun, WorkerState};
-use super::{Asker, ClientTag, ConnectionId, Effect, Input, LinkId, Node, Traced};
+use super::{ClientTag, ConnectionId, Effect, Input, LinkId, Node, Requester, Traced};
 use crate::admission::Budget;
 use crate::coordinator::{self, ClusterView, Coordinator};
-use crate::replica::{Question, Replica, ReplicaEffect};
+use crate::replica::{IncomingRequest, Replica, ReplicaEffect};
 
 /// The state of each worker; `None` while it is lent.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Node {
                 PeerRequest::Replica(request) => self.worker_serving(request),
                 PeerRequest::Node(_) | PeerRequest::Repair(_) => None,
             },
-            Input::PeerAnswer { request, .. } => self.worker_calling(*request),
+            Input::PeerResponse { request, .. } => self.worker_calling(*request),
             Input::Stored { cell, .. } => Some(self.cells.worker_of(*cell)),
             Input::Tick
             | Input::PeerUp { .. }
@@ -72,7 +72,7 @@ impl Node {
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }
-            | Input::Doubled => None,
+            | Input::DuplicateNode => None,
         }
     }
 
@@ -84,15 +84,17 @@ impl Node {
             Effect::Call { to, request, call } if to == from && self.worker_calling(request).is_some() => {
                 return self.address_input(Input::PeerCall { link: OWN_LINK, from, request, call });
             }
-            Effect::AnswerPeer { link: OWN_LINK, request, response } => {
-                return self.address_input(Input::PeerAnswer { from, request, response });
+            Effect::RespondToPeer { link: OWN_LINK, request, response } => {
+                return self.address_input(Input::PeerResponse { from, request, response });
             }
-            Effect::AnswerClient { connection, .. } => self.worker_of_client(connection),
+            Effect::RespondToClient { connection, .. } => self.worker_of_client(connection),
             Effect::Call { request, .. } => self.worker_calling(request).unwrap_or(WorkerId::FIRST),
-            Effect::AnswerPeer { link, .. } | Effect::DropPeerCall { link, .. } => {
+            Effect::RespondToPeer { link, .. } | Effect::DropPeerCall { link, .. } => {
                 WorkerId::of_connection(link.0, self.config.workers_count)
             }
-            Effect::Traced(Traced::Asked { ask, .. } | Traced::Answered { ask, .. }) => self.worker_of_ask(ask),
+            Effect::Traced(Traced::RequestSent { request_id, .. } | Traced::ResponseReceived { request_id, .. }) => {
+                self.worker_of_request(request_id)
+            }
             Effect::Store { cell, .. } => self.cells.worker_of(cell),
             Effect::Gossip { .. } | Effect::Learn { .. } | Effect::TimeJumped => WorkerId::FIRST,
         };
@@ -122,7 +124,7 @@ impl Node {
     pub(super) fn handle_in_worker(&mut self, id: WorkerId, now: Now, input: Input, out: &mut Vec<Effect>) {
         let mut worker = self.lend_with_load(id);
         worker.handle(self, now, input, out);
-        let has_passed = !worker.state.work.is_empty() || !worker.state.missed.is_empty();
+        let has_passed = !worker.state.work.is_empty() || !worker.state.pending_handoffs.is_empty();
         self.put_back(worker);
         if has_passed {
             self.do_passed_work(now, [id], out);
@@ -142,11 +144,11 @@ impl Node {
         &mut self,
         now: Now,
         out: &mut Vec<Effect>,
-        run: impl Fn(&mut WorkerRun<'_>, &mut Turn<'_>),
+        run: impl Fn(&mut WorkerRun<'_>, &mut StepContext<'_>),
     ) {
-        let mut turn = self.begin_turn(now, out);
-        self.worker_ids().for_each(|id| self.in_worker(id, |worker| run(worker, &mut turn)));
-        self.route(turn);
+        let mut cx = self.begin_step(now, out);
+        self.worker_ids().for_each(|id| self.in_worker(id, |worker| run(worker, &mut cx)));
+        self.route(cx);
     }
 
     /// Runs each coordinator, and delivers everything that follows from it.
@@ -156,28 +158,28 @@ impl Node {
         out: &mut Vec<Effect>,
         run: impl Fn(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
     ) {
-        self.in_each_worker(now, out, |worker, turn| worker.run_coordinator(turn, &run));
+        self.in_each_worker(now, out, |worker, cx| worker.run_coordinator(cx, &run));
     }
 
     /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the step's queue.
     pub(super) fn run_cell(
         &mut self,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
         cell: CellId,
-        run: impl FnOnce(&mut Replica<Asker>, &mut Vec<ReplicaEffect<Asker>>),
+        run: impl FnOnce(&mut Replica<Requester>, &mut Vec<ReplicaEffect<Requester>>),
     ) {
-        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_cell(turn, cell, run));
+        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_cell(cx, cell, run));
     }
 
     /// Passes a request to the cell of its partition.
-    pub(super) fn ask_cell(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
-        self.in_worker(self.worker_of(question.partition), |worker| worker.ask_cell(turn, question));
+    pub(super) fn send_to_cell(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+        self.in_worker(self.worker_of(incoming.partition), |worker| worker.send_to_cell(cx, incoming));
     }
 
     /// Tells handoff the pending handoffs that a worker has kept.
-    pub(super) fn take_missed_writes(&mut self, turn: &mut Turn<'_>, id: WorkerId) {
-        for missed in std::mem::take(&mut self.workers.get_mut(id).missed) {
-            self.write_missed(turn, missed);
+    pub(super) fn take_pending_handoffs(&mut self, cx: &mut StepContext<'_>, id: WorkerId) {
+        for handoff in std::mem::take(&mut self.workers.get_mut(id).pending_handoffs) {
+            self.on_pending_handoff(cx, handoff);
         }
     }
 
@@ -193,8 +195,8 @@ impl Node {
         WorkerId::of_connection(connection.0, self.config.workers_count)
     }
 
-    pub(super) const fn worker_of_ask(&self, ask: RequestId) -> WorkerId {
-        WorkerId::of_ask(ask, self.config.workers_count)
+    pub(super) const fn worker_of_request(&self, request_id: RequestId) -> WorkerId {
+        WorkerId::of_request(request_id, self.config.workers_count)
     }
 
     /// Returns the worker with the cell for a request; `None` if its keyspace is unknown.
@@ -205,7 +207,7 @@ impl Node {
     /// Returns the worker that has sent a request; `None` if another module has.
     fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
         let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer);
-        is_workers.then(|| self.worker_of_ask(request))
+        is_workers.then(|| self.worker_of_request(request))
     }
 
     fn address_input(&self, input: Input) -> Addressed {
@@ -213,12 +215,12 @@ impl Node {
     }
 
     fn do_passed_work(&mut self, now: Now, ids: impl IntoIterator<Item = WorkerId>, out: &mut Vec<Effect>) {
-        let mut turn = self.begin_turn(now, out);
+        let mut cx = self.begin_step(now, out);
         for id in ids {
-            turn.work.append(&mut self.workers.get_mut(id).work);
-            self.take_missed_writes(&mut turn, id);
+            cx.work.append(&mut self.workers.get_mut(id).work);
+            self.take_pending_handoffs(&mut cx, id);
         }
-        self.route(turn);
+        self.route(cx);
     }
 
     /// Lends one worker, and tells it the load of the others.

@@ -30,7 +30,7 @@ pub(super) struct WriteSpace {
     /// How full the memory for writes is; 1 means full.
     pub(super) pressure: f32,
     /// The space on the fullest disk.
-    pub(super) room: DiskSpace,
+    pub(super) free_space: DiskSpace,
 }
 
 impl Writers {
@@ -93,7 +93,7 @@ impl Writers {
     /// Returns whether a principal may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
     /// a little while the disk is below its reserve.
     pub(super) fn may_only_remove(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.room >= DiskSpace::Scarce && self.written().is_much_for_disk(principal)
+        left.free_space >= DiskSpace::Scarce && self.written().is_much_for_disk(principal)
     }
 
     /// Counts a request to this node's replica, if it writes.
@@ -108,7 +108,7 @@ impl Writers {
 
     /// Returns whether disk space is scarce, and a principal has written much of it.
     fn fills_disk(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.room == DiskSpace::Scarce && self.may_only_remove(principal, left)
+        left.free_space == DiskSpace::Scarce && self.may_only_remove(principal, left)
     }
 
     /// Locks the sums. Other workers wait meanwhile, so no request may be decoded under the lock.
@@ -132,7 +132,7 @@ impl WrittenBytes {
         if left.pressure >= LOOKED_AT_FROM {
             self.to_memory.add(principal, bytes);
         }
-        if left.room >= DiskSpace::Scarce {
+        if left.free_space >= DiskSpace::Scarce {
             self.to_scarce_disk.add(principal, bytes);
         }
         self.to_disk.add(principal, bytes);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     fn replicated(bytes: usize) -> ReplicaRequest {
-        ReplicaRequest::Admit { place: PLACE, delta: vec![0; bytes].into(), visitor: None }
+        ReplicaRequest::Validate { place: PLACE, delta: vec![0; bytes].into(), visitor: None }
     }
 
     /// Admits a write, and counts it for this node's replica.
@@ -309,10 +309,10 @@ mod tests {
             };
             ClientRequest::Batch((0..250).map(enable).collect())
         };
-        (0..SCARCE_BYTES / (250 * 1_000)).for_each(|number| _ = rig.ask(batch(number)).unwrap());
+        (0..SCARCE_BYTES / (250 * 1_000)).for_each(|number| _ = rig.request(batch(number)).unwrap());
 
         rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
-        assert_eq!(rig.ask(batch(0)).err(), Some(RequestError::DiskFull));
+        assert_eq!(rig.request(batch(0)).err(), Some(RequestError::DiskFull));
     }
 
     #[test]
@@ -324,7 +324,7 @@ mod tests {
             let operation = Operation::Put { value: Value::json("1".repeat(SCARCE_BYTES / 32)) };
             let put = Operate { place: place_in(keyspace, worker, 2), operation, context: None, w: None, quorum: None };
             rig.connection = ConnectionId(worker.into());
-            rig.ask(ClientRequest::Data(DataRequest::Operate(put))).err()
+            rig.request(ClientRequest::Data(DataRequest::Operate(put))).err()
         };
         (0..32).for_each(|_| assert_eq!(put(&mut rig, 0), None));
 
@@ -337,7 +337,8 @@ mod tests {
         let writers = Writers::new();
         let now = Instant(0);
         let admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
-            coordinate(&writers, now, principal, request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
+            coordinate(&writers, now, principal, request, WriteSpace { pressure, free_space: DiskSpace::Enough })
+                .is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits(HOG, &large, 0.9)));
@@ -350,14 +351,14 @@ mod tests {
     #[test]
     fn a_small_writer_goes_on_when_the_principal_that_filled_the_memory_has_left() {
         let writers = Writers::new();
-        let full = WriteSpace { pressure: 1.0, room: DiskSpace::Enough };
+        let full = WriteSpace { pressure: 1.0, free_space: DiskSpace::Enough };
         assert!((0..1_000).all(|tick| coordinate(&writers, Instant(tick * 50_000), OTHER, &write(100), full).is_ok()));
     }
 
     #[test]
     fn writes_through_other_nodes_count_for_their_principal() {
         let writers = Writers::new();
-        let space = |pressure, room| WriteSpace { pressure, room };
+        let space = |pressure, free_space| WriteSpace { pressure, free_space };
         let large = replicated(1 << 20);
         let replicates = |writers: &Writers, left| writers.admit_replicated(Instant(0), HOG, &large, left);
         let full = space(FULL_FOR_REPLICATED, DiskSpace::Enough);
@@ -372,8 +373,8 @@ mod tests {
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
         let writers = Writers::new();
         let now = Instant(0);
-        let admit = |principal: PrincipalId, request: &ClientRequest, room: DiskSpace| {
-            coordinate(&writers, now, principal, request, WriteSpace { pressure: 0.0, room })
+        let admit = |principal: PrincipalId, request: &ClientRequest, free_space: DiskSpace| {
+            coordinate(&writers, now, principal, request, WriteSpace { pressure: 0.0, free_space })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit(HOG, &large, DiskSpace::Enough).is_ok()));
@@ -386,10 +387,10 @@ mod tests {
     #[test]
     fn the_writes_of_a_busy_principal_do_not_let_another_one_fill_a_scarce_disk() {
         let writers = Writers::new();
-        let space = |room| WriteSpace { pressure: 0.0, room };
+        let space = |free_space| WriteSpace { pressure: 0.0, free_space };
         (0..10_000).for_each(|_| writers.count(OTHER, &replicated(1 << 20), space(DiskSpace::Enough)));
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
-        let is_admitted = |room| coordinate(&writers, Instant(0), HOG, &large, space(room)).is_ok();
+        let is_admitted = |free_space| coordinate(&writers, Instant(0), HOG, &large, space(free_space)).is_ok();
         assert!((0..100).all(|_| is_admitted(DiskSpace::Enough)));
         assert_eq!((0..1_000).take_while(|_| is_admitted(DiskSpace::Scarce)).count(), SCARCE_BYTES_MAX >> 20);
     }
@@ -399,10 +400,10 @@ mod tests {
         let bound = |operation: &Operation| {
             let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
             let delta = bind(operation, &mint, &Object::default()).unwrap().encode();
-            ReplicaRequest::Admit { place: PLACE, delta, visitor: None }
+            ReplicaRequest::Validate { place: PLACE, delta, visitor: None }
         };
         let writers = Writers::new();
-        let scarce = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
+        let scarce = WriteSpace { pressure: 0.0, free_space: DiskSpace::Scarce };
         writers.count(HOG, &replicated(2 * SCARCE_BYTES), scarce);
         let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(60_000)) };
         let admit = |operation| writers.admit_replicated(Instant(0), HOG, &bound(&operation), scarce);
@@ -415,7 +416,7 @@ mod tests {
         let writers = Writers::new();
         let large = write(4 * SCARCE_BYTES);
         let admit = |days: u32| {
-            let space = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
+            let space = WriteSpace { pressure: 0.0, free_space: DiskSpace::Scarce };
             coordinate(&writers, Instant(0) + DISK_HALF_LIFE * days, HOG, &large, space)
         };
         assert_eq!([0, 0, 3].map(admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);

@@ -13,7 +13,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
 use crate::admission::admits;
-use crate::coordinator::MissedWrite;
+use crate::coordinator::PendingHandoff;
 
 #[derive(Debug)]
 pub(super) struct OpenVotes {
@@ -38,7 +38,7 @@ pub(super) struct OpenVote {
     pub(super) to: NodeId,
     pub(super) place: Place,
     /// What to note for handoff if the replica does not accept. It is known once a majority has.
-    pub(super) missed: Option<MissedWrite>,
+    pub(super) handoff: Option<PendingHandoff>,
     principal: PrincipalId,
     weight: usize,
     deadline: Instant,
@@ -59,7 +59,7 @@ impl OpenVotes {
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
         let VoterShare { to, principal } = voter;
-        let (weight, deadline) = (QUESTION_WEIGHT + bytes, now + ANSWER_WITHIN);
+        let (weight, deadline) = (REQUEST_WEIGHT + bytes, now + RESPONSE_TIMEOUT);
         let load = self.loads.entry(to).or_default();
         let share = self.shares.get(&voter).copied().unwrap_or(0);
         if *load >= LOAD_MAX && !admits(LOAD_MAX, *load, share, weight) {
@@ -71,40 +71,40 @@ impl OpenVotes {
         self.last_id += 1;
         self.open.insert(
             RequestId(self.last_id),
-            OpenVote { to, place: place.clone(), missed: None, principal, weight, deadline },
+            OpenVote { to, place: place.clone(), handoff: None, principal, weight, deadline },
         );
         Some((RequestId(self.last_id), deadline))
     }
 
-    pub(super) fn end(&mut self, ask: RequestId) -> Option<OpenVote> {
-        let asked = self.open.remove(&ask)?;
-        self.loads.entry(asked.to).and_modify(|load| *load -= asked.weight);
-        let voter = VoterShare { to: asked.to, principal: asked.principal };
-        if let Some(share) = self.shares.remove(&voter).filter(|share| *share > asked.weight) {
-            self.shares.insert(voter, share - asked.weight);
+    pub(super) fn end(&mut self, request_id: RequestId) -> Option<OpenVote> {
+        let sent = self.open.remove(&request_id)?;
+        self.loads.entry(sent.to).and_modify(|load| *load -= sent.weight);
+        let voter = VoterShare { to: sent.to, principal: sent.principal };
+        if let Some(share) = self.shares.remove(&voter).filter(|share| *share > sent.weight) {
+            self.shares.insert(voter, share - sent.weight);
         }
-        Some(asked)
+        Some(sent)
     }
 
-    /// Keeps a pending handoff until the response to `ask` shows whether it is one. Returns it if the request is not
-    /// open.
-    pub(super) fn keep(&mut self, ask: Option<RequestId>, missed: MissedWrite) -> Option<MissedWrite> {
-        let Some(asked) = ask.and_then(|ask| self.open.get_mut(&ask)) else { return Some(missed) };
-        asked.missed = Some(missed);
+    /// Keeps a pending handoff until the response to `request_id` shows whether it is one. Returns it if the request is
+    /// not open.
+    pub(super) fn keep(&mut self, request_id: Option<RequestId>, handoff: PendingHandoff) -> Option<PendingHandoff> {
+        let Some(sent) = request_id.and_then(|request_id| self.open.get_mut(&request_id)) else { return Some(handoff) };
+        sent.handoff = Some(handoff);
         None
     }
 
-    pub(super) fn asked_of(&self, node: NodeId) -> Vec<RequestId> {
-        self.open.iter().filter(|(_, asked)| asked.to == node).map(|(ask, _)| *ask).collect()
+    pub(super) fn in_flight_to(&self, node: NodeId) -> Vec<RequestId> {
+        self.open.iter().filter(|(_, sent)| sent.to == node).map(|(request_id, _)| *request_id).collect()
     }
 
     /// Returns a request that is at its deadline.
     pub(super) fn overdue(&self, now: Instant) -> Option<RequestId> {
-        self.open.first_key_value().filter(|(_, asked)| asked.deadline <= now).map(|(ask, _)| *ask)
+        self.open.first_key_value().filter(|(_, sent)| sent.deadline <= now).map(|(request_id, _)| *request_id)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.open.first_key_value().map(|(_, asked)| asked.deadline)
+        self.open.first_key_value().map(|(_, sent)| sent.deadline)
     }
 
     pub(super) fn is_in_flight(&self, id: RequestId, to: NodeId) -> bool {
@@ -126,9 +126,9 @@ impl OpenVotes {
 /// Most weight of the open requests to one node, in bytes: more than the largest states of all rounds have.
 const LOAD_MAX: usize = 32 << 20;
 /// Weight of a request without its state. So about 8,000 small ones can be open.
-const QUESTION_WEIGHT: usize = 4 << 10;
+const REQUEST_WEIGHT: usize = 4 << 10;
 /// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
@@ -139,7 +139,7 @@ mod tests {
     use crate::paxos::invariants::tests::broken;
 
     #[test]
-    fn the_open_votes_of_one_client_leave_room_for_those_of_another_one() {
+    fn the_open_votes_of_one_client_leave_capacity_for_those_of_another_one() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let mut votes = OpenVotes::new(0);
         let voter = |principal| VoterShare { to: NodeId(1), principal: PrincipalId(principal) };
@@ -149,7 +149,7 @@ mod tests {
         assert!(begin(1, 100).is_none());
         let other = begin(2, 100).expect("the other client is admitted");
 
-        open.into_iter().chain([other]).for_each(|(ask, _)| _ = votes.end(ask));
+        open.into_iter().chain([other]).for_each(|(request_id, _)| _ = votes.end(request_id));
         assert!(votes.shares.is_empty());
     }
 

@@ -36,7 +36,7 @@ pub(super) mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::ContextKeys;
     use shoal_protocol::conditional::Proposal;
-    use shoal_protocol::id::{Class, KeyspaceId, NodeId, PrincipalId, RequestId, ViewId};
+    use shoal_protocol::id::{KeyspaceId, NodeId, PrincipalId, ReplicationClass, RequestId, ViewId};
     use shoal_protocol::layout::{Intent, Layout, NodeRole};
     use shoal_protocol::object::DigestKey;
     use shoal_protocol::time::{Calendar, Instant, Now};
@@ -46,7 +46,7 @@ pub(super) mod tests {
     use crate::coordinator::ClusterView;
     use crate::paxos::poll::Poll;
     use crate::paxos::queue::KeyQueue;
-    use crate::paxos::{ProposalRequest, ProposerInput, ReceiptLimits};
+    use crate::paxos::{ProposalRequest, ProposerInput, StoredResultLimits};
 
     /// Returns the invariant that `corrupt` breaks while a read waits for two of three replicas.
     pub(in crate::paxos) fn broken(corrupt: fn(&mut Proposer<()>)) -> &'static str {
@@ -71,13 +71,13 @@ pub(super) mod tests {
         let read = ProposalRequest {
             from: (),
             deadline: Instant(1_000_000),
-            partition: place().partition(Class { n: 3, r: 2, w: 2 }),
+            partition: place().partition(ReplicationClass { n: 3, r: 2, w: 2 }),
             principal: PrincipalId(1),
             may_only_remove: false,
             proposal: Proposal { place: place(), write: None, is_failover: false },
         };
 
-        let mut proposer = Proposer::new(0, ReceiptLimits::default(), [0; 32]);
+        let mut proposer = Proposer::new(0, StoredResultLimits::default(), [0; 32]);
         proposer.handle(around, ProposerInput::Proposed(read), &mut Vec::new());
         assert_eq!(proposer.check_invariants(), Ok(()));
         corrupt(&mut proposer);

@@ -40,7 +40,7 @@ impl LeaseAges {
         now: Instant,
         place: &Place,
         state: &Versioned,
-        askers: impl Iterator<Item = PrincipalId> + Clone,
+        requesters: impl Iterator<Item = PrincipalId> + Clone,
     ) -> bool {
         let Some(lease) = state.ledger.lease else { return false };
         let (version, hash) = (state.ledger.version, place.row_hash());
@@ -50,9 +50,9 @@ impl LeaseAges {
             entry.filter(|entry| entry.version == version || Rule::RenewalsResetAges.is_broken())
         };
 
-        let entries = askers.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
+        let entries = requesters.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
         let since = entries.map(|entry| entry.since).min().unwrap_or(now);
-        for owner in askers {
+        for owner in requesters {
             let copy_of = match known(self, None) {
                 None => None,
                 Some(shared) if shared.owner != owner && known(self, Some(owner)).is_none() => Some(owner),

@@ -7,15 +7,15 @@
 //! state.
 
 use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Ticket, Unmet, Version,
+    Ballot, Change, Condition, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Unmet, Version,
 };
-use shoal_protocol::object::{ContentType, LeaseTerms, Receipt, Value, Versioned};
+use shoal_protocol::object::{ContentType, LeaseTerms, StoredResult, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]
-pub struct ReceiptLimits {
+pub struct StoredResultLimits {
     /// So many are kept however old they are.
     pub count_min: usize,
     pub count_max: usize,
@@ -29,26 +29,26 @@ pub(super) struct Draft {
     /// The last ballot that was used.
     last: Ballot,
     wall: WallTime,
-    limits: ReceiptLimits,
+    limits: StoredResultLimits,
 }
 
 /// Why a write got no outcome. The state has not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unapplied {
     /// The state does not tell whether the write was applied before, or its stamp is too far ahead.
-    Ticket { fitting: Stamp },
+    IdempotencyKey { fitting: Stamp },
     /// The write would take space and free none, be it only for its stored result.
     TakesSpace,
 }
 
-impl Default for ReceiptLimits {
+impl Default for StoredResultLimits {
     /// The age is above the time for which clients repeat a write by default.
     fn default() -> Self {
         Self { count_min: 2, count_max: 256, age_ms_max: 15_000 }
     }
 }
 
-impl ReceiptLimits {
+impl StoredResultLimits {
     /// Returns how many stored results may have stamps of the future. The others still cover a whole round.
     const fn ahead_count_max(self) -> usize {
         self.count_max / 4
@@ -57,7 +57,7 @@ impl ReceiptLimits {
 
 impl Draft {
     /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
-    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: ReceiptLimits) -> Self {
+    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: StoredResultLimits) -> Self {
         Self { state, last: after, wall, limits }
     }
 
@@ -84,25 +84,30 @@ impl Draft {
         write: &ConditionalWrite,
         decide: impl FnOnce(&mut Self) -> Result<Outcome, Unapplied>,
     ) -> Result<Outcome, Unapplied> {
-        let (ticket, digest, ledger) = (write.ticket, write.digest(), &self.state.ledger);
-        let earlier = ledger.receipts.iter().position(|receipt| receipt.ticket.lane == ticket.lane);
-        let receipt = earlier.map(|at| ledger.receipts[at]).filter(|_| !Rule::ReceiptsAreRead.is_broken());
-        if let Some(receipt) = receipt.filter(|receipt| receipt.ticket == ticket && receipt.digest == digest) {
-            return Ok(receipt.outcome);
+        let (idempotency_key, digest, ledger) = (write.idempotency_key, write.digest(), &self.state.ledger);
+        let earlier =
+            ledger.stored_results.iter().position(|stored| stored.idempotency_key.slot == idempotency_key.slot);
+        let stored = earlier.map(|at| ledger.stored_results[at]).filter(|_| !Rule::StoredResultsAreRead.is_broken());
+        if let Some(stored) =
+            stored.filter(|stored| stored.idempotency_key == idempotency_key && stored.digest == digest)
+        {
+            return Ok(stored.outcome);
         }
 
-        let dropped = if Rule::DroppedReceiptsCount.is_broken() { Stamp(0) } else { ledger.dropped };
-        if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || self.is_too_far_ahead(ticket) {
-            let newest = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp);
-            return Err(Unapplied::Ticket { fitting: newest.min(self.present()).next(self.wall) });
+        let dropped = if Rule::DroppedResultsCount.is_broken() { Stamp(0) } else { ledger.dropped };
+        if idempotency_key.stamp <= stored.map_or(dropped, |stored| stored.idempotency_key.stamp)
+            || self.is_too_far_ahead(idempotency_key)
+        {
+            let newest = ledger.stored_results.last().map_or(ledger.dropped, |last| last.idempotency_key.stamp);
+            return Err(Unapplied::IdempotencyKey { fitting: newest.min(self.present()).next(self.wall) });
         }
 
         let outcome = decide(self)?;
-        if outcome.is_ok() || !Rule::RefusalsGetReceipts.is_broken() {
-            let receipts = &mut self.state.ledger.receipts;
-            earlier.into_iter().for_each(|at| _ = receipts.remove(at));
-            let at = receipts.partition_point(|receipt| receipt.ticket.stamp <= ticket.stamp);
-            receipts.insert(at, Receipt { ticket, digest, outcome });
+        if outcome.is_ok() || !Rule::RefusalsAreStored.is_broken() {
+            let stored_results = &mut self.state.ledger.stored_results;
+            earlier.into_iter().for_each(|at| _ = stored_results.remove(at));
+            let at = stored_results.partition_point(|stored| stored.idempotency_key.stamp <= idempotency_key.stamp);
+            stored_results.insert(at, StoredResult { idempotency_key, digest, outcome });
         }
         Ok(outcome)
     }
@@ -111,10 +116,12 @@ impl Draft {
     pub(super) fn finish(mut self) -> Versioned {
         let (ledger, limits) = (&mut self.state.ledger, self.limits);
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
-        let aged_count = ledger.receipts.partition_point(|receipt| receipt.ticket.stamp < oldest);
-        let kept_count = (ledger.receipts.len() - aged_count).clamp(limits.count_min, limits.count_max);
-        if let Some(last) = ledger.receipts.drain(..ledger.receipts.len().saturating_sub(kept_count)).next_back() {
-            ledger.dropped = ledger.dropped.max(last.ticket.stamp);
+        let aged_count = ledger.stored_results.partition_point(|stored| stored.idempotency_key.stamp < oldest);
+        let kept_count = (ledger.stored_results.len() - aged_count).clamp(limits.count_min, limits.count_max);
+        if let Some(last) =
+            ledger.stored_results.drain(..ledger.stored_results.len().saturating_sub(kept_count)).next_back()
+        {
+            ledger.dropped = ledger.dropped.max(last.idempotency_key.stamp);
         }
 
         // A state without a new version needs a ballot, too.
@@ -124,20 +131,22 @@ impl Draft {
 
     /// Returns whether a stamp is refused because it lies in the future. The stored results with the lowest stamps are
     /// dropped first, so those of the future must stay few.
-    fn is_too_far_ahead(&self, ticket: Ticket) -> bool {
+    fn is_too_far_ahead(&self, idempotency_key: IdempotencyKey) -> bool {
         let present = self.present().next(self.wall);
-        let ahead = self.state.ledger.receipts.iter().rev().take_while(|receipt| receipt.ticket.stamp > present);
-        let others = ahead.filter(|receipt| receipt.ticket.lane != ticket.lane);
-        ticket.stamp > present
-            && (ticket.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX) || others.count() >= self.limits.ahead_count_max())
+        let ahead =
+            self.state.ledger.stored_results.iter().rev().take_while(|stored| stored.idempotency_key.stamp > present);
+        let others = ahead.filter(|stored| stored.idempotency_key.slot != idempotency_key.slot);
+        idempotency_key.stamp > present
+            && (idempotency_key.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX)
+                || others.count() >= self.limits.ahead_count_max())
     }
 
     /// Returns the stamp up to which idempotency keys are not of the future. If more stored results than allowed seem
     /// to be, this node's clock is slow, and the stored results tell the time.
     fn present(&self) -> Stamp {
         let ledger = &self.state.ledger;
-        let usual = ledger.receipts.iter().nth_back(self.limits.ahead_count_max());
-        usual.map_or(Stamp(0), |receipt| receipt.ticket.stamp).max(ledger.dropped).max(self.stamp_in(PRESENT_MS))
+        let usual = ledger.stored_results.iter().nth_back(self.limits.ahead_count_max());
+        usual.map_or(Stamp(0), |stored| stored.idempotency_key.stamp).max(ledger.dropped).max(self.stamp_in(PRESENT_MS))
     }
 
     const fn stamp_in(&self, ms: u64) -> Stamp {
@@ -224,11 +233,11 @@ mod tests {
     const NOW: WallTime = WallTime(1_000_000);
 
     fn draft() -> Draft {
-        Draft::new(Versioned::default(), Ballot(10_000), NOW, ReceiptLimits::default())
+        Draft::new(Versioned::default(), Ballot(10_000), NOW, StoredResultLimits::default())
     }
 
-    fn write(lane: u64, stamp: u64, change: Change) -> ConditionalWrite {
-        ConditionalWrite { change, fence: None, ticket: Ticket { lane, stamp: Stamp(stamp) } }
+    fn write(slot: u64, stamp: u64, change: Change) -> ConditionalWrite {
+        ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot, stamp: Stamp(stamp) } }
     }
 
     fn add(by: i64, least: Option<i64>, most: Option<i64>) -> Change {
@@ -277,14 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_that_is_too_old_or_too_far_ahead_is_told_a_stamp_that_fits() {
+    fn an_idempotency_key_that_is_too_old_or_too_far_ahead_is_told_a_stamp_that_fits() {
         let mut first = draft();
-        (1..=5).for_each(|lane| _ = first.apply(&write(lane, lane, add(1, None, None))));
+        (1..=5).for_each(|slot| _ = first.apply(&write(slot, slot, add(1, None, None))));
         let state = first.finish();
-        assert_eq!((state.ledger.receipts.len(), state.ledger.dropped), (2, Stamp(3)));
+        assert_eq!((state.ledger.stored_results.len(), state.ledger.dropped), (2, Stamp(3)));
 
-        let mut next = Draft::new(state, Ballot(20_000), NOW, ReceiptLimits::default());
-        let refusal = Err(Unapplied::Ticket { fitting: Stamp::of(NOW) });
+        let mut next = Draft::new(state, Ballot(20_000), NOW, StoredResultLimits::default());
+        let refusal = Err(Unapplied::IdempotencyKey { fitting: Stamp::of(NOW) });
         assert_eq!(next.apply(&write(3, 3, add(1, None, None))), refusal);
         assert_eq!(next.apply(&write(9, u64::MAX, add(1, None, None))), refusal);
         assert_eq!(
@@ -295,30 +304,31 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_writer_gets_a_receipt_only_for_a_delete_or_a_renewal() {
+    fn a_stopped_writer_gets_a_stored_result_only_for_a_delete_or_a_renewal() {
         let mut draft = draft();
         let acquire = Change::Acquire { value: Value::json("1"), lease_ms: 100 };
         let fence = draft.apply(&write(1, 1, acquire)).unwrap().unwrap().version;
         let delete = |condition| Change::Delete { condition };
-        let mut is_made = |lane, change| draft.apply_removal(&write(lane, lane, change)).map(|outcome| outcome.is_ok());
+        let mut is_made = |slot, change| draft.apply_removal(&write(slot, slot, change)).map(|outcome| outcome.is_ok());
 
         assert_eq!(is_made(2, add(1, None, None)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(3, delete(Condition::Absent)), Err(Unapplied::TakesSpace));
         assert_eq!(is_made(4, Change::Renew { fence }), Ok(true));
-        assert_eq!([5, 5].map(|lane| is_made(lane, delete(Condition::Always))), [Ok(true); 2]);
+        assert_eq!([5, 5].map(|slot| is_made(slot, delete(Condition::Always))), [Ok(true); 2]);
         assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
-        assert_eq!(draft.state.ledger.receipts.len(), 3);
+        assert_eq!(draft.state.ledger.stored_results.len(), 3);
     }
 
     #[test]
-    fn stamps_of_the_future_do_not_push_out_the_receipts_of_others() {
+    fn stamps_of_the_future_do_not_push_out_the_stored_results_of_others() {
         let mut flooded = draft();
         let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
-        let taken = (1..1_000).filter(|lane| flooded.apply(&write(*lane, future - 1, add(0, None, None))).is_ok());
+        let taken = (1..1_000).filter(|slot| flooded.apply(&write(*slot, future - 1, add(0, None, None))).is_ok());
         assert_eq!(taken.count(), 64);
         assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a slot keeps its place");
 
-        let Err(Unapplied::Ticket { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None))) else {
+        let Err(Unapplied::IdempotencyKey { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None)))
+        else {
             panic!()
         };
         assert!(fitting.0 <= Stamp::of(WallTime(NOW.0 + PRESENT_MS)).0 + 1);
@@ -326,18 +336,18 @@ mod tests {
 
         let honest = write(0, Stamp::of(NOW).0, add(1, None, None));
         let outcome = flooded.apply(&honest).unwrap();
-        let mut next = Draft::new(flooded.finish(), Ballot(20_000), NOW, ReceiptLimits::default());
+        let mut next = Draft::new(flooded.finish(), Ballot(20_000), NOW, StoredResultLimits::default());
         assert_eq!(next.apply(&honest), Ok(outcome));
     }
 
     #[test]
-    fn a_proposer_with_a_slow_clock_names_stamps_whose_receipts_are_kept() {
+    fn a_proposer_with_a_slow_clock_names_stamps_whose_stored_results_are_kept() {
         let mut first = draft();
-        (1..1_000).for_each(|lane| _ = first.apply(&write(lane, Stamp::of(NOW).0 + lane, add(0, None, None))));
-        let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), ReceiptLimits::default());
+        (1..1_000).for_each(|slot| _ = first.apply(&write(slot, Stamp::of(NOW).0 + slot, add(0, None, None))));
+        let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), StoredResultLimits::default());
 
-        let Err(Unapplied::Ticket { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };
+        let Err(Unapplied::IdempotencyKey { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };
         assert!(slow.apply(&write(0, fitting.0, add(1, None, None))).is_ok());
-        assert!(slow.finish().ledger.receipts.iter().any(|receipt| receipt.ticket.lane == 0));
+        assert!(slow.finish().ledger.stored_results.iter().any(|stored| stored.idempotency_key.slot == 0));
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Poll {
     /// The state of the greatest ballot that is known. In `RoundPhase::Accept`, the proposed one.
     pub(super) newest: Versioned,
     /// Replicas that were not asked yet, the preferred ones first.
-    pub(super) unasked: Vec<NodeId>,
+    pub(super) untried: Vec<NodeId>,
     /// Replicas that were asked and have not responded.
     pub(super) waiting: SortedMap<NodeId, RequestId>,
     /// Replicas that have granted what was asked.
@@ -51,15 +51,15 @@ pub(super) enum RoundPhase {
 impl Poll {
     /// Prepares a poll of the replicas that can vote now.
     pub(super) fn new(around: ClusterView<'_>, partition: Partition, phase: RoundPhase, newest: Versioned) -> Self {
-        let mut unasked = around.rings.owners(partition);
-        unasked.retain(|node| around.alive.contains(node) && has_memory(around, *node));
-        around.sort_by_preference(&mut unasked);
+        let mut untried = around.rings.owners(partition);
+        untried.retain(|node| around.alive.contains(node) && has_memory(around, *node));
+        around.sort_by_preference(&mut untried);
 
         Self {
             phase,
             view: around.view,
             newest,
-            unasked,
+            untried,
             waiting: SortedMap::new(),
             granted: SortedMap::new(),
             acks: WriteAcks::default(),
@@ -70,8 +70,8 @@ impl Poll {
         }
     }
 
-    pub(super) fn has_asked(&self, ask: RequestId) -> bool {
-        self.waiting.values().any(|open| *open == ask)
+    pub(super) fn awaits(&self, request_id: RequestId) -> bool {
+        self.waiting.values().any(|open| *open == request_id)
     }
 
     pub(super) const fn next_deadline(&self) -> Instant {
@@ -79,7 +79,7 @@ impl Poll {
     }
 
     /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a majority needs.
-    pub(super) fn next_to_ask(&mut self, around: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
+    pub(super) fn next_replica(&mut self, around: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
         let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&around.me);
         let is_coming = |node: &NodeId| self.waiting.contains_key(node) || self.vouches(around, *node);
         let is_needed = |node: &NodeId| match self.phase {
@@ -88,7 +88,7 @@ impl Poll {
             RoundPhase::Peek => self.waiting.is_empty(),
             RoundPhase::Read => !is_first_own && self.tally.lacks(*node, is_coming),
         };
-        self.unasked.iter().position(is_needed).map(|at| self.unasked.remove(at))
+        self.untried.iter().position(is_needed).map(|at| self.untried.remove(at))
     }
 
     /// Counts a vote. An object that cannot be read makes it void.
@@ -118,9 +118,9 @@ impl Poll {
 
     /// Returns whether too few replicas are left for a majority.
     pub(super) fn is_lost(&self, around: ClusterView<'_>) -> bool {
-        let is_open = |node: &NodeId| self.waiting.contains_key(node) || self.unasked.contains(node);
+        let is_open = |node: &NodeId| self.waiting.contains_key(node) || self.untried.contains(node);
         let (possible, needed) = self.tally.reach(|node| is_open(node) || self.counts(around, *node));
-        possible < needed || self.waiting.is_empty() && self.unasked.is_empty()
+        possible < needed || self.waiting.is_empty() && self.untried.is_empty()
     }
 
     /// Returns how many replicas have granted what was asked, and how many must.
@@ -130,7 +130,7 @@ impl Poll {
 
     /// Returns how many replicas could be asked, and how many must grant.
     pub(super) fn reach_at_best(&self) -> (u8, u8) {
-        self.tally.reach(|node| self.unasked.contains(node))
+        self.tally.reach(|node| self.untried.contains(node))
     }
 
     /// Returns the position of the vote in the change feed of a replica, if that vote counts.
@@ -159,7 +159,7 @@ impl Poll {
         self.tally.check_invariants()?;
         ensure("a poll needs a majority in each layout", self.tally.needs_majorities())?;
 
-        let mut voters: Vec<_> = self.unasked.iter().chain(self.waiting.keys()).chain(self.granted.keys()).collect();
+        let mut voters: Vec<_> = self.untried.iter().chain(self.waiting.keys()).chain(self.granted.keys()).collect();
         voters.sort_unstable();
         ensure("a replica votes once in a poll", voters.is_sorted_by(|a, b| a < b))?;
         ensure("a poll keeps the newest state", self.granted.values().all(|vote| vote.accepted <= self.newest.ballot))
@@ -183,7 +183,7 @@ mod tests {
         }
         assert_eq!(broken(|proposer| only_poll(proposer).tally = half()), "a poll needs a majority in each layout");
         assert_eq!(
-            broken(|proposer| only_poll(proposer).unasked = (1..=3).map(NodeId).collect()),
+            broken(|proposer| only_poll(proposer).untried = (1..=3).map(NodeId).collect()),
             "a replica votes once in a poll"
         );
         assert_eq!(

@@ -29,9 +29,9 @@ pub(super) struct KeyQueue<T> {
     pub(super) batch: Vec<Waiter<T>>,
     /// No request expires before this.
     first_deadline: Option<Instant>,
-    pub(super) turn: QueueTurn,
+    pub(super) permit: RoundPermit,
     /// The principals in whose queues the key stands, in order of their ids.
-    lines: SmallVec<[PrincipalId; 2]>,
+    queues: SmallVec<[PrincipalId; 2]>,
     pub(super) poll: Option<Poll>,
     /// The end of the backoff after a failed round.
     pub(super) paused_until: Option<Instant>,
@@ -54,7 +54,7 @@ pub(super) struct KeyQueue<T> {
 
 /// Whether a queue may run a round, and the principal whose share that counts for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum QueueTurn {
+pub(super) enum RoundPermit {
     None,
     Awaited,
     Running(PrincipalId),
@@ -112,8 +112,8 @@ impl<T> KeyQueue<T> {
             waiting: VecDeque::new(),
             batch: Vec::new(),
             first_deadline: None,
-            turn: QueueTurn::None,
-            lines: SmallVec::new(),
+            permit: RoundPermit::None,
+            queues: SmallVec::new(),
             poll: None,
             paused_until: None,
             failures_count: 0,
@@ -165,9 +165,9 @@ impl<T> KeyQueue<T> {
 
     /// Returns the principal whose share the round counts for.
     pub(super) const fn payer(&self) -> PrincipalId {
-        match self.turn {
-            QueueTurn::Running(principal) => principal,
-            QueueTurn::Awaited | QueueTurn::None => PrincipalId(0),
+        match self.permit {
+            RoundPermit::Running(principal) => principal,
+            RoundPermit::Awaited | RoundPermit::None => PrincipalId(0),
         }
     }
 
@@ -195,28 +195,28 @@ impl<T> KeyQueue<T> {
     }
 
     /// Asks for a permit if requests wait for one. Must be called after each `push`.
-    pub(super) fn wait_for_turn(&mut self, shares: &mut ProposerShares) {
-        let known_count = match self.turn {
-            QueueTurn::None if self.paused_until.is_none() => 0,
-            QueueTurn::Awaited => (self.batch.len() + self.waiting.len()).saturating_sub(1),
-            QueueTurn::None | QueueTurn::Running(_) => return,
+    pub(super) fn wait_for_permit(&mut self, shares: &mut ProposerShares) {
+        let known_count = match self.permit {
+            RoundPermit::None if self.paused_until.is_none() => 0,
+            RoundPermit::Awaited => (self.batch.len() + self.waiting.len()).saturating_sub(1),
+            RoundPermit::None | RoundPermit::Running(_) => return,
         };
         for waiter in self.batch.iter().chain(&self.waiting).skip(known_count) {
-            self.turn = QueueTurn::Awaited;
-            if let Err(position) = self.lines.binary_search(&waiter.principal) {
-                self.lines.insert(position, waiter.principal);
-                shares.line_up(waiter.principal, self.place.clone());
+            self.permit = RoundPermit::Awaited;
+            if let Err(position) = self.queues.binary_search(&waiter.principal) {
+                self.queues.insert(position, waiter.principal);
+                shares.enqueue(waiter.principal, self.place.clone());
             }
         }
     }
 
     /// Takes the permit that the key has got in the queue of a principal. Returns `false`, and gives the permit back,
     /// if the key has had one from another queue meanwhile.
-    pub(super) fn take_turn(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
-        self.lines.retain(|line| *line != principal);
-        let is_awaited = self.turn == QueueTurn::Awaited;
+    pub(super) fn take_permit(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
+        self.queues.retain(|queue| *queue != principal);
+        let is_awaited = self.permit == RoundPermit::Awaited;
         if is_awaited {
-            self.turn = QueueTurn::Running(principal);
+            self.permit = RoundPermit::Running(principal);
         } else {
             shares.end_round(principal);
         }
@@ -224,15 +224,15 @@ impl<T> KeyQueue<T> {
     }
 
     /// Ends the round, and gives its permit back.
-    pub(super) fn end_turn(&mut self, shares: &mut ProposerShares) {
+    pub(super) fn release_permit(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
-        if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
+        if let RoundPermit::Running(principal) = std::mem::replace(&mut self.permit, RoundPermit::None) {
             shares.end_round(principal);
         }
     }
 
-    pub(super) fn awaits(&self, ask: RequestId) -> bool {
-        self.poll.as_ref().is_some_and(|poll| poll.has_asked(ask))
+    pub(super) fn awaits(&self, request_id: RequestId) -> bool {
+        self.poll.as_ref().is_some_and(|poll| poll.awaits(request_id))
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -241,7 +241,7 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.turn == QueueTurn::None && self.lines.is_empty() && self.batch.is_empty() && self.waiting.is_empty()
+        self.permit == RoundPermit::None && self.queues.is_empty() && self.batch.is_empty() && self.waiting.is_empty()
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
@@ -249,10 +249,10 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        let can_advance = match self.turn {
-            QueueTurn::Running(_) => self.poll.is_some(),
-            QueueTurn::Awaited => self.poll.is_none() && !self.lines.is_empty(),
-            QueueTurn::None => self.poll.is_none() && (self.paused_until.is_some() || !self.lines.is_empty()),
+        let can_advance = match self.permit {
+            RoundPermit::Running(_) => self.poll.is_some(),
+            RoundPermit::Awaited => self.poll.is_none() && !self.queues.is_empty(),
+            RoundPermit::None => self.poll.is_none() && (self.paused_until.is_some() || !self.queues.is_empty()),
         };
         ensure("a key has one round or waits for one", can_advance)?;
 
@@ -268,12 +268,12 @@ impl ProposerShares {
     /// Counts a request, unless its principal has no capacity for it.
     pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
         let own = self.principals.get(&principal).map_or(0, |share| share.bytes);
-        let has_room = admits(BYTES_MAX, self.bytes, own, bytes);
-        if has_room {
+        let has_capacity = admits(BYTES_MAX, self.bytes, own, bytes);
+        if has_capacity {
             self.bytes += bytes;
             self.principals.entry(principal).or_default().bytes += bytes;
         }
-        has_room
+        has_capacity
     }
 
     pub(super) fn release(&mut self, principal: PrincipalId, bytes: usize) {
@@ -283,7 +283,7 @@ impl ProposerShares {
 
     /// Puts a key at the end of a principal's queue. It counts until it gets a permit, because its requests may expire
     /// sooner.
-    fn line_up(&mut self, principal: PrincipalId, place: Place) {
+    fn enqueue(&mut self, principal: PrincipalId, place: Place) {
         let share = self.principals.entry(principal).or_default();
         share.ready.push_back(place);
         share.bytes += QUEUE_BYTES;
@@ -292,7 +292,7 @@ impl ProposerShares {
     }
 
     /// Returns a principal and a key that may begin a round now, and counts that round.
-    pub(super) fn next_turn(&mut self) -> Option<(PrincipalId, Place)> {
+    pub(super) fn next_permit(&mut self) -> Option<(PrincipalId, Place)> {
         if self.ready_count == 0 {
             return None;
         }
@@ -339,12 +339,12 @@ impl ProposerShares {
             for waiter in queue.batch.iter().chain(&queue.waiting) {
                 found.entry(waiter.principal).or_default().bytes += waiter.bytes;
             }
-            for principal in &queue.lines {
+            for principal in &queue.queues {
                 let share = found.entry(*principal).or_default();
                 share.bytes += QUEUE_BYTES;
                 share.ready.push_back(queue.place.clone());
             }
-            if let QueueTurn::Running(principal) = queue.turn {
+            if let RoundPermit::Running(principal) = queue.permit {
                 found.entry(principal).or_default().rounds_count += 1;
             }
         }
@@ -374,7 +374,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 
     use super::*;
     use crate::paxos::invariants::tests::{broken, only_queue};
@@ -382,7 +382,7 @@ mod tests {
     /// Returns the queue of a key for which these principals wait.
     fn queue_of(shares: &mut ProposerShares, keyspace: u64, principals: &[u64]) -> KeyQueue<()> {
         let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
-        let mut queue = KeyQueue::new(place, Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 });
+        let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 });
         for principal in principals {
             let (deadline, principal) = (Instant(0), PrincipalId(*principal));
             let (write, may_only_remove, was_proposed, outcome) = Default::default();
@@ -396,39 +396,39 @@ mod tests {
                 was_proposed,
                 outcome,
             });
-            queue.wait_for_turn(shares);
+            queue.wait_for_permit(shares);
         }
         queue
     }
 
     #[test]
-    fn a_key_does_not_wait_in_the_long_line_of_its_first_principal() {
+    fn a_key_does_not_wait_in_the_long_queue_of_its_first_principal() {
         let mut shares = ProposerShares::default();
         (0..1_000).for_each(|_| _ = queue_of(&mut shares, 0, &[1]));
         let mut shared = queue_of(&mut shares, 7, &[1, 1, 2]);
-        let (principal, place) = std::iter::from_fn(|| shares.next_turn()).nth(1).unwrap();
+        let (principal, place) = std::iter::from_fn(|| shares.next_permit()).nth(1).unwrap();
         assert_eq!((principal, place.keyspace), (PrincipalId(2), KeyspaceId(7)));
-        assert!(shared.take_turn(principal, &mut shares));
+        assert!(shared.take_permit(principal, &mut shares));
     }
 
     #[test]
-    fn keys_whose_requests_have_expired_count_until_their_turn() {
+    fn keys_whose_requests_have_expired_count_until_they_are_dequeued() {
         let mut shares = ProposerShares::default();
         (0..BYTES_MAX / QUEUE_BYTES).for_each(|_| _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1)));
         assert_eq!([1, 2].map(|principal| shares.admit(PrincipalId(principal), 1)), [false, true]);
-        shares.next_turn().unwrap();
+        shares.next_permit().unwrap();
         assert!(shares.admit(PrincipalId(1), 1));
     }
 
     #[test]
-    fn a_principal_with_long_values_gets_few_rounds_and_others_get_theirs() {
+    fn a_principal_with_large_values_gets_few_rounds_and_others_get_theirs() {
         let mut shares = ProposerShares::default();
         let wait = |shares: &mut ProposerShares, principal| _ = queue_of(shares, principal, &[principal]);
         (0..100).for_each(|_| [1, 2].into_iter().for_each(|principal| wait(&mut shares, principal)));
         assert!(shares.note_value(PrincipalId(1), VERSIONED_BYTES_MAX) && shares.note_value(PrincipalId(2), 100));
 
-        let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|(_, place)| place.keyspace.0).collect();
-        assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
+        let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();
+        assert_eq!([1, 2].map(|principal| order.iter().filter(|of| **of == principal).count()), [8, 100]);
         assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
     }
 

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Ballot, Epoch, Ticket, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Epoch, IdempotencyKey, VoteRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PrincipalId, ViewId};
-use shoal_protocol::object::{Receipt, Versioned};
+use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
@@ -24,8 +24,8 @@ use super::lease_ages::LeaseAges;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
-use super::{Moment, Proposer, ProposerEffect, VoteQuestion};
-use crate::coordinator::{MissedWrite, VIEW_RETRY};
+use super::{Moment, OutgoingVoteRequest, Proposer, ProposerEffect};
+use crate::coordinator::{PendingHandoff, VIEW_RETRY};
 
 /// What the proposer keeps of keys between their rounds.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ impl Remembered {
     }
 
     fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
-        let askers = queue.batch.iter().map(|waiter| waiter.principal);
-        self.leases.has_ended(now, &queue.place, state, askers)
+        let requesters = queue.batch.iter().map(|waiter| waiter.principal);
+        self.leases.has_ended(now, &queue.place, state, requesters)
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
@@ -54,17 +54,17 @@ impl Remembered {
 impl<T> Proposer<T> {
     /// Begins a round, because the queue has got its permit in the queue of a principal.
     pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, principal: PrincipalId) {
-        if !queue.take_turn(principal, &mut self.shares) {
+        if !queue.take_permit(principal, &mut self.shares) {
             return;
         }
         queue.begin_batch();
 
         if queue.batch.is_empty() {
-            queue.end_turn(&mut self.shares);
+            queue.release_permit(&mut self.shares);
         } else if !queue.has_writes() {
             self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
         } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place) {
-            if view == at.around.view && has_room(state.ballot) {
+            if view == at.around.view && has_ballots_left(state.ballot) {
                 self.propose(at, queue, state.ballot, state);
             } else {
                 self.prepare(at, queue, state);
@@ -96,7 +96,7 @@ impl<T> Proposer<T> {
             }
             poll.count(from, *voted);
         } else if response == PeerResponse::Refused(Refusal::UnknownView) {
-            at.out.push(ProposerEffect::Exchange { with: from });
+            at.out.push(ProposerEffect::ExchangeMetadata { with: from });
         } else if let PeerResponse::Refused(Refusal::Request(gone @ RequestError::KeyspaceGone { .. })) = response {
             return self.fail(at, queue, &gone);
         } else {
@@ -111,11 +111,11 @@ impl<T> Proposer<T> {
         queue.paused_until.take_if(|until| *until <= now);
 
         let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
-        if poll.unasked.is_empty() {
+        if poll.untried.is_empty() {
             return self.retry(at, queue, Duration::ZERO);
         }
         poll.wake = now + poll_patience(queue.failures_count);
-        self.ask(at, queue, true);
+        self.send_request(at, queue, true);
     }
 
     fn begin_poll(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, phase: RoundPhase, newest: Versioned) {
@@ -125,9 +125,9 @@ impl<T> Proposer<T> {
             return self.fail(at, queue, &RequestError::Unavailable { replied, needed });
         }
 
-        let asks_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);
+        let sends_to_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);
         poll.wake = poll.began
-            + if asks_all {
+            + if sends_to_all {
                 poll_patience(queue.failures_count)
             } else {
                 HEDGE_AFTER + at.around.farthest().round_trip()
@@ -143,7 +143,7 @@ impl<T> Proposer<T> {
             return self.won(at, queue, poll);
         }
 
-        self.ask(at, queue, false);
+        self.send_request(at, queue, false);
         let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(around)) else { return };
         let (replied, needed) = poll.reach(around);
         if poll.phase == RoundPhase::Read && replied >= needed {
@@ -169,7 +169,7 @@ impl<T> Proposer<T> {
             }
             RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
             RoundPhase::Accept => {
-                self.note_missed(at, queue, &poll);
+                self.note_pending_handoffs(at, queue, &poll);
                 self.finish(at, queue, &poll.newest);
                 self.keep_epoch(principal, &queue.place, poll);
             }
@@ -185,11 +185,15 @@ impl<T> Proposer<T> {
         }
         // If the values are larger than expected, the key waits for another permit.
         let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
-        if queue.has_writes() && may_go_on { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
+        if queue.has_writes() && may_go_on {
+            self.prepare(at, queue, newest)
+        } else {
+            queue.release_permit(&mut self.shares)
+        }
     }
 
     fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
-        self.figures.prepares += 1;
+        self.metrics.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
         queue.promised = match queue.promised.max(newest.ballot.epoch()) {
             Epoch(0) => Epoch::first(at.around.now.wall),
@@ -213,9 +217,9 @@ impl<T> Proposer<T> {
             let apply = if waiter.may_only_remove { Draft::apply_removal } else { Draft::apply };
             match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
                 Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, RequestError::DiskFull),
-                Some(Err(Unapplied::Ticket { fitting: stamp })) => {
-                    let ticket = Ticket { lane: self.rng.next_u64(), stamp };
-                    self.give_up(at, waiter, RequestError::TicketRefused { ticket });
+                Some(Err(Unapplied::IdempotencyKey { fitting: stamp })) => {
+                    let idempotency_key = IdempotencyKey { slot: self.rng.next_u64(), stamp };
+                    self.give_up(at, waiter, RequestError::IdempotencyKeyRefused { idempotency_key });
                 }
                 Some(Ok(outcome)) => {
                     (waiter.outcome, waiter.was_proposed) = (Some(outcome), true);
@@ -232,26 +236,26 @@ impl<T> Proposer<T> {
         self.begin_poll(at, queue, RoundPhase::Accept, state);
     }
 
-    fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
+    fn send_request(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
         let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
         let principal = *sponsor;
 
-        let mut question = None;
-        while let Some(to) = poll.next_to_ask(at.around, is_hedge) {
-            let ask: &VoteAsk = question.get_or_insert_with(|| match poll.phase {
-                RoundPhase::Peek | RoundPhase::Read => VoteAsk::Read { have: poll.newest.ballot },
-                RoundPhase::Prepare(epoch) => VoteAsk::Prepare { epoch, have: poll.newest.ballot },
-                RoundPhase::Accept => VoteAsk::Accept { object: poll.newest.object().encode() },
+        let mut request = None;
+        while let Some(to) = poll.next_replica(at.around, is_hedge) {
+            let request: &VoteRequest = request.get_or_insert_with(|| match poll.phase {
+                RoundPhase::Peek | RoundPhase::Read => VoteRequest::Read { have: poll.newest.ballot },
+                RoundPhase::Prepare(epoch) => VoteRequest::Prepare { epoch, have: poll.newest.ballot },
+                RoundPhase::Accept => VoteRequest::Accept { object: poll.newest.object().encode() },
             });
-            let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
+            let request = ReplicaRequest::Vote { place: place.clone(), request: request.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
             let voter = VoterShare { to, principal };
-            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
-                poll.waiting.insert(to, ask);
-                at.out.push(ProposerEffect::Ask(VoteQuestion {
+            if let Some((request_id, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
+                poll.waiting.insert(to, request_id);
+                at.out.push(ProposerEffect::Request(OutgoingVoteRequest {
                     to,
-                    ask,
+                    request_id,
                     deadline,
                     partition: *partition,
                     principal,
@@ -268,12 +272,12 @@ impl<T> Proposer<T> {
             let current =
                 || PeerResponse::Current { object: shown.get_or_insert_with(|| state.shown().encode()).clone() };
             let response = waiter.outcome.map_or_else(current, PeerResponse::Decided);
-            self.answer(at, waiter, response);
+            self.respond(at, waiter, response);
         }
 
-        self.figures.rounds += 1;
+        self.metrics.rounds += 1;
         (queue.failures_count, queue.failed_sponsor) = (0, None);
-        queue.end_turn(&mut self.shares);
+        queue.release_permit(&mut self.shares);
     }
 
     fn keep_epoch(&mut self, owner: PrincipalId, place: &Place, poll: Poll) {
@@ -287,20 +291,20 @@ impl<T> Proposer<T> {
             + place.collection.len()
             + place.key.len()
             + value_bytes(&state)
-            + state.ledger.receipts.capacity() * size_of::<Receipt>();
+            + state.ledger.stored_results.capacity() * size_of::<StoredResult>();
         self.remembered.epochs.insert(owner, Place { collection, key, ..*place }, (poll.view, state), bytes);
     }
 
     /// Notes for handoff the replicas that do not accept the state.
-    fn note_missed(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
+    fn note_pending_handoffs(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
         let (around, partition) = (at.around, queue.partition);
         let owners = || around.rings.each_owner(partition).map(|node| (node, poll.lsn_at(around, node)));
         let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
 
         for (target, _) in owners().filter(|(_, lsn)| lsn.is_none()) {
-            let missed =
-                self.votes.keep(poll.waiting.get(&target).copied(), MissedWrite { target, partition, by, lsn });
-            at.out.extend(missed.map(ProposerEffect::MissedWrite));
+            let handoff =
+                self.votes.keep(poll.waiting.get(&target).copied(), PendingHandoff { target, partition, by, lsn });
+            at.out.extend(handoff.map(ProposerEffect::PendingHandoff));
         }
     }
 
@@ -311,12 +315,12 @@ impl<T> Proposer<T> {
         let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
         let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
 
-        self.figures.retries += 1;
+        self.metrics.retries += 1;
         queue.failures_count += 1;
         queue.failed_sponsor = Some(queue.sponsor);
         queue.reach = poll.reach(at.around);
         queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
-        queue.end_turn(&mut self.shares);
+        queue.release_permit(&mut self.shares);
     }
 
     /// Ends the writes of the sponsor, because replicas may have refused only that principal. Without writes, ends the batch.
@@ -328,7 +332,7 @@ impl<T> Proposer<T> {
             self.give_up(at, waiter, RequestError::DiskFull);
         }
         queue.failed_sponsor = writer;
-        queue.end_turn(&mut self.shares);
+        queue.release_permit(&mut self.shares);
     }
 
     /// Ends the batch without outcomes.
@@ -336,7 +340,7 @@ impl<T> Proposer<T> {
         for waiter in std::mem::take(&mut queue.batch) {
             self.give_up(at, waiter, why.clone());
         }
-        queue.end_turn(&mut self.shares);
+        queue.release_permit(&mut self.shares);
     }
 }
 
@@ -345,7 +349,7 @@ fn value_bytes(state: &Versioned) -> usize {
 }
 
 /// Returns whether the epoch of `ballot` has ballots left for a whole batch and the end of a lease.
-const fn has_room(ballot: Ballot) -> bool {
+const fn has_ballots_left(ballot: Ballot) -> bool {
     ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 2 < Ballot::PER_EPOCH
 }
 

@@ -8,7 +8,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
 use super::anti_entropy::exchange::Tag;
-use super::anti_entropy::merkle_diff::{DescentQuestion, ExchangeSide};
+use super::anti_entropy::merkle_diff::{DiffRequestKind, ExchangeSide};
 
 /// Requests without a response yet.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct RepairCall {
 #[derive(Debug)]
 pub(super) enum CallPurpose {
     /// A request of an exchange, to one of its two sides.
-    Compare { with: ExchangeId, side: ExchangeSide, tag: Tag },
+    Exchange { with: ExchangeId, side: ExchangeSide, tag: Tag },
     /// A page of a stream, which is being written to the rows.
     Ingest { with: ExchangeId, partition: Partition },
     /// Another replica's object for a damaged row.
@@ -41,7 +41,7 @@ pub(super) enum CallPurpose {
 impl CallPurpose {
     /// Returns whether the other side flushes its memtables before it responds.
     pub(super) const fn waits_for_flush(&self) -> bool {
-        matches!(self, Self::Compare { tag: Tag::Roots | Tag::Descent(_, DescentQuestion::Size), .. })
+        matches!(self, Self::Exchange { tag: Tag::Roots | Tag::MerkleDiff(_, DiffRequestKind::Size), .. })
     }
 }
 
@@ -60,7 +60,7 @@ impl RepairCalls {
     /// Returns the number of peers whose exchange may wait a minute or more for a flush.
     pub(super) fn long_waits_count(&self) -> usize {
         let peer = |call: &RepairCall| {
-            let CallPurpose::Compare { with, .. } = call.purpose else { return None };
+            let CallPurpose::Exchange { with, .. } = call.purpose else { return None };
             (call.deadline.since(call.began) >= LONG_WAIT).then_some(with.peer)
         };
         self.open.values().filter_map(peer).collect::<BTreeSet<_>>().len()
@@ -74,7 +74,7 @@ impl RepairCalls {
         id
     }
 
-    pub(super) fn answer(&mut self, id: RequestId) -> Option<RepairCall> {
+    pub(super) fn finish(&mut self, id: RequestId) -> Option<RepairCall> {
         let call = self.open.remove(&id)?;
         self.by_deadline.remove(&(call.deadline, id));
         Some(call)
@@ -82,12 +82,12 @@ impl RepairCalls {
 
     pub(super) fn expired(&mut self, now: Instant) -> Option<RepairCall> {
         let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;
-        self.answer(id)
+        self.finish(id)
     }
 
     pub(super) fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
         let ids: Vec<RequestId> = self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
-        ids.into_iter().filter_map(|id| self.answer(id)).collect()
+        ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 }
 

@@ -15,7 +15,7 @@ impl Repair {
     /// Handles the report on a partition that the scrub has read.
     pub(super) fn verified(&mut self, partition: Partition, report: VerifyReport, out: &mut Vec<RepairEffect>) {
         if report.has_lost_rows() {
-            self.compare_anew(partition, out);
+            self.restart_anti_entropy(partition, out);
         }
         self.scrub.verified(partition, report.census);
         // The partition can have been given away during its verification.
@@ -44,7 +44,7 @@ impl Repair {
     /// Runs anti-entropy on a whole partition with every other holder, because acknowledged writes may be among the
     /// rows that have disappeared. The roots of earlier exchanges are dropped: with them, only recent changes would be
     /// compared.
-    fn compare_anew(&mut self, partition: Partition, out: &mut Vec<RepairEffect>) {
+    fn restart_anti_entropy(&mut self, partition: Partition, out: &mut Vec<RepairEffect>) {
         let Some(holding) = self.held.get(&partition) else { return };
         out.push(RepairEffect::Refill([partition].into()));
         for node in &holding.others {
@@ -59,20 +59,20 @@ impl Repair {
     /// Performs the next step of restoring a row.
     pub(super) fn heal(&mut self, step: HealStep, out: &mut Vec<RepairEffect>) {
         match step {
-            HealStep::Ask { to, key } => {
+            HealStep::Request { to, key } => {
                 let request =
                     PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
-                self.ask(to, CallPurpose::Fetch(key), request, out);
+                self.send_request(to, CallPurpose::Fetch(key), request, out);
             }
             HealStep::Write { key, object } => {
                 let deadline = self.now + CALL_MAX;
-                let ask = self.calls.begin(RepairCall {
+                let request_id = self.calls.begin(RepairCall {
                     to: self.me,
                     began: self.now,
                     deadline,
                     purpose: CallPurpose::Heal(key.clone()),
                 });
-                out.push(RepairEffect::Heal { ask, key, object });
+                out.push(RepairEffect::Heal { request_id, key, object });
             }
         }
     }

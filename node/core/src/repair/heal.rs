@@ -28,8 +28,8 @@ pub(super) struct Heals {
 struct HealJob {
     /// Whether the partition's refill count is durable.
     is_counted: bool,
-    answers: BTreeMap<NodeId, Object>,
-    asked: BTreeSet<NodeId>,
+    responses: BTreeMap<NodeId, Object>,
+    requested: BTreeSet<NodeId>,
     /// Nodes that were asked and cannot provide the object.
     refused: BTreeSet<NodeId>,
     /// Whether the merged object is being written.
@@ -51,7 +51,7 @@ pub struct Holding {
 /// The next step of a job.
 #[derive(Debug)]
 pub(super) enum HealStep {
-    Ask { to: NodeId, key: RowKey },
+    Request { to: NodeId, key: RowKey },
     Write { key: RowKey, object: Box<Object> },
 }
 
@@ -85,8 +85,8 @@ impl Heals {
     /// Drops the responses so far, and the requests that are open.
     pub(super) fn restart(&mut self) {
         for job in self.jobs.values_mut() {
-            job.answers.clear();
-            job.asked.clear();
+            job.responses.clear();
+            job.requested.clear();
         }
     }
 
@@ -100,10 +100,10 @@ impl Heals {
         let open = self.jobs.iter_mut().filter(|(_, job)| job.is_counted && !job.is_writing && job.not_before <= now);
         for (key, job) in open.take(OPEN_MAX) {
             let Some(holding) = held.get(&key.partition()) else { continue };
-            if holding.heal_count > 0 && job.answers.len() >= holding.heal_count {
+            if holding.heal_count > 0 && job.responses.len() >= holding.heal_count {
                 let mut object = Object::default();
-                for answer in job.answers.values() {
-                    object.merge_into(answer);
+                for response in job.responses.values() {
+                    object.merge_into(response);
                 }
                 job.is_writing = true;
                 return Some(HealStep::Write { key: key.clone(), object: Box::new(object) });
@@ -112,14 +112,14 @@ impl Heals {
             let candidates = holding
                 .others
                 .iter()
-                .filter(|node| is_alive(**node) && !job.asked.contains(node) && !job.refused.contains(node));
-            let candidates = candidates.filter(|node| !job.answers.contains_key(node)).copied();
+                .filter(|node| is_alive(**node) && !job.requested.contains(node) && !job.refused.contains(node));
+            let candidates = candidates.filter(|node| !job.responses.contains_key(node)).copied();
             if let Some(to) = candidates.min() {
-                job.asked.insert(to);
-                return Some(HealStep::Ask { to, key: key.clone() });
+                job.requested.insert(to);
+                return Some(HealStep::Request { to, key: key.clone() });
             }
 
-            if job.asked.is_empty() {
+            if job.requested.is_empty() {
                 // Nodes that refused or were away may have the object later.
                 job.refused.clear();
                 job.not_before = now + RETRY;
@@ -134,11 +134,11 @@ impl Heals {
     }
 
     /// Handles a node's response; `None` if the node cannot provide the object.
-    pub(super) fn answered(&mut self, from: NodeId, key: &RowKey, object: Option<Object>) {
+    pub(super) fn on_response(&mut self, from: NodeId, key: &RowKey, object: Option<Object>) {
         let Some(job) = self.jobs.get_mut(key) else { return };
-        job.asked.remove(&from);
+        job.requested.remove(&from);
         match object {
-            Some(object) => drop(job.answers.insert(from, object)),
+            Some(object) => drop(job.responses.insert(from, object)),
             None => drop(job.refused.insert(from)),
         }
     }
@@ -170,11 +170,11 @@ const RETRY: Duration = Duration::from_secs(5);
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 
     use super::*;
 
-    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
 
     fn key(name: &'static str) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: name.into() };
@@ -197,19 +197,19 @@ mod tests {
         assert!(heals.next(now, &held(), |_| true).is_none(), "not counted");
 
         heals.counted();
-        let mut asked = Vec::new();
-        while let Some(HealStep::Ask { to, .. }) = heals.next(now, &held(), |_| true) {
-            asked.push(to);
+        let mut requested = Vec::new();
+        while let Some(HealStep::Request { to, .. }) = heals.next(now, &held(), |_| true) {
+            requested.push(to);
         }
-        assert_eq!(asked, [NodeId(2), NodeId(3)]);
+        assert_eq!(requested, [NodeId(2), NodeId(3)]);
 
-        heals.answered(NodeId(2), &key("a"), Some(Object::default()));
-        heals.answered(NodeId(3), &key("a"), None);
+        heals.on_response(NodeId(2), &key("a"), Some(Object::default()));
+        heals.on_response(NodeId(3), &key("a"), None);
         assert!(heals.next(now, &held(), |_| true).is_none(), "one is not enough");
 
         let later = heals.next_at(now).unwrap();
-        assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Ask { to: NodeId(3), .. })));
-        heals.answered(NodeId(3), &key("a"), Some(Object::default()));
+        assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Request { to: NodeId(3), .. })));
+        heals.on_response(NodeId(3), &key("a"), Some(Object::default()));
         assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Write { .. })));
         heals.written(&key("a"), true);
         assert_eq!(heals.counts(), (1, 1));

@@ -30,17 +30,17 @@ use shoal_storage::{FeedPage, FeedRow, data_partition};
 
 use self::delivery::{Delivery, OutgoingRow};
 use self::effect::{
-    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
 };
 use self::hints::{HeldHints, Hints};
 use self::pace::Pace;
-use self::pending::{FeedProgress, FeedStretch, MissedWrites};
+use self::pending::{FeedProgress, FeedStretch, PendingHandoffs};
 use super::rate_limit::{Moved, RateLimit};
 
 /// The hints and pending handoffs of this node, and the jobs that deliver them.
 #[derive(Debug)]
 pub struct Handoff {
-    missed_writes: MissedWrites,
+    pending_handoffs: PendingHandoffs,
     hints: Hints,
     limits: HandoffLimits,
     budget: RateLimit,
@@ -58,7 +58,7 @@ pub struct Handoff {
     hands_on: bool,
     next_id: u64,
     wake: Option<Instant>,
-    figures: HandoffFigures,
+    metrics: HandoffMetrics,
 }
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Handoff {
     #[must_use]
     pub fn new(limits: HandoffLimits) -> Self {
         Self {
-            missed_writes: MissedWrites::default(),
+            pending_handoffs: PendingHandoffs::default(),
             hints: Hints::new(limits),
             limits,
             budget: RateLimit::new(limits.bytes_per_s as u64, u64::MAX),
@@ -110,21 +110,21 @@ impl Handoff {
             hands_on: false,
             next_id: 0,
             wake: None,
-            figures: HandoffFigures::default(),
+            metrics: HandoffMetrics::default(),
         }
     }
 
     /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
     /// feed.
-    pub fn note_missed_write(&mut self, now: Instant, target: NodeId, partition: Partition, after: Lsn) {
-        self.missed_writes.note_missed_write(target, partition, after);
+    pub fn note_pending_handoff(&mut self, now: Instant, target: NodeId, partition: Partition, after: Lsn) {
+        self.pending_handoffs.note_pending_handoff(target, partition, after);
         self.wake_for(now, target);
     }
 
     /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull it, so they need no
     /// handoff.
-    pub fn retain_missed_writes(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
-        self.missed_writes.keep(is_needed);
+    pub fn retain_pending_handoffs(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+        self.pending_handoffs.keep(is_needed);
     }
 
     /// Notes the bytes of a delta that was admitted as a hint. `key` is a digest of the hint's place.
@@ -144,7 +144,7 @@ impl Handoff {
         if fits {
             self.wake_for(now, to.0);
         } else {
-            self.figures.hints_refused += 1;
+            self.metrics.hints_refused += 1;
         }
         fits
     }
@@ -186,8 +186,8 @@ impl Handoff {
 
     /// Returns the nodes that may have missed changes.
     #[must_use]
-    pub fn missed_write_targets(&self) -> Vec<NodeId> {
-        self.missed_writes.targets()
+    pub fn pending_handoff_targets(&self) -> Vec<NodeId> {
+        self.pending_handoffs.targets()
     }
 
     /// Whether no hints are left, neither waiting nor being delivered.
@@ -197,14 +197,14 @@ impl Handoff {
     }
 
     #[must_use]
-    pub fn figures(&self, now: Instant) -> HandoffFigures {
+    pub fn metrics(&self, now: Instant) -> HandoffMetrics {
         let (count, oldest) = self.pending_hints();
-        HandoffFigures {
+        HandoffMetrics {
             hints_pending: count,
             hints_bytes: self.hints.bytes(),
             hints_oldest_s: oldest.map_or(0, |oldest| now.since(oldest).as_secs()),
-            missed_writes: self.missed_writes.len() as u64,
-            ..self.figures
+            pending_handoffs: self.pending_handoffs.len() as u64,
+            ..self.metrics
         }
     }
 
@@ -274,13 +274,13 @@ impl Handoff {
         let to = job.target;
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
             to,
-            hold_for: None,
+            hint_for: None,
             row: HandoffRow { place: change.key.place(), delta: change.object },
         });
         job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
         if is_lost {
-            self.figures.missed_writes_lost += 1;
+            self.metrics.pending_handoffs_lost += 1;
             out.push(HandoffEffect::Lost { peer: job.target, partition: job.partition });
         }
         self.give(now, id, out);
@@ -293,17 +293,17 @@ impl Handoff {
         *next = page.next;
 
         let target = job.target;
-        let HintsPage { receivers, hold_for, .. } = page;
+        let HintsPage { receivers, hint_for, .. } = page;
         let is_nobodys = receivers.is_empty() && !page.rows.is_empty();
         let outgoing = page.rows.into_iter().filter(can_be_sent).flat_map(|row| {
-            let outgoing = move |to: &NodeId| OutgoingRow { to: *to, hold_for, row: row.clone() };
+            let outgoing = move |to: &NodeId| OutgoingRow { to: *to, hint_for, row: row.clone() };
             receivers.iter().map(outgoing).collect::<Vec<_>>()
         });
         job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
 
         if page.is_damaged {
-            self.figures.missed_writes_lost += 1;
+            self.metrics.pending_handoffs_lost += 1;
             out.push(HandoffEffect::Lost { peer: target, partition: data_partition(job.partition) });
         }
         if is_nobodys {
@@ -324,7 +324,7 @@ impl Handoff {
         if outcome == DeliveryOutcome::Taken {
             // Only syncs are measured. A refusal comes at once, and would make the target look faster than it
             // is.
-            self.paces.entry(job.target).or_default().answered(now.since(sent_at));
+            self.paces.entry(job.target).or_default().on_response(now.since(sent_at));
         }
 
         match outcome {
@@ -333,8 +333,8 @@ impl Handoff {
                 self.plan(now);
             }
             DeliveryOutcome::Taken | DeliveryOutcome::Void => {
-                self.figures.keys += u64::from(outcome == DeliveryOutcome::Taken);
-                self.figures.bytes += if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
+                self.metrics.keys += u64::from(outcome == DeliveryOutcome::Taken);
+                self.metrics.bytes += if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
                 self.give(now, job_id, out);
             }
         }
@@ -359,7 +359,7 @@ impl Handoff {
         let id = JobId(self.fresh());
         let prefers_hints = self.hints_next.remove(&target) && self.hints.first(target).is_some();
         let reads_feed = self.reachable.contains(&target) && !prefers_hints;
-        if let Some((partition, from)) = if reads_feed { self.missed_writes.begin(target) } else { None } {
+        if let Some((partition, from)) = if reads_feed { self.pending_handoffs.begin(target) } else { None } {
             self.hints_next.insert(target);
             let source = JobSource::Feed(FeedStretch::after(from));
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
@@ -389,9 +389,9 @@ impl Handoff {
             self.budget.spend(Moved { bytes: bytes as u64, objects: 1 });
             self.next_id += 1;
             let id = DeliveryId(self.next_id);
-            if let Some(OutgoingRow { to, hold_for, row }) = delivery.send(now, id) {
+            if let Some(OutgoingRow { to, hint_for, row }) = delivery.send(now, id) {
                 job.since = now;
-                out.push(HandoffEffect::Give { id, to, hold_for, row });
+                out.push(HandoffEffect::Give { id, to, hint_for, row });
             }
         }
 
@@ -407,12 +407,12 @@ impl Handoff {
         let partition = job.partition;
         match &mut job.source {
             JobSource::Feed(stretch) => {
-                let progress = self.missed_writes.advance((target, partition), *stretch);
+                let progress = self.pending_handoffs.advance((target, partition), *stretch);
                 if progress == FeedProgress::GivenUp {
                     out.push(HandoffEffect::Lost { peer: target, partition });
                 }
                 let goes_on = progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
-                let next = if goes_on { self.missed_writes.begin(target) } else { None };
+                let next = if goes_on { self.pending_handoffs.begin(target) } else { None };
                 if let Some((partition, after)) = next {
                     (job.partition, *stretch, job.stage) = (partition, FeedStretch::after(after), JobStage::Reading);
                     out.push(HandoffEffect::ReadFeed { job: id, partition, after });
@@ -444,10 +444,11 @@ impl Handoff {
     /// Returns the reachable targets for which there is something to deliver and no job.
     fn startable(&self) -> BTreeSet<NodeId> {
         let is_busy = |target: &NodeId| self.jobs.values().any(|job| job.target == *target);
-        let missed_writes = self.missed_writes.targets().into_iter().filter(|target| self.reachable.contains(target));
+        let pending_handoffs =
+            self.pending_handoffs.targets().into_iter().filter(|target| self.reachable.contains(target));
         let can_have = |target: &NodeId| self.hands_on || self.reachable.contains(target);
         let hints = self.hints.targets().into_iter().filter(can_have);
-        let all: BTreeSet<NodeId> = missed_writes.chain(hints).collect();
+        let all: BTreeSet<NodeId> = pending_handoffs.chain(hints).collect();
         all.into_iter().filter(|target| !self.rest.contains_key(target) && !is_busy(target)).collect()
     }
 
@@ -513,7 +514,7 @@ fn can_be_sent(row: &HandoffRow) -> bool {
 #[cfg(test)]
 mod tests {
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_storage::RowKey;
 
     use super::*;
@@ -531,7 +532,7 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
         let (target, heir) = (NodeId(5), NodeId(8));
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
         assert!(handoff.admit(now, (target, partition), None, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
@@ -542,15 +543,15 @@ mod tests {
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         // A hint that does not fit into a frame is passed over.
-        let too_long = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
-        let rows = vec![too_long, HandoffRow { place, delta: Bytes::new() }];
+        let too_large = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
+        let rows = vec![too_large, HandoffRow { place, delta: Bytes::new() }];
         let receivers = vec![heir];
-        let hold_for = Some(target);
-        let page = HintsPage { rows, receivers, hold_for, next: None, is_damaged: false, at: Lsn(9) };
+        let hint_for = Some(target);
+        let page = HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };
         let mut effects = Vec::new();
         handoff.hints_read(now, job, page, &mut effects);
-        let [HandoffEffect::Give { id, to, hold_for, .. }] = effects[..] else { panic!("{effects:?}") };
-        assert_eq!((to, hold_for, handoff.has_no_hints()), (heir, Some(target), false));
+        let [HandoffEffect::Give { id, to, hint_for, .. }] = effects[..] else { panic!("{effects:?}") };
+        assert_eq!((to, hint_for, handoff.has_no_hints()), (heir, Some(target), false));
 
         let mut effects = Vec::new();
         handoff.given(now, id, DeliveryOutcome::Taken, &mut effects);
@@ -560,13 +561,14 @@ mod tests {
     }
 
     #[test]
-    fn missed_writes_that_keep_coming_do_not_hold_up_hints() {
+    fn pending_handoffs_that_keep_coming_do_not_hold_up_hints() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) = (NodeId(5), |index| Partition { class: Class { n: 3, r: 0, w: 0 }, index });
+        let (target, partition) =
+            (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
         handoff.reach(now, BTreeSet::from([target]));
         assert!(handoff.admit(now, (target, partition(0)), None, 100));
-        (1..9).for_each(|index| handoff.note_missed_write(now, target, partition(index), Lsn(0)));
+        (1..9).for_each(|index| handoff.note_pending_handoff(now, target, partition(index), Lsn(0)));
 
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
         let page = FeedPage {
@@ -582,18 +584,19 @@ mod tests {
     }
 
     #[test]
-    fn hints_get_their_turn_at_once_beside_new_hints_and_a_feed_that_never_ends() {
+    fn hints_are_served_at_once_beside_new_hints_and_a_feed_that_never_ends() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let (target, partition) = (NodeId(5), |index| Partition { class: Class { n: 3, r: 0, w: 0 }, index });
+        let (target, partition) =
+            (NodeId(5), |index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index });
         handoff.reach(now, BTreeSet::from([target]));
         (0..4).for_each(|index| assert!(handoff.admit(now, (target, partition(index)), None, 100)));
-        handoff.note_missed_write(now, target, partition(0), Lsn(0));
+        handoff.note_pending_handoff(now, target, partition(0), Lsn(0));
 
         let (mut effects, mut delivered) = (later(&mut handoff, &mut now), Vec::new());
         for _ in 0..12 {
             assert!(handoff.admit(now, (target, partition(0)), None, 100));
-            handoff.note_missed_write(now, target, partition(0), Lsn(0));
+            handoff.note_pending_handoff(now, target, partition(0), Lsn(0));
             match effects.pop() {
                 Some(HandoffEffect::ReadFeed { job, .. }) => {
                     let (changes, damaged, end) = (Vec::new(), Vec::new(), Lsn(1));
@@ -612,12 +615,12 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_is_too_long_to_be_sent_holds_up_no_other_missed_write() {
+    fn an_object_that_is_too_large_to_be_sent_holds_up_no_other_pending_handoff() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([NodeId(5)]));
-        handoff.note_missed_write(now, NodeId(5), partition, Lsn(0));
+        handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
 
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
@@ -637,9 +640,9 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let mut now = Instant(1_000_000);
         let target = NodeId(5);
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([target]));
-        handoff.note_missed_write(now, target, partition, Lsn(0));
+        handoff.note_pending_handoff(now, target, partition, Lsn(0));
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadFeed { job, .. }] = effects[..] else { panic!("{effects:?}") };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
@@ -652,7 +655,7 @@ mod tests {
         let before = handoff.paces[&target].window();
         handoff.given(now, id, DeliveryOutcome::Failed, &mut Vec::new());
         let pace = handoff.paces.get_mut(&target).unwrap();
-        (0..100).for_each(|_| pace.answered(Duration::from_millis(3)));
+        (0..100).for_each(|_| pace.on_response(Duration::from_millis(3)));
         assert!(pace.window() > before, "{pace:?}");
     }
 }

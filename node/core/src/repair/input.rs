@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use shoal_protocol::id::{Class, KeyspaceId, NodeId, Partition, RequestId};
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass, RequestId};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::{Day, Instant};
@@ -40,7 +40,7 @@ impl Default for RepairConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeldData {
     pub partitions: BTreeMap<Partition, Holding>,
-    pub keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
+    pub keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
 }
 
 #[derive(Debug)]
@@ -63,17 +63,17 @@ pub enum RepairInput {
     /// soon.
     Lost { peer: NodeId, partitions: BTreeSet<Partition> },
     /// Run anti-entropy on these partitions with each peer soon.
-    Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
+    AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
     /// End the running exchanges and restorations, and drop what they have read.
     Restart,
     /// The horizon has moved: `Restart` and `Behind` in one step.
     Horizon { horizon: Day, behind: BTreeSet<Partition> },
     /// The partitions that are behind the horizon; this replaces the earlier set. They are only taken over.
     Behind(BTreeSet<Partition>),
-    /// The response to an `Ask` or a `Heal`.
-    Answered { ask: RequestId, response: PeerResponse },
+    /// The response to an `Request` or a `Heal`.
+    Response { request_id: RequestId, response: PeerResponse },
     /// The rows of an `Ingest` are durable.
-    Ingested { ask: RequestId },
+    Ingested { request_id: RequestId },
     /// These rows cannot be read.
     Damaged { keys: Vec<RowKey> },
     /// The result of a `Verify`.
@@ -87,24 +87,24 @@ pub enum RepairInput {
 /// Work that `Repair` requests. Each variant names the input that brings the result.
 #[derive(Debug)]
 pub enum RepairEffect {
-    /// Ask a node, which can be this one. Result: `Answered`, if the node responds.
-    Ask {
+    /// Ask a node, which can be this one. Result: `Response`, if the node responds.
+    Request {
         to: NodeId,
-        ask: RequestId,
+        request_id: RequestId,
         /// When `Repair` stops waiting for the response.
         deadline: Instant,
         request: PeerRequest,
     },
     /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`.
     Ingest {
-        ask: RequestId,
+        request_id: RequestId,
         partition: Partition,
         /// Each row with its object in canonical bytes.
         rows: Vec<(RowKey, Bytes)>,
     },
-    /// Replace a row that cannot be read by a whole object. Result: `Answered`.
+    /// Replace a row that cannot be read by a whole object. Result: `Response`.
     Heal {
-        ask: RequestId,
+        request_id: RequestId,
         key: RowKey,
         object: Box<Object>,
     },
@@ -145,7 +145,7 @@ pub struct PullProgress {
 
 /// Statistics since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RepairFigures {
+pub struct RepairMetrics {
     /// Exchanges that have ended.
     pub exchanges_count: u64,
     /// Amount of data that anti-entropy sent and received.

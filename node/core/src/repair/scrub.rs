@@ -95,14 +95,14 @@ const VERIFY_MAX: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
     #[test]
     fn a_pass_takes_a_period_and_leaves_nothing_out() {
         let held: Vec<Partition> =
-            (0..10).map(|index| Partition { class: Class { n: 3, r: 0, w: 0 }, index }).collect();
+            (0..10).map(|index| Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }).collect();
         let mut scrub = Scrub::new(Duration::from_secs(100));
         assert_eq!(scrub.next(Instant(0), held.iter().copied()), None);
         scrub.begin(Instant(0), Some(held[6]));

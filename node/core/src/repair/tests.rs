@@ -11,24 +11,24 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Lsn, RefillCount};
 use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Operation, bind, merge};
 use shoal_protocol::peer::{Applied, Refusal, ReplicaRequest, StoreGeneration};
-use shoal_protocol::repair::{KeyPaging, RepairAsk, bucket_of};
+use shoal_protocol::repair::{KeyPaging, RepairRequest, bucket_of};
 use shoal_protocol::time::Hlc;
 
 use bytes::Bytes;
-use shoal_protocol::id::{Class, KeyspaceId};
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_storage::{BucketDigest, BucketKeys, PartitionDigests, RowKey, VerifyReport};
 
 use self::side::Side;
 use super::*;
 
-const CLASS: Class = Class { n: 2, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass { n: 2, r: 0, w: 0 };
 const KEYSPACES: [KeyspaceId; 2] = [KeyspaceId(1), KeyspaceId(9)];
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 type Objects = BTreeMap<RowKey, Object>;
 
 /// The index of the side that asks, and its id for the request.
-type Asker = (usize, RequestId);
+type Requester = (usize, RequestId);
 
 struct Rig {
     sides: Vec<Side>,
@@ -119,33 +119,33 @@ impl Rig {
 
     fn perform(&mut self, index: usize, effect: RepairEffect) {
         match effect {
-            RepairEffect::Ask { to, ask, request, .. } => {
+            RepairEffect::Request { to, request_id, request, .. } => {
                 let at = NODES.iter().position(|node| *node == to).unwrap();
-                if let PeerRequest::Repair(question) = request {
-                    self.serve(at, (index, ask), question);
+                if let PeerRequest::Repair(request) = request {
+                    self.serve(at, (index, request_id), request);
                 } else {
                     let is_shown = at == index || self.sides[at].is_synced;
                     let refused = PeerResponse::Refused(Refusal::NotSynced);
-                    let response = if is_shown { self.sides[at].answer(&request) } else { refused };
-                    self.answer_asker(at, (index, ask), response);
+                    let response = if is_shown { self.sides[at].respond(&request) } else { refused };
+                    self.respond_to(at, (index, request_id), response);
                 }
             }
-            RepairEffect::Ingest { ask, rows, .. } => {
+            RepairEffect::Ingest { request_id, rows, .. } => {
                 assert!(rows.is_sorted_by(|a, b| a.0 < b.0) && !rows.is_empty());
                 for (key, bytes) in rows {
                     let object = Object::decode(&bytes).unwrap();
                     self.sides[index].objects.entry(key).or_default().merge_into(&object);
                 }
                 self.sides[index].server.changed(shoal_storage::CellId::HOME, None);
-                self.inputs.push_back((index, RepairInput::Ingested { ask }));
+                self.inputs.push_back((index, RepairInput::Ingested { request_id }));
             }
-            RepairEffect::Heal { ask, key, object } => {
+            RepairEffect::Heal { request_id, key, object } => {
                 let place = key.place();
                 let delta = object.encode();
-                let cause = shoal_protocol::peer::ApplyCause::Exchange;
+                let cause = shoal_protocol::peer::ApplyCause::AntiEntropy;
                 let applied =
-                    self.sides[index].answer(&PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause }));
-                self.inputs.push_back((index, RepairInput::Answered { ask, response: applied }));
+                    self.sides[index].respond(&PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause }));
+                self.inputs.push_back((index, RepairInput::Response { request_id, response: applied }));
             }
             RepairEffect::Verify(partition) => {
                 self.inputs.push_back((index, RepairInput::Verified { partition, report: Box::default() }));
@@ -162,18 +162,18 @@ impl Rig {
     }
 
     /// Lets a node's server respond to a request, and gives it the data that it requests.
-    fn serve(&mut self, at: usize, from: Asker, ask: RepairAsk) {
+    fn serve(&mut self, at: usize, from: Requester, request: RepairRequest) {
         let side = &mut self.sides[at];
         let is_shown = from.0 == at || side.is_synced;
-        let shown = ask.partitions().iter().copied().filter(|_| is_shown).collect();
+        let shown = request.partitions().iter().copied().filter(|_| is_shown).collect();
 
         let mut effects = Vec::new();
-        side.server.ask(from, ask, Shown { shown, complete: BTreeSet::new() }, &mut effects);
+        side.server.handle_request(from, request, Shown { shown, complete: BTreeSet::new() }, &mut effects);
         while let Some(effect) = effects.pop() {
             match effect {
-                ServeEffect::Answer { to, response } => self.answer_asker(at, to, response),
+                ServeEffect::Respond { to, response } => self.respond_to(at, to, response),
                 ServeEffect::LostRows(_) => unreachable!("these sides lose no rows"),
-                ServeEffect::Flush { question, .. } => self.sides[at].server.flushed(question, &mut effects),
+                ServeEffect::Flush { query_id, .. } => self.sides[at].server.flushed(query_id, &mut effects),
                 ServeEffect::List(cell) => {
                     let size = |key: &RowKey| (key.partition(), shoal_protocol::healing::Amount::default());
                     let filled = self.sides[at].objects.keys().map(size).collect();
@@ -183,16 +183,16 @@ impl Rig {
                     let digests = self.sides[at].digests(partition);
                     self.sides[at].server.digests_read(partition, &digests, &mut effects);
                 }
-                ServeEffect::Keys { question, partition, buckets, paging, .. } => {
+                ServeEffect::Keys { query_id, partition, buckets, paging, .. } => {
                     let keys = self.sides[at].list(partition, &buckets, &paging);
-                    self.sides[at].server.keys_read(question, keys, &mut effects);
+                    self.sides[at].server.keys_read(query_id, keys, &mut effects);
                 }
             }
         }
     }
 
-    fn answer_asker(&mut self, at: usize, to: Asker, response: PeerResponse) {
-        let (index, ask) = to;
+    fn respond_to(&mut self, at: usize, to: Requester, response: PeerResponse) {
+        let (index, request_id) = to;
         if at != index {
             self.bytes += shoal_protocol::codec::encode(&response).len() as u64;
             if at == 1 && self.lost.is_some_and(|lost| lost(&response)) {
@@ -200,7 +200,7 @@ impl Rig {
                 return;
             }
         }
-        self.inputs.push_back((index, RepairInput::Answered { ask, response }));
+        self.inputs.push_back((index, RepairInput::Response { request_id, response }));
     }
 
     fn joined(&self) -> Objects {
@@ -230,7 +230,7 @@ proptest! {
         rig.come(0);
         prop_assert_eq!(&rig.sides[0].objects, &expected);
         prop_assert_eq!(&rig.sides[1].objects, &expected);
-        prop_assert_eq!(rig.sides[0].repair.figures().exchanges_count, 1);
+        prop_assert_eq!(rig.sides[0].repair.metrics().exchanges_count, 1);
         prop_assert!(rig.sides[0].repair.clean().all(|(_, _, clean)| clean.at.is_some()));
     }
 }
@@ -248,7 +248,7 @@ fn the_keys_of_one_bucket_are_compared_page_by_page() {
         let expected = rig.joined();
         rig.come(0);
         assert!(rig.sides.iter().all(|side| side.objects == expected));
-        assert_eq!(rig.sides[0].repair.figures().exchanges_count, 1);
+        assert_eq!(rig.sides[0].repair.metrics().exchanges_count, 1);
     }
 }
 
@@ -262,9 +262,9 @@ fn nodes_that_are_equal_tell_each_other_roots_and_nothing_else() {
 }
 
 #[test]
-fn a_pull_ends_without_an_object_that_is_too_long_but_its_partition_does_not_count_as_equal() {
+fn a_pull_ends_without_an_object_that_is_too_large_but_its_partition_does_not_count_as_equal() {
     let mut rig = Rig::new([Objects::new(), objects((0..20).map(|number| (number, 2)))]);
-    rig.sides[1].too_long = Some(place(7));
+    rig.sides[1].too_large = Some(place(7));
     let pulls: BTreeSet<_> = rig.joined().keys().map(|key| (key.partition(), NODES[1])).collect();
     rig.inputs.push_back((0, RepairInput::Wanted { pulls: pulls.clone() }));
     rig.come(0);
@@ -279,7 +279,7 @@ fn a_pull_of_everything_streams_it_and_is_told_once() {
     let mut rig = Rig::new([Objects::new(), objects((0..300).map(|number| (number, 2)))]);
     rig.come(0);
     assert_eq!(rig.sides[0].objects, rig.sides[1].objects);
-    assert_eq!(rig.sides[0].repair.figures().streamed.objects, 300);
+    assert_eq!(rig.sides[0].repair.metrics().streamed.objects, 300);
     let pulls: BTreeSet<_> = rig.joined().keys().map(|key| (key.partition(), NODES[1])).collect();
     for _ in 0..2 {
         rig.inputs.push_back((0, RepairInput::Wanted { pulls: pulls.clone() }));
@@ -301,7 +301,7 @@ fn a_peer_that_lacks_most_of_a_partition_copies_it_and_is_not_sent_single_object
     assert_eq!(rig.sides[1].objects.len(), 0, "nothing is pushed");
     rig.come(1);
     assert_eq!(rig.sides[1].objects, all);
-    assert_eq!(rig.sides[1].repair.figures().streamed.objects, all.len() as u64);
+    assert_eq!(rig.sides[1].repair.metrics().streamed.objects, all.len() as u64);
     assert_eq!([0, 1].map(|side| rig.sides[side].repair.never_clean_count()), [0, 0]);
 }
 
@@ -311,7 +311,7 @@ fn rows_that_several_peers_have_are_copied_from_one_of_them() {
     let mut rig = Rig::new([Objects::new(), all(), all()]);
     rig.come(0);
     assert_eq!(rig.sides[0].objects, all());
-    assert_eq!(rig.sides[0].repair.figures().streamed.objects, 300);
+    assert_eq!(rig.sides[0].repair.metrics().streamed.objects, 300);
     assert_eq!(rig.sides[0].repair.never_clean_count(), 0);
 }
 
@@ -326,7 +326,7 @@ fn a_partition_that_was_handed_over_to_one_peer_is_not_copied_back_from_another(
         keyspaces: [(CLASS, KEYSPACES.into())].into(),
     };
     rig.inputs.push_back((0, RepairInput::Held(rig.leftovers.clone())));
-    rig.inputs.push_back((0, RepairInput::Compare(rig.others(0).map(|node| (node, partitions.clone())).collect())));
+    rig.inputs.push_back((0, RepairInput::AntiEntropy(rig.others(0).map(|node| (node, partitions.clone())).collect())));
     rig.come(0);
     assert_eq!(rig.sides[0].objects.len(), 0);
 
@@ -336,7 +336,7 @@ fn a_partition_that_was_handed_over_to_one_peer_is_not_copied_back_from_another(
 }
 
 #[test]
-fn a_source_that_is_catching_up_is_asked_again_later_and_never_believed() {
+fn a_source_that_is_catching_up_is_retried_later_and_never_believed() {
     let mut rig = Rig::new([Objects::new(), objects((0..50).map(|number| (number, 2)))]);
     rig.sides[1].is_synced = false;
     let pulls: BTreeSet<_> = rig.joined().keys().map(|key| (key.partition(), NODES[1])).collect();
@@ -350,20 +350,20 @@ fn a_source_that_is_catching_up_is_asked_again_later_and_never_believed() {
 }
 
 #[test]
-fn what_gets_lost_is_asked_for_again_and_a_stream_goes_on_where_it_was() {
+fn what_gets_lost_is_requested_again_and_a_stream_goes_on_where_it_was() {
     fn is_later_page(response: &PeerResponse) -> bool {
         matches!(response, PeerResponse::Rows { rows, .. } if rows.iter().any(|(_, key, _)| key.ends_with(b"7")))
     }
     let mut rig = Rig::new([Objects::new(), objects((0..300).map(|number| (number, 2)))]);
     rig.lost = Some(is_later_page);
     rig.come(0);
-    let before = rig.sides[0].repair.figures().streamed.objects;
+    let before = rig.sides[0].repair.metrics().streamed.objects;
     assert!(rig.losses > 0 && rig.sides[0].objects != rig.sides[1].objects);
     rig.lost = None;
     rig.inputs.push_back((0, RepairInput::PeerDown(NODES[1])));
     rig.come(0);
     assert_eq!(rig.sides[0].objects, rig.sides[1].objects);
-    let streamed = rig.sides[0].repair.figures().streamed.objects;
+    let streamed = rig.sides[0].repair.metrics().streamed.objects;
     assert!(before > 0 && streamed <= 300, "{before}, then {streamed}: pages came twice");
 }
 
@@ -383,7 +383,7 @@ fn rows_that_vanish_without_a_trace_come_back_though_both_sides_were_equal() {
 }
 
 #[test]
-fn a_damaged_row_is_made_anew_from_the_others() {
+fn a_damaged_row_is_rebuilt_from_the_others() {
     let whole = || objects([(5, 4)]);
     let mut rig = Rig::new([whole(), whole()]);
     rig.come(0);
@@ -391,6 +391,6 @@ fn a_damaged_row_is_made_anew_from_the_others() {
     rig.inputs.push_back((0, RepairInput::Damaged { keys: vec![key(5)] }));
     rig.run();
     assert_eq!(rig.sides[0].objects, whole());
-    let figures = rig.sides[0].repair.figures();
-    assert_eq!((figures.damaged_count, figures.healed_count), (1, 1));
+    let metrics = rig.sides[0].repair.metrics();
+    assert_eq!((metrics.damaged_count, metrics.healed_count), (1, 1));
 }

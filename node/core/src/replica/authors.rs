@@ -123,12 +123,12 @@ const KEYS_MAX: usize = 1 << 16;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;
 
     fn key(name: &'static str) -> RowKey {
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
         RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: name.into() })
     }
 

@@ -49,7 +49,7 @@ impl<T: Clone> Replica<T> {
     }
 
     pub(super) fn write_refills(&mut self) {
-        let ticket = self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut self.store_effects);
-        self.refills.writing(ticket);
+        let persist_id = self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut self.store_effects);
+        self.refills.writing(persist_id);
     }
 }

@@ -79,10 +79,10 @@ impl<T: Clone> Replica<T> {
         }
         let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
 
-        self.surplus.check(cx.now.instant, cx.principal, operation, visible)?;
+        self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
-        self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         self.last_space.admit(write, visible, &delta)?;
 
@@ -92,7 +92,7 @@ impl<T: Clone> Replica<T> {
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
-        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl<T: Clone> Replica<T> {
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
             // A waiting request takes capacity on its link, and the delta that brings an author back needs that link,
             // too.
-            let may_wait = self.parked.has_room_for(cx.principal, WAITING_COUNT_MAX)
+            let may_wait = self.parked.has_capacity_for(cx.principal, WAITING_COUNT_MAX)
                 && operation.bytes_count() <= WAITING_BYTES_MAX;
             return Err(if may_wait { Unserved::Parked(key.clone()) } else { Refusal::Overloaded.into() });
         };
@@ -125,16 +125,16 @@ impl<T: Clone> Replica<T> {
         let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
 
         let prev = visible.context().max(dot.actor);
-        self.surplus.check(cx.now.instant, cx.principal, operation, visible)?;
+        self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
-        self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         self.last_space.admit(write, visible, &delta)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
-        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
     }
 
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn large_additions_leave_room_for_small_ones() {
+    fn large_additions_leave_capacity_for_small_ones() {
         let count = |by, n, visible: &Object| {
             let mint = Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
             bound(&Operation::CounterAdd { by }, None, visible, mint)

@@ -17,7 +17,7 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
 use shoal_protocol::peer::StoreGeneration;
-use shoal_storage::PersistTicket;
+use shoal_storage::PersistId;
 
 type RefillCounts = BTreeMap<(NodeId, Partition), StoreGeneration>;
 
@@ -26,7 +26,7 @@ pub(crate) struct Refills {
     noted: RefillCounts,
     pub(super) durable: DurableRefills,
     floors: BTreeMap<Partition, DotFloor>,
-    writing: Option<PersistTicket>,
+    writing: Option<PersistId>,
 }
 
 /// The refill counts that are durable. Clones share them.
@@ -125,8 +125,8 @@ impl Refills {
     }
 
     /// Remembers which write stores the current counts.
-    pub(crate) fn writing(&mut self, ticket: PersistTicket) {
-        self.writing = Some(ticket);
+    pub(crate) fn writing(&mut self, persist_id: PersistId) {
+        self.writing = Some(persist_id);
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -134,8 +134,8 @@ impl Refills {
     }
 
     /// Handles a finished write. If it stored the counts, they are durable now, and the result is `true`.
-    pub(crate) fn persisted(&mut self, ticket: PersistTicket) -> bool {
-        let is_ours = self.writing.take_if(|open| *open == ticket).is_some();
+    pub(crate) fn persisted(&mut self, persist_id: PersistId) -> bool {
+        let is_ours = self.writing.take_if(|open| *open == persist_id).is_some();
         if is_ours {
             self.durable = DurableRefills(Arc::new(self.noted.clone()));
         }
@@ -149,12 +149,12 @@ const VERSION: u8 = 2;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
     const NODE: NodeId = NodeId(1);
-    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
 
     fn store_generation(generation: u64, store: u64, refill: u32) -> StoreGeneration {
         StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }
@@ -164,10 +164,10 @@ mod tests {
     fn a_count_is_used_once_it_is_durable_and_survives_a_restart() {
         let mut refills = Refills::default();
         assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
-        refills.writing(PersistTicket(3));
+        refills.writing(PersistId(3));
         assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
-        assert!(!refills.persisted(PersistTicket(2)));
-        assert!(refills.persisted(PersistTicket(3)));
+        assert!(!refills.persisted(PersistId(2)));
+        assert!(refills.persisted(PersistId(3)));
         assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_only_grow_and_begin_anew_with_an_incarnation() {
+    fn counts_only_grow_and_restart_with_an_incarnation() {
         let mut refills = Refills::default();
         assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 2)));
         assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 1)));

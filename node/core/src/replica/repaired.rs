@@ -10,7 +10,7 @@ pub struct Repaired {
     /// Writes that this replica had missed, and that another node delivered from its change feed or from a hint.
     pub handoff: RepairCount,
     /// Found by anti-entropy.
-    pub exchange: RepairCount,
+    pub anti_entropy: RepairCount,
 }
 
 /// Number and size of merged deltas.
@@ -28,7 +28,7 @@ impl Repaired {
             ApplyCause::Write | ApplyCause::Unused => return,
             ApplyCause::ReadRepair => &mut self.read_repair,
             ApplyCause::Handoff => &mut self.handoff,
-            ApplyCause::Exchange => &mut self.exchange,
+            ApplyCause::AntiEntropy => &mut self.anti_entropy,
         };
         joined.keys += 1;
         joined.bytes += bytes as u64;
@@ -36,8 +36,8 @@ impl Repaired {
 
     /// Adds the counts of another cell.
     pub fn add(&mut self, other: &Self) {
-        let mine = [&mut self.read_repair, &mut self.handoff, &mut self.exchange];
-        for (mine, theirs) in mine.into_iter().zip([other.read_repair, other.handoff, other.exchange]) {
+        let mine = [&mut self.read_repair, &mut self.handoff, &mut self.anti_entropy];
+        for (mine, theirs) in mine.into_iter().zip([other.read_repair, other.handoff, other.anti_entropy]) {
             mine.keys += theirs.keys;
             mine.bytes += theirs.bytes;
         }

@@ -13,16 +13,16 @@ use std::time::Duration;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
-use shoal_protocol::watch::WatchAsk;
+use shoal_protocol::watch::WatchRequest;
 use shoal_storage::RowKey;
 
-use super::backpressure::wal_shares::LogShares;
-use super::{PAST, Question};
+use super::backpressure::wal_shares::WalShares;
+use super::{IncomingRequest, PAST};
 
 /// The queues of all principals that have waiting requests or have lately caused much work.
 #[derive(Debug)]
-pub(super) struct Turns<T> {
-    lines: BTreeMap<PrincipalId, PrincipalLine<T>>,
+pub(super) struct Scheduler<T> {
+    queues: BTreeMap<PrincipalId, PrincipalQueue<T>>,
     count: usize,
     due_at: Option<Instant>,
     /// Whether a request waits only for the next loop iteration.
@@ -30,7 +30,7 @@ pub(super) struct Turns<T> {
 }
 
 #[derive(Debug)]
-struct PrincipalLine<T> {
+struct PrincipalQueue<T> {
     /// One queue for each kind of `Need`, so that no kind waits for another.
     queues: [VecDeque<Queued<T>>; 4],
     /// The number of queued requests for each key.
@@ -38,7 +38,7 @@ struct PrincipalLine<T> {
     /// The memory of the queued requests.
     bytes: usize,
     scans_count: usize,
-    paused_until: Instant,
+    throttled_until: Instant,
     /// The last loop iteration with work, and the bytes of that work.
     work: (Instant, usize),
     /// The lsn that the last unsynced response waits for, and the bytes of all of them.
@@ -49,7 +49,7 @@ struct PrincipalLine<T> {
 struct Queued<T> {
     since: Instant,
     need: Need,
-    question: Question<T>,
+    incoming: IncomingRequest<T>,
 }
 
 /// What a request takes from the store.
@@ -69,39 +69,39 @@ pub(super) struct Gate<'a> {
     pub(super) now: Instant,
     /// Returns whether a principal would have too many requests that wait for rows.
     pub(super) lacks_row: &'a dyn Fn(PrincipalId, &RowKey) -> bool,
-    pub(super) log_shares: &'a LogShares,
+    pub(super) wal_shares: &'a WalShares,
 }
 
 /// A request that does not wait in its queue.
 pub(super) enum Released<T> {
-    Served(Question<T>),
+    Served(IncomingRequest<T>),
     /// The queue is full, or its principal has been throttled for too long. The request takes capacity that others
     /// need.
-    Refused(Question<T>),
+    Refused(IncomingRequest<T>),
     /// Its deadline has passed.
-    Expired(Question<T>),
+    Expired(IncomingRequest<T>),
 }
 
 impl Need {
     /// Returns the need of a request that can be queued.
     /// A delta that was validated elsewhere must not wait across a change of the view.
-    pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
-        match &question.request {
-            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
-                Some(Self::Shown(RowKey::new(question.partition, place)))
+    pub(super) fn of<T>(incoming: &IncomingRequest<T>) -> Option<Self> {
+        match &incoming.request {
+            ReplicaRequest::Watch(WatchRequest::Show { place, .. }) => {
+                Some(Self::Shown(RowKey::new(incoming.partition, place)))
             }
-            ReplicaRequest::Vote { place, .. } => Some(Self::Vote(RowKey::new(question.partition, place))),
+            ReplicaRequest::Vote { place, .. } => Some(Self::Vote(RowKey::new(incoming.partition, place))),
             ReplicaRequest::Get { place, .. }
-            | ReplicaRequest::Admit { place, .. }
+            | ReplicaRequest::Validate { place, .. }
             | ReplicaRequest::Mint { place, .. }
-            | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(question.partition, place))),
+            | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(incoming.partition, place))),
             ReplicaRequest::Scan(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
-            | ReplicaRequest::Hold { .. }
+            | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Propose(_)
             | ReplicaRequest::Watch(
-                WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+                WatchRequest::Changes { .. } | WatchRequest::PartitionChanges { .. } | WatchRequest::Cancel { .. },
             ) => None,
         }
     }
@@ -116,14 +116,14 @@ impl Need {
     }
 }
 
-impl<T> Turns<T> {
+impl<T> Scheduler<T> {
     pub(super) const fn new() -> Self {
-        Self { lines: BTreeMap::new(), count: 0, due_at: None, is_behind: false }
+        Self { queues: BTreeMap::new(), count: 0, due_at: None, is_behind: false }
     }
 
     /// Returns whether anything was noted for a principal.
     pub(super) fn knows(&self, principal: PrincipalId) -> bool {
-        self.lines.contains_key(&principal)
+        self.queues.contains_key(&principal)
     }
 
     /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
@@ -131,30 +131,30 @@ impl<T> Turns<T> {
         &mut self,
         gate: &Gate<'_>,
         principal: PrincipalId,
-        question: Question<T>,
+        incoming: IncomingRequest<T>,
     ) -> Option<Released<T>> {
-        let Some(need) = Need::of(&question) else { return Some(Released::Served(question)) };
-        let line = self.line(gate.now, principal);
+        let Some(need) = Need::of(&incoming) else { return Some(Released::Served(incoming)) };
+        let queue = self.queue(gate.now, principal);
         let is_behind_others = match &need {
-            Need::Object(key) => line.keys.contains_key(key),
+            Need::Object(key) => queue.keys.contains_key(key),
             // The key's next round waits for this one, and may be that of another principal.
             Need::Vote(_) => false,
-            Need::Shown(_) | Need::Scan => !line.queues[need.queue()].is_empty(),
+            Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
         };
-        let at = line.ready_at(gate, principal, &need, &question.request);
+        let at = queue.ready_at(gate, principal, &need, &incoming.request);
         if at <= gate.now && !is_behind_others {
-            return Some(Released::Served(question));
+            return Some(Released::Served(incoming));
         }
 
-        if line.bytes >= LINE_BYTES_MAX {
-            return Some(Released::Refused(question));
+        if queue.bytes >= QUEUE_BYTES_MAX {
+            return Some(Released::Refused(incoming));
         }
-        line.bytes += memory_of(&question.request);
+        queue.bytes += memory_of(&incoming.request);
 
         if let Need::Object(key) = &need {
-            *line.keys.entry(key.clone()).or_default() += 1;
+            *queue.keys.entry(key.clone()).or_default() += 1;
         }
-        line.queues[need.queue()].push_back(Queued { since: gate.now, need, question });
+        queue.queues[need.queue()].push_back(Queued { since: gate.now, need, incoming });
         self.count += 1;
         self.wake(gate.now, at);
         None
@@ -168,22 +168,22 @@ impl<T> Turns<T> {
             return None;
         }
         let mut earliest = gate.now + LOOK_AGAIN_AFTER;
-        for (principal, line) in &mut self.lines {
-            for kind in 0..line.queues.len() {
-                let Some(Queued { since, need, question }) = line.queues[kind].front() else { continue };
-                let at = line.ready_at(gate, *principal, need, &question.request);
+        for (principal, queue) in &mut self.queues {
+            for kind in 0..queue.queues.len() {
+                let Some(Queued { since, need, incoming }) = queue.queues[kind].front() else { continue };
+                let at = queue.ready_at(gate, *principal, need, &incoming.request);
                 let next = match at {
-                    _ if question.deadline < gate.now => Released::Expired,
+                    _ if incoming.deadline < gate.now => Released::Expired,
                     _ if at <= gate.now => Released::Served,
-                    _ if line.paused_until > *since && gate.now.since(*since) >= WAIT_MAX => Released::Refused,
+                    _ if queue.throttled_until > *since && gate.now.since(*since) >= WAIT_MAX => Released::Refused,
                     _ => {
                         earliest = earliest.min(at);
                         continue;
                     }
                 };
                 self.count -= 1;
-                line.add_work(gate.now, QUEUED_BYTES);
-                return line.pop(kind).map(next);
+                queue.add_work(gate.now, QUEUED_BYTES);
+                return queue.pop(kind).map(next);
             }
         }
         self.wake(gate.now, earliest);
@@ -191,15 +191,15 @@ impl<T> Turns<T> {
     }
 
     /// Removes and returns the waiting requests that `is_taken` selects.
-    pub(super) fn take_if(&mut self, is_taken: impl Fn(&Question<T>) -> bool) -> Vec<Question<T>> {
+    pub(super) fn take_if(&mut self, is_taken: impl Fn(&IncomingRequest<T>) -> bool) -> Vec<IncomingRequest<T>> {
         let mut taken = Vec::new();
-        for line in self.lines.values_mut() {
-            for kind in 0..line.queues.len() {
-                for _ in 0..line.queues[kind].len() {
-                    if is_taken(&line.queues[kind][0].question) {
-                        taken.extend(line.pop(kind));
+        for queue in self.queues.values_mut() {
+            for kind in 0..queue.queues.len() {
+                for _ in 0..queue.queues[kind].len() {
+                    if is_taken(&queue.queues[kind][0].incoming) {
+                        taken.extend(queue.pop(kind));
                     } else {
-                        line.queues[kind].rotate_left(1);
+                        queue.queues[kind].rotate_left(1);
                     }
                 }
             }
@@ -209,41 +209,42 @@ impl<T> Turns<T> {
     }
 
     /// Removes and returns all waiting requests, and drops the work in flight.
-    pub(super) fn take_all(&mut self) -> Vec<Question<T>> {
+    pub(super) fn take_all(&mut self) -> Vec<IncomingRequest<T>> {
         std::mem::replace(self, Self::new()).take_if(|_| true)
     }
 
     /// Counts the work of a request on objects of `bytes`.
     pub(super) fn worked(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
-        self.line(now, principal).add_work(now, bytes);
+        self.queue(now, principal).add_work(now, bytes);
     }
 
     /// Counts a response of `bytes` that leaves when `lsn` is synced.
-    pub(super) fn answered(&mut self, now: Instant, principal: PrincipalId, lsn: Lsn, bytes: usize) {
-        let line = self.line(now, principal);
-        line.unsynced = (lsn, line.unsynced.1 + bytes);
+    pub(super) fn on_response(&mut self, now: Instant, principal: PrincipalId, lsn: Lsn, bytes: usize) {
+        let queue = self.queue(now, principal);
+        queue.unsynced = (lsn, queue.unsynced.1 + bytes);
     }
 
     pub(super) fn scan_began(&mut self, now: Instant, principal: PrincipalId) {
-        self.line(now, principal).scans_count += 1;
+        self.queue(now, principal).scans_count += 1;
     }
 
     pub(super) fn scan_ended(&mut self, principal: PrincipalId) {
-        self.lines.entry(principal).and_modify(|line| line.scans_count -= 1);
+        self.queues.entry(principal).and_modify(|queue| queue.scans_count -= 1);
     }
 
-    pub(super) fn pause(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
-        self.line(now, principal).paused_until = until;
+    pub(super) fn throttle(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
+        self.queue(now, principal).throttled_until = until;
     }
 
     /// Drops the responses that have left, and the queues that hold nothing back.
     pub(super) fn tidy(&mut self, now: Instant, synced: Lsn) {
-        self.lines.retain(|_, line| {
-            if line.unsynced.0 <= synced {
-                line.unsynced.1 = 0;
+        self.queues.retain(|_, queue| {
+            if queue.unsynced.0 <= synced {
+                queue.unsynced.1 = 0;
             }
-            let is_busy = line.scans_count > 0 || line.unsynced.1 > 0 || line.paused_until.max(line.work.0) >= now;
-            is_busy || line.queues.iter().any(|queue| !queue.is_empty())
+            let is_busy =
+                queue.scans_count > 0 || queue.unsynced.1 > 0 || queue.throttled_until.max(queue.work.0) >= now;
+            is_busy || queue.queues.iter().any(|queue| !queue.is_empty())
         });
     }
 
@@ -252,7 +253,7 @@ impl<T> Turns<T> {
     }
 
     pub(super) fn len_of(&self, principal: PrincipalId) -> usize {
-        self.lines.get(&principal).map_or(0, |line| line.queues.iter().map(VecDeque::len).sum())
+        self.queues.get(&principal).map_or(0, |queue| queue.queues.iter().map(VecDeque::len).sum())
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -269,36 +270,36 @@ impl<T> Turns<T> {
         self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
     }
 
-    fn line(&mut self, now: Instant, principal: PrincipalId) -> &mut PrincipalLine<T> {
-        self.lines.entry(principal).or_insert_with(|| PrincipalLine {
+    fn queue(&mut self, now: Instant, principal: PrincipalId) -> &mut PrincipalQueue<T> {
+        self.queues.entry(principal).or_insert_with(|| PrincipalQueue {
             queues: Default::default(),
             keys: BTreeMap::new(),
             bytes: 0,
             scans_count: 0,
-            paused_until: Instant(0),
+            throttled_until: Instant(0),
             work: (now, 0),
             unsynced: (Lsn(0), 0),
         })
     }
 }
 
-impl<T> PrincipalLine<T> {
+impl<T> PrincipalQueue<T> {
     /// Returns when a request may be served; `NEVER` if it waits for a completion of the store.
     fn ready_at(&self, gate: &Gate<'_>, principal: PrincipalId, need: &Need, request: &ReplicaRequest) -> Instant {
-        let is_new_write = matches!(request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. });
+        let is_new_write = matches!(request, ReplicaRequest::Validate { .. } | ReplicaRequest::Mint { .. });
         let waits_for_store = match need {
             Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
             Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
                 self.unsynced.1 >= UNSYNCED_BYTES_MAX
                     || (gate.lacks_row)(principal, key)
-                    || is_new_write && gate.log_shares.is_full_for(gate.now, principal)
+                    || is_new_write && gate.wal_shares.is_full_for(gate.now, principal)
             }
         };
-        let next_turn = if self.work.1 >= TURN_BYTES { self.work.0 + PAST } else { Instant(0) };
+        let next_iteration = if self.work.1 >= QUANTUM_BYTES { self.work.0 + PAST } else { Instant(0) };
         match need {
             _ if waits_for_store => NEVER,
-            Need::Vote(_) => next_turn,
-            Need::Object(_) | Need::Shown(_) | Need::Scan => self.paused_until.max(next_turn),
+            Need::Vote(_) => next_iteration,
+            Need::Object(_) | Need::Shown(_) | Need::Scan => self.throttled_until.max(next_iteration),
         }
     }
 
@@ -306,15 +307,15 @@ impl<T> PrincipalLine<T> {
         self.work = (now, bytes + if self.work.0 == now { self.work.1 } else { 0 });
     }
 
-    fn pop(&mut self, kind: usize) -> Option<Question<T>> {
-        let Queued { need, question, .. } = self.queues[kind].pop_front()?;
-        self.bytes -= memory_of(&question.request);
+    fn pop(&mut self, kind: usize) -> Option<IncomingRequest<T>> {
+        let Queued { need, incoming, .. } = self.queues[kind].pop_front()?;
+        self.bytes -= memory_of(&incoming.request);
         if let Need::Object(key) = need
             && let Some(count @ 2..) = self.keys.remove(&key)
         {
             self.keys.insert(key, count - 1);
         }
-        Some(question)
+        Some(incoming)
     }
 }
 
@@ -323,12 +324,12 @@ fn memory_of(request: &ReplicaRequest) -> usize {
 }
 
 /// Work of one principal in one loop iteration. Decoding an object of this size can take 20 ms.
-const TURN_BYTES: usize = 4 << 20;
+const QUANTUM_BYTES: usize = 4 << 20;
 /// Work that counts for each request that has waited, so that a long queue takes several loop iterations.
 const QUEUED_BYTES: usize = 8 << 10;
 /// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere else. This allows
 /// more small ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
-const LINE_BYTES_MAX: usize = 32 << 20;
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Memory of a queued request without its content: the longest names twice, and its places in the queue.
 const REQUEST_BYTES: usize = 2_560;
 /// Pages that the store reads for one principal at a time.

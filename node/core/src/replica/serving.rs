@@ -15,16 +15,16 @@ use shoal_protocol::id::{Actor, Partition, PrincipalId};
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
-use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+use shoal_protocol::watch::{WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition};
 
 use super::backpressure::growth::Grown;
 use super::backpressure::space::{ROW_BYTES, RowWrite, check_space};
 use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
-use super::scheduler::{Gate, Released, Turns};
+use super::scheduler::{Gate, Released, Scheduler};
 use super::watching::WatchEnd;
-use super::{Question, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
+use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -76,34 +76,34 @@ impl<T> RequestContext<'_, T> {
 
 impl<T: Clone> Replica<T> {
     /// Handles a request.
-    pub fn ask(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    pub fn handle_request(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
         if self.store.is_serving() {
-            self.serve_in_turn(now, question, out);
+            self.serve_scheduled(now, incoming, out);
         } else {
-            out.push(refuse(question.from, Refusal::Storage));
+            out.push(refuse(incoming.from, Refusal::Storage));
         }
     }
 
     /// Serves the requests that waited for `key`. The first one needs no quantum, so that the row was not read in vain.
     pub(super) fn resume_parked(&mut self, now: Now, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) {
-        let mut questions = self.parked.take(key).into_iter();
+        let mut requests = self.parked.take(key).into_iter();
         let bytes = self.store.cached_bytes(key);
         if bytes > 0
-            && let Some(first) = questions.next()
+            && let Some(first) = requests.next()
         {
             // Reading the row took time, even if the request has expired meanwhile.
             self.charge(now.instant, first.principal, bytes);
             first.principal.into_iter().for_each(|principal| self.parked.note_row(now.instant, principal, bytes));
             self.serve(now, first, out);
         }
-        questions.for_each(|question| self.serve_in_turn(now, question, out));
+        requests.for_each(|incoming| self.serve_scheduled(now, incoming, out));
     }
 
     /// Serves the requests that are due.
-    pub(super) fn take_turns(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        self.turns.tidy(now.instant, self.store.synced());
-        self.log_shares.synced(self.store.synced());
-        while let Some(next) = self.at_gate(now, Turns::next) {
+    pub(super) fn serve_round_robin(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
+        self.scheduler.tidy(now.instant, self.store.synced());
+        self.wal_shares.synced(self.store.synced());
+        while let Some(next) = self.at_gate(now, Scheduler::next) {
             self.release(now, next, out);
         }
     }
@@ -113,7 +113,7 @@ impl<T: Clone> Replica<T> {
         let Some(principal) = principal else { return };
         self.heaviest = self.heaviest.max(Some((bytes, principal)));
         if bytes >= COUNTED_BYTES {
-            self.turns.worked(now, principal, bytes);
+            self.scheduler.worked(now, principal, bytes);
         }
     }
 
@@ -130,103 +130,103 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    fn serve_in_turn(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    fn serve_scheduled(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
         let may_wait = |principal| {
-            self.turns.knows(principal)
+            self.scheduler.knows(principal)
                 || self.parked.is_full_for(now.instant, principal)
-                || self.log_shares.is_full_for(now.instant, principal)
+                || self.wal_shares.is_full_for(now.instant, principal)
         };
-        match question.principal {
+        match incoming.principal {
             Some(principal) if may_wait(principal) => {
-                let released = self.at_gate(now, |turns, gate| turns.admit(gate, principal, question));
+                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, principal, incoming));
                 released.into_iter().for_each(|released| self.release(now, released, out));
             }
-            Some(_) | None => self.serve(now, question, out),
+            Some(_) | None => self.serve(now, incoming, out),
         }
     }
 
     fn release(&mut self, now: Now, released: Released<T>, out: &mut Vec<ReplicaEffect<T>>) {
         match released {
-            Released::Served(question) => self.serve(now, question, out),
-            Released::Refused(question) => out.push(refuse(question.from, Refusal::Overloaded)),
-            Released::Expired(question) => out.push(ReplicaEffect::Dropped { to: question.from }),
+            Released::Served(incoming) => self.serve(now, incoming, out),
+            Released::Refused(incoming) => out.push(refuse(incoming.from, Refusal::Overloaded)),
+            Released::Expired(incoming) => out.push(ReplicaEffect::Dropped { to: incoming.from }),
         }
     }
 
-    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Turns<T>, &Gate<'_>) -> R) -> R {
+    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &Gate<'_>) -> R) -> R {
         let lacks_row = |principal, key: &RowKey| {
             self.parked.is_full_for(now.instant, principal) && self.store.cached_bytes(key) == 0
         };
-        run(&mut self.turns, &Gate { now: now.instant, lacks_row: &lacks_row, log_shares: &self.log_shares })
+        run(&mut self.scheduler, &Gate { now: now.instant, lacks_row: &lacks_row, wal_shares: &self.wal_shares })
     }
 
     /// Serves the mints that waited for a lease.
     pub(super) fn resume_unleased(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        for question in take(&mut self.unleased) {
-            self.serve_in_turn(now, question, out);
+        for incoming in take(&mut self.unleased) {
+            self.serve_scheduled(now, incoming, out);
         }
     }
 
-    fn serve(&mut self, now: Now, mut question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
-        let written_bytes = question.request.written_bytes().unwrap_or(0);
+    fn serve(&mut self, now: Now, mut incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let written_bytes = incoming.request.written_bytes().unwrap_or(0);
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
         let unsynced_bytes = self.store.unsynced_bytes();
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
-        let (pressure, flush_work) = (self.store.pressure(), self.store.flush_work());
+        let (pressure, flush_debt) = (self.store.pressure(), self.store.flush_debt());
         let is_flush_behind = self.store.is_flush_behind();
-        let served = match self.growth.check(pressure, is_flush_behind, question.principal, &question.request) {
-            Ok(()) => self.attempt(now, &mut question, out),
+        let served = match self.growth.check(pressure, is_flush_behind, incoming.principal, &incoming.request) {
+            Ok(()) => self.attempt(now, &mut incoming, out),
             Err(why) => Err(why.into()),
         };
 
         // A small delta can make the store decode a large entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
-        self.charge(now.instant, question.principal, bytes);
-        let flush_work = self.store.flush_work() - flush_work;
+        self.charge(now.instant, incoming.principal, bytes);
+        let flush_debt = self.store.flush_debt() - flush_debt;
         // A repeated write grows only the WAL, and a small removal can log a large delta.
-        let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
-        if let Some(principal) = question.principal.filter(|_| logged > 0) {
-            self.log_shares.wrote(now.instant, principal);
-            if unsynced_bytes + logged >= COUNTED_QUEUE_BYTES {
-                self.log_shares.count(principal, self.store.last_appended(), logged);
+        let appended = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
+        if let Some(principal) = incoming.principal.filter(|_| appended > 0) {
+            self.wal_shares.wrote(now.instant, principal);
+            if unsynced_bytes + appended >= COUNTED_QUEUE_BYTES {
+                self.wal_shares.count(principal, self.store.last_appended(), appended);
             }
         }
-        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_work > 0) {
-            let grown = Grown { bytes: grown.max(written_bytes).max(logged), flush_work };
-            self.growth.add(self.store.flushed_through(), question.principal, grown);
+        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_debt > 0) {
+            let grown = Grown { bytes: grown.max(written_bytes).max(appended), flush_debt };
+            self.growth.add(self.store.flushed_through(), incoming.principal, grown);
         }
-        if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {
-            let shows = matches!(question.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
+        if let Some(principal) = incoming.principal.filter(|_| bytes >= COUNTED_BYTES) {
+            let shows = matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
             if shows && self.unsynced.len() > unsynced_count {
-                self.turns.answered(now.instant, principal, self.unsynced.last_lsn(), bytes);
+                self.scheduler.on_response(now.instant, principal, self.unsynced.last_lsn(), bytes);
             }
         }
         self.store.evict();
 
         match served {
             Ok(()) => {}
-            Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: question.from }),
-            Err(Unserved::Parked(key)) => self.parked.push(now.instant, key, question),
-            Err(Unserved::Unleased) => self.unleased.push(question),
-            Err(Unserved::Refused(refusal)) => out.push(refuse(question.from, refusal)),
+            Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: incoming.from }),
+            Err(Unserved::Parked(key)) => self.parked.push(now.instant, key, incoming),
+            Err(Unserved::Unleased) => self.unleased.push(incoming),
+            Err(Unserved::Refused(refusal)) => out.push(refuse(incoming.from, refusal)),
         }
     }
 
     fn attempt(
         &mut self,
         now: Now,
-        question: &mut Question<T>,
+        incoming: &mut IncomingRequest<T>,
         out: &mut Vec<ReplicaEffect<T>>,
     ) -> Result<(), Unserved> {
-        let Question { deadline, partition, principal, .. } = *question;
-        let cx = RequestContext { now, from: question.from.clone(), deadline, partition, principal, out };
+        let IncomingRequest { deadline, partition, principal, .. } = *incoming;
+        let cx = RequestContext { now, from: incoming.from.clone(), deadline, partition, principal, out };
         let key = |place: &Place| RowKey::new(partition, place);
 
-        match &mut question.request {
+        match &mut incoming.request {
             ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),
-            ReplicaRequest::Admit { place, delta, visitor } => self.admit(cx, &key(place), delta, *visitor),
+            ReplicaRequest::Validate { place, delta, visitor } => self.validate(cx, &key(place), delta, *visitor),
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
@@ -239,26 +239,29 @@ impl<T: Clone> Replica<T> {
                 operation.expire_by_default(*expires_at);
                 self.bind(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
             }
-            ReplicaRequest::Hold { target, place, delta } => {
+            ReplicaRequest::StoreHint { target, place, delta } => {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
             }
             ReplicaRequest::Held { target, place } => {
                 self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
             }
-            ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
+            ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
             ReplicaRequest::Watch(
-                WatchAsk::Changes { place, after, wait_ms, ticket }
-                | WatchAsk::PartitionChanges { place, after, wait_ms, ticket, .. },
+                WatchRequest::Changes { place, after, wait_ms, watch_number }
+                | WatchRequest::PartitionChanges { place, after, wait_ms, watch_number, .. },
             ) => {
-                let wait = WatchEnd { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
+                let wait = WatchEnd {
+                    until: now.instant + Duration::from_millis((*wait_ms).into()),
+                    watch_number: *watch_number,
+                };
                 self.watch(cx, place, *after, wait);
                 Ok(())
             }
-            ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => {
-                self.cancel_watch(cx, *ticket);
+            ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => {
+                self.cancel_watch(cx, *watch_number);
                 Ok(())
             }
-            ReplicaRequest::Vote { place, ask } => self.vote(cx, &key(place), ask),
+            ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             // The node gives these to its proposer.
             ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
             ReplicaRequest::Scan(scan) => {
@@ -282,11 +285,11 @@ impl<T: Clone> Replica<T> {
             Some(digest) if have == Some(digest) => PeerResponse::Same,
             Some(digest) => {
                 let object = visible.bytes();
-                too_long(key, &object, bytes_max).unwrap_or(PeerResponse::State { object, digest })
+                too_large(key, &object, bytes_max).unwrap_or(PeerResponse::State { object, digest })
             }
         };
         let lsn = visible.lsn();
-        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
     }
 
@@ -299,16 +302,16 @@ impl<T: Clone> Replica<T> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
         let object = visible.bytes();
-        let response = too_long(key, &object, bytes_max).unwrap_or_else(|| {
+        let response = too_large(key, &object, bytes_max).unwrap_or_else(|| {
             let Place { collection, key, .. } = place;
-            PeerResponse::Watch(WatchAnswer::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
+            PeerResponse::Watch(WatchResponse::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
         });
-        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
     }
 
     /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
-    fn admit(
+    fn validate(
         &mut self,
         cx: RequestContext<'_, T>,
         key: &RowKey,
@@ -337,9 +340,9 @@ impl<T: Clone> Replica<T> {
         self.last_space.admit(write, object, &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
-        cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
+        cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
-        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
 
@@ -360,7 +363,7 @@ impl<T: Clone> Replica<T> {
         let is_write = cause == ApplyCause::Write;
         // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && principal.is_some();
-        if is_new_hint && self.store.room() >= DiskSpace::Scarce && delta.is_removal() {
+        if is_new_hint && self.store.free_space() >= DiskSpace::Scarce && delta.is_removal() {
             // A hint takes space whether or not it will remove anything.
             self.last_space.grow(principal, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
         }
@@ -374,9 +377,9 @@ impl<T: Clone> Replica<T> {
             }
         }
         if is_write || !self.takes_repair(cause, bytes.len()) {
-            let room = self.store.room();
-            check_space(room, &delta)?;
-            if room >= DiskSpace::Low {
+            let free_space = self.store.free_space();
+            check_space(free_space, &delta)?;
+            if free_space >= DiskSpace::Low {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
                 self.last_space.remove(key, principal, visible.object(), &delta)?;
             }
@@ -387,14 +390,14 @@ impl<T: Clone> Replica<T> {
         }
 
         if (self.samples.next_u32() as usize).is_multiple_of(WEIGHED_ONE_OF) {
-            self.store.sample_flush_work(key, bytes.len(), WEIGHED_ONE_OF, &mut self.store_effects);
+            self.store.sample_flush_debt(key, bytes.len(), WEIGHED_ONE_OF, &mut self.store_effects);
         }
 
         let RequestContext { from, out, .. } = cx;
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
         if is_write {
-            self.leave_slowed(now, lsn, ack, out);
+            self.leave_with_backpressure(now, lsn, ack, out);
         } else {
             self.leave_at(lsn, ack, out);
         }
@@ -410,7 +413,7 @@ impl<T: Clone> Replica<T> {
     /// store needs to go on. A little read repair is always taken: without it, a value that one read has shown can be
     /// missing in the next.
     fn takes_repair(&mut self, cause: ApplyCause, bytes: usize) -> bool {
-        if self.store.room() < DiskSpace::None {
+        if self.store.free_space() < DiskSpace::None {
             return true;
         }
         let taken = self.repaired_when_full + ROW_BYTES + bytes;
@@ -425,7 +428,7 @@ impl<T: Clone> Replica<T> {
     /// cover values that the delta was to replace. The author's next delta on the key covers the unused dot.
     fn free_author(&mut self, cx: RequestContext<'_, T>, key: &RowKey, dots: &Bytes) -> Result<(), Unserved> {
         let dots = Object::decode_shared(dots).map_err(|_| Refusal::Malformed)?;
-        cx.out.push(ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Same });
+        cx.out.push(ReplicaEffect::Respond { to: cx.from, response: PeerResponse::Same });
         if self.authors.covered(key, dots.context()) {
             self.resume_parked(cx.now, key, cx.out);
         }
@@ -435,16 +438,16 @@ impl<T: Clone> Replica<T> {
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
         self.scans.insert(id, (cx.from, cx.principal));
-        cx.principal.into_iter().for_each(|principal| self.turns.scan_began(cx.now.instant, principal));
+        cx.principal.into_iter().for_each(|principal| self.scheduler.scan_began(cx.now.instant, principal));
     }
 }
 
 /// Returns the response for a caller that has no capacity for `object`; `None` if the object fits.
-fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
+fn too_large(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
     let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
     (bytes > bytes_max?).then(|| {
         let Place { collection, key, .. } = key.place();
-        PeerResponse::TooLong { key, bytes, collection }
+        PeerResponse::TooLarge { key, bytes, collection }
     })
 }
 

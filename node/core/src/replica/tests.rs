@@ -8,19 +8,19 @@ mod reading;
 mod voting;
 
 use shoal_protocol::causality::Dot;
-use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
-use shoal_protocol::id::{Actor, Class, KeyspaceId};
+use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
+use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, Versioned, bind, merge};
 use shoal_protocol::peer::PeerScan;
-use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
+use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{
-    DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowTally, RowsAt, ScannedRow,
-    ScannedRows, Stock, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
+    DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowCounts, RowRead, RowStats, RowsAt,
+    ScannedRow, ScannedRows, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
 };
 
 use super::*;
 
-const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
+const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
 const HOG: u64 = 1;
 const OTHER: u64 = 2;
 
@@ -35,32 +35,32 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let leases = StoreLeases { incarnation: Actor(9), dots_end: 0, lsns_end: 0 };
-        let (memtable, rows, blobs, room) =
+        let (memtable, rows, blobs, free_space) =
             (Memtable::default(), RowsAt::default(), BTreeMap::new(), DiskSpace::Enough);
         let recovered =
-            Recovered { created: true, cluster: None, leases, memtable, room, rows, blobs, damaged_records: 0 };
+            Recovered { created: true, cluster: None, leases, memtable, free_space, rows, blobs, damaged_records: 0 };
         let mut store = Store::new(StoreBudget::default(), recovered, &mut Vec::new());
         store.set_digest_key(DigestKey([1; 32]), &mut Vec::new());
         let replica = Replica::new(1, store, Limits::default(), None).unwrap();
         Self { replica, now: Now { instant: Instant(1), wall: WallTime(1) }, out: Vec::new(), dots_count: 0 }
     }
 
-    fn ask(&mut self, principal: u64, request: ReplicaRequest) {
+    fn request(&mut self, principal: u64, request: ReplicaRequest) {
         let (deadline, from) = (self.now.instant + Duration::from_secs(60), principal);
-        let question =
-            Question { from, deadline, partition: PARTITION, principal: Some(PrincipalId(principal)), request };
-        self.replica.ask(self.now, question, &mut self.out);
+        let incoming =
+            IncomingRequest { from, deadline, partition: PARTITION, principal: Some(PrincipalId(principal)), request };
+        self.replica.handle_request(self.now, incoming, &mut self.out);
     }
 
     fn get(&mut self, principal: u64, key: u32) {
-        self.ask(principal, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None });
+        self.request(principal, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None });
     }
 
     /// Writes a field of `bytes` into a map.
     fn write(&mut self, principal: u64, key: u32, bytes: usize) {
         self.dots_count += 1;
         let delta = field(self.dots_count, bytes).encode();
-        self.ask(principal, ReplicaRequest::Admit { place: place(key), delta, visitor: None });
+        self.request(principal, ReplicaRequest::Validate { place: place(key), delta, visitor: None });
     }
 
     fn scan(&mut self, principal: u64) {
@@ -75,7 +75,7 @@ impl Bench {
             rows_max: 99,
             bytes_max,
         };
-        self.ask(principal, ReplicaRequest::Scan(scan));
+        self.request(principal, ReplicaRequest::Scan(scan));
     }
 
     fn reads(&mut self) -> Vec<ReadEffect> {
@@ -110,18 +110,18 @@ impl Bench {
         loaded
     }
 
-    fn next_turn(&mut self) {
+    fn next_iteration(&mut self) {
         self.now.instant = self.replica.next_deadline().unwrap();
         self.replica.tick(self.now, &mut self.out);
     }
 
     /// Returns the responses that a principal has received so far.
-    fn answers(&self, principal: u64) -> Vec<&PeerResponse> {
-        let answers = self.out.iter().filter_map(|effect| {
-            let ReplicaEffect::Answer { to, response } = effect else { return None };
+    fn responses(&self, principal: u64) -> Vec<&PeerResponse> {
+        let responses = self.out.iter().filter_map(|effect| {
+            let ReplicaEffect::Respond { to, response } = effect else { return None };
             (*to == principal).then_some(response)
         });
-        answers.collect()
+        responses.collect()
     }
 }
 
@@ -147,28 +147,30 @@ fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
 #[test]
 fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
     let mut bench = Bench::new();
-    let mut is_taken = |room: Option<DiskSpace>, cause, bytes| {
-        room.into_iter().for_each(|room| bench.replica.stored(bench.now, StoreDone::Space(room), &mut bench.out));
+    let mut is_taken = |free_space: Option<DiskSpace>, cause, bytes| {
+        free_space
+            .into_iter()
+            .for_each(|free_space| bench.replica.stored(bench.now, StoreDone::Space(free_space), &mut bench.out));
         bench.out.clear();
-        bench.ask(OTHER, ReplicaRequest::Apply { place: place(1), delta: field(1, bytes).encode(), cause });
-        bench.answers(OTHER) != [&PeerResponse::Refused(Refusal::Full)]
+        bench.request(OTHER, ReplicaRequest::Apply { place: place(1), delta: field(1, bytes).encode(), cause });
+        bench.responses(OTHER) != [&PeerResponse::Refused(Refusal::Full)]
     };
-    assert!(is_taken(Some(DiskSpace::Low), ApplyCause::Exchange, 10));
-    assert!(!is_taken(Some(DiskSpace::None), ApplyCause::Exchange, 10));
+    assert!(is_taken(Some(DiskSpace::Low), ApplyCause::AntiEntropy, 10));
+    assert!(!is_taken(Some(DiskSpace::None), ApplyCause::AntiEntropy, 10));
     assert!((0..1_000).all(|_| is_taken(None, ApplyCause::ReadRepair, 10)));
     assert!((0..10).any(|_| !is_taken(None, ApplyCause::ReadRepair, 1 << 20)));
 }
 
 #[test]
-fn writes_that_another_replica_has_admitted_cannot_grow_an_object_without_end() {
+fn writes_that_another_replica_has_validated_cannot_grow_an_object_without_end() {
     let mut bench = Bench::new();
     bench.replica.limits.object_bytes_max = 16 << 10;
     let mut is_taken = |delta: &Object, cause| {
         bench.out.clear();
         bench.now.instant = bench.now.instant + Duration::from_millis(1);
-        bench.ask(HOG, ReplicaRequest::Apply { place: place(1), delta: delta.encode(), cause });
+        bench.request(HOG, ReplicaRequest::Apply { place: place(1), delta: delta.encode(), cause });
         bench.complete(&Object::default());
-        bench.answers(HOG).is_empty()
+        bench.responses(HOG).is_empty()
     };
 
     let taken: Vec<_> =
@@ -182,60 +184,60 @@ fn writes_that_another_replica_has_admitted_cannot_grow_an_object_without_end() 
 }
 
 #[test]
-fn on_a_tight_disk_a_principal_changes_few_long_rows_between_two_flushes() {
+fn on_a_tight_disk_a_principal_changes_few_large_rows_between_two_flushes() {
     let mut bench = Bench::new();
-    let keyspaces = [(KeyspaceId(1), RowTally { bytes: 1 << 30, ..RowTally::default() })].into();
-    let swept = Swept { stock: Stock { keyspaces, ..Stock::default() }, ..Swept::default() };
+    let keyspaces = [(KeyspaceId(1), RowCounts { bytes: 1 << 30, ..RowCounts::default() })].into();
+    let swept = Swept { row_stats: RowStats { keyspaces, ..RowStats::default() }, ..Swept::default() };
     bench.replica.stored(bench.now, StoreDone::Swept(Box::new(swept)), &mut bench.out);
     let (mut keys, map) = (0.., large());
-    let mut is_admitted = |bench: &mut Bench, principal, spare: u64| {
+    let mut is_validated = |bench: &mut Bench, principal, spare: u64| {
         bench.replica.stored(bench.now, StoreDone::Spare { bytes: spare }, &mut bench.out);
         bench.now.instant = bench.now.instant + Duration::from_millis(200);
         bench.replica.tick(bench.now, &mut bench.out);
         bench.out.clear();
         bench.write(principal, keys.next().unwrap(), 10);
         bench.complete(&map);
-        bench.answers(principal) == [&PeerResponse::Admitted]
+        bench.responses(principal) == [&PeerResponse::Validated]
     };
-    assert!((0..10).all(|_| is_admitted(&mut bench, HOG, 4 << 30)), "all rows could double");
-    assert!((0..10).any(|_| !is_admitted(&mut bench, HOG, 256 << 20)));
-    assert!(is_admitted(&mut bench, OTHER, 256 << 20));
+    assert!((0..10).all(|_| is_validated(&mut bench, HOG, 4 << 30)), "all rows could double");
+    assert!((0..10).any(|_| !is_validated(&mut bench, HOG, 256 << 20)));
+    assert!(is_validated(&mut bench, OTHER, 256 << 20));
 
     bench.now.instant = bench.now.instant + FLUSH_DELAY;
-    assert!(is_admitted(&mut bench, HOG, 256 << 20));
+    assert!(is_validated(&mut bench, HOG, 256 << 20));
 }
 
 #[test]
-fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_admitted() {
+fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
     let mut bench = Bench::new();
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);
     bench.replica.last_space.grow(Some(PrincipalId(HOG)), usize::MAX).unwrap();
     let delta = delta(1, &Operation::Delete, &Object::default()).encode();
-    bench.ask(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
+    bench.request(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
 
     let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent), wasted_bytes: 0 }];
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
-    assert_eq!(bench.answers(HOG), [&PeerResponse::Refused(Refusal::Full)]);
+    assert_eq!(bench.responses(HOG), [&PeerResponse::Refused(Refusal::Full)]);
 }
 
 #[test]
-fn requests_that_waited_for_a_large_row_take_several_turns_and_rest_during_a_pause() {
+fn requests_that_waited_for_a_large_row_take_several_iterations_and_rest_while_throttled() {
     let mut bench = Bench::new();
     (0..100).for_each(|_| bench.get(HOG, 0));
     bench.get(OTHER, 0);
     bench.complete(&large());
-    assert_eq!((bench.answers(HOG).len(), bench.answers(OTHER).len()), (1, 1));
+    assert_eq!((bench.responses(HOG).len(), bench.responses(OTHER).len()), (1, 1));
     assert_eq!(bench.replica.take_heaviest().map(|(_, principal)| principal), Some(PrincipalId(HOG)));
     assert!(bench.replica.is_behind());
-    bench.next_turn();
-    assert_eq!(bench.answers(HOG).len(), 3);
+    bench.next_iteration();
+    assert_eq!(bench.responses(HOG).len(), 3);
 
-    bench.replica.pause(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
     while bench.replica.waiting_count() > 0 {
-        bench.next_turn();
+        bench.next_iteration();
     }
-    assert!(bench.answers(HOG)[3..].iter().all(|answer| **answer == PeerResponse::Refused(Refusal::Overloaded)));
-    assert_eq!(bench.answers(HOG).len(), 100);
+    assert!(bench.responses(HOG)[3..].iter().all(|response| **response == PeerResponse::Refused(Refusal::Overloaded)));
+    assert_eq!(bench.responses(HOG).len(), 100);
 }
 
 #[test]
@@ -247,19 +249,19 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
     }
     bench.complete(&large());
     while bench.replica.is_behind() {
-        bench.next_turn();
+        bench.next_iteration();
     }
     assert!((2..=12).contains(&bench.replica.unsynced.len()), "{} responses wait", bench.replica.unsynced.len());
 
     bench.replica.view_changed(&mut bench.out);
-    let is_refused = |answer: &&PeerResponse| **answer == PeerResponse::Refused(Refusal::UnknownView);
-    let admitted_count = bench.answers(HOG).iter().filter(|answer| ***answer == PeerResponse::Admitted).count();
-    assert_eq!(bench.answers(HOG).into_iter().filter(is_refused).count() + admitted_count, 100);
+    let is_refused = |response: &&PeerResponse| **response == PeerResponse::Refused(Refusal::UnknownView);
+    let validated_count = bench.responses(HOG).iter().filter(|response| ***response == PeerResponse::Validated).count();
+    assert_eq!(bench.responses(HOG).into_iter().filter(is_refused).count() + validated_count, 100);
 }
 
 #[test]
-fn a_principal_gets_a_share_of_the_queue_of_the_log_only_while_others_write() {
-    let admitted_count = |bench: &Bench| bench.answers(HOG).len();
+fn a_principal_gets_a_share_of_the_queue_of_the_wal_only_while_others_write() {
+    let validated_count = |bench: &Bench| bench.responses(HOG).len();
     let flooded = |first_writer| {
         let mut bench = Bench::new();
         bench.write(first_writer, 0, 1);
@@ -270,24 +272,24 @@ fn a_principal_gets_a_share_of_the_queue_of_the_log_only_while_others_write() {
         }
         bench
     };
-    assert_eq!(admitted_count(&flooded(HOG)), 21);
+    assert_eq!(validated_count(&flooded(HOG)), 21);
 
     let mut bench = flooded(OTHER);
-    assert_eq!((admitted_count(&bench), bench.replica.turns.len()), (5, 15));
+    assert_eq!((validated_count(&bench), bench.replica.scheduler.len()), (5, 15));
     bench.write(OTHER, 0, 1);
-    assert_eq!(bench.answers(OTHER), [&PeerResponse::Admitted; 2]);
+    assert_eq!(bench.responses(OTHER), [&PeerResponse::Validated; 2]);
 
     let through = bench.replica.store.last_appended();
-    bench.replica.log_shares.synced(through);
-    bench.next_turn();
-    assert!(bench.replica.turns.len() < 15);
+    bench.replica.wal_shares.synced(through);
+    bench.next_iteration();
+    assert!(bench.replica.scheduler.len() < 15);
 }
 
 #[test]
 fn only_the_principal_that_has_filled_the_memtables_is_refused() {
     let mut bench = Bench::new();
     let is_refused =
-        |bench: &Bench, principal| matches!(bench.answers(principal).last(), Some(PeerResponse::Refused(_)));
+        |bench: &Bench, principal| matches!(bench.responses(principal).last(), Some(PeerResponse::Refused(_)));
     for key in 1..400 {
         bench.write(HOG, key, 1_000_000);
         bench.complete(&Object::default());
@@ -297,22 +299,22 @@ fn only_the_principal_that_has_filled_the_memtables_is_refused() {
 
     bench.write(OTHER, 0, 100_000);
     bench.complete(&Object::default());
-    assert_eq!(bench.answers(OTHER), [&PeerResponse::Admitted]);
+    assert_eq!(bench.responses(OTHER), [&PeerResponse::Validated]);
 }
 
 #[test]
-fn deltas_that_another_replica_has_admitted_cannot_fill_the_memtables_for_all() {
+fn deltas_that_another_replica_has_validated_cannot_fill_the_memtables_for_all() {
     let apply = |bench: &mut Bench, principal, key, bytes| {
         let delta = field(u64::from(key) + 1, bytes).encode();
-        bench.ask(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
+        bench.request(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
     };
     for (count, bytes) in [(500, 1_000_000), (45_000, 7_000)] {
         let mut bench = Bench::new();
         (1..count).for_each(|key| apply(&mut bench, HOG, key, bytes));
-        assert!(!bench.answers(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
+        assert!(!bench.responses(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
 
         apply(&mut bench, OTHER, 0, 100_000);
-        assert!(bench.answers(OTHER).is_empty(), "the ack waits for the sync");
+        assert!(bench.responses(OTHER).is_empty(), "the ack waits for the sync");
     }
 }
 
@@ -323,7 +325,7 @@ fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
         let value = Some(Value::json("1".repeat(7_000)));
         let object =
             Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }.object().encode();
-        bench.ask(principal, ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Accept { object } });
+        bench.request(principal, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Accept { object } });
         bench.complete(&Object::default());
         bench.now.instant = bench.now.instant + PAST;
     };
@@ -331,7 +333,7 @@ fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
     assert!((1.5..1.7).contains(&bench.replica.store.pressure()), "{}", bench.replica.store.pressure());
 
     accept(&mut bench, OTHER, 0);
-    assert!(bench.answers(OTHER).is_empty(), "the vote waits for the sync");
+    assert!(bench.responses(OTHER).is_empty(), "the vote waits for the sync");
 }
 
 #[test]
@@ -346,11 +348,11 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             observed: None,
             dated_after: Hlc(0),
         };
-        bench.ask(principal, request);
+        bench.request(principal, request);
         bench.complete(&Object::default());
     };
     let is_refused =
-        |bench: &Bench, principal| bench.answers(principal).contains(&&PeerResponse::Refused(Refusal::Overloaded));
+        |bench: &Bench, principal| bench.responses(principal).contains(&&PeerResponse::Refused(Refusal::Overloaded));
 
     (0..3_000).for_each(|_| bind(&mut bench, HOG, 1));
     (0..300).for_each(|_| bind(&mut bench, OTHER, 2));
@@ -361,26 +363,28 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
 #[test]
 fn the_watches_of_one_principal_do_not_keep_out_those_of_another() {
     let mut bench = Bench::new();
-    let mut is_refused = |principal, ticket| {
+    let mut is_refused = |principal, watch_number| {
         let after = Some(Mark { store: Actor(9), lsn: Lsn(0) });
-        bench.ask(
+        bench.request(
             principal,
-            ReplicaRequest::Watch(WatchAsk::Changes { place: place(0), after, wait_ms: 9_000, ticket }),
+            ReplicaRequest::Watch(WatchRequest::Changes { place: place(0), after, wait_ms: 9_000, watch_number }),
         );
-        !bench.answers(principal).is_empty()
+        !bench.responses(principal).is_empty()
     };
-    assert!((1..100_000).any(|ticket| is_refused(HOG, ticket)));
+    assert!((1..100_000).any(|watch_number| is_refused(HOG, watch_number)));
     assert!(!is_refused(OTHER, 0));
 }
 
 #[test]
-fn a_watch_with_a_mark_beyond_the_feed_is_answered_at_once() {
+fn a_watch_with_a_mark_beyond_the_feed_is_served_at_once() {
     let mut bench = Bench::new();
     for lsn in [0, 1 << 62] {
         let after = Some(Mark { lsn: Lsn(lsn), ..bench.replica.mark(Lsn(0)) });
-        bench
-            .ask(HOG, ReplicaRequest::Watch(WatchAsk::Changes { place: place(0), after, wait_ms: 9_000, ticket: lsn }));
-        assert_eq!(bench.answers(HOG).len(), usize::from(lsn > 0));
+        bench.request(
+            HOG,
+            ReplicaRequest::Watch(WatchRequest::Changes { place: place(0), after, wait_ms: 9_000, watch_number: lsn }),
+        );
+        assert_eq!(bench.responses(HOG).len(), usize::from(lsn > 0));
     }
 }
 
@@ -390,30 +394,30 @@ fn a_key_without_a_row_is_shown_as_newer_than_every_reported_change() {
     let through =
         bench.replica.store.apply(&RowKey::new(PARTITION, &place(1)), &field(1, 1), Bytes::new(), &mut Vec::new());
     let leases = StoreLeases { lsns_end: 1 << 30, ..bench.replica.store.leases() };
-    for done in [StoreDone::Leased(leases), StoreDone::Synced { through, log_end: 1 }] {
+    for done in [StoreDone::Leased(leases), StoreDone::Synced { through, wal_end: 1 }] {
         bench.replica.stored(bench.now, done, &mut Vec::new());
     }
 
-    bench.ask(OTHER, ReplicaRequest::Watch(WatchAsk::Show { place: place(0), bytes_max: None }));
+    bench.request(OTHER, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
     bench.complete(&Object::default());
-    let [PeerResponse::Watch(WatchAnswer::Shown { at, .. })] = bench.answers(OTHER)[..] else {
+    let [PeerResponse::Watch(WatchResponse::Shown { at, .. })] = bench.responses(OTHER)[..] else {
         panic!("{:?}", bench.out)
     };
     assert_eq!(at.lsn, through);
 }
 
 #[test]
-fn the_line_of_a_principal_is_bounded() {
+fn the_queue_of_a_principal_is_bounded() {
     let mut bench = Bench::new();
     bench.get(HOG, 0);
     bench.complete(&large());
     (0..60_000).for_each(|_| bench.get(HOG, 0));
     assert!(bench.replica.waiting_count() < 15_000);
-    assert_eq!(bench.answers(HOG).len() + bench.replica.waiting_count(), 60_001);
+    assert_eq!(bench.responses(HOG).len() + bench.replica.waiting_count(), 60_001);
 }
 
 #[test]
-fn a_page_ends_before_a_row_that_is_too_long_and_the_next_one_names_it() {
+fn a_page_ends_before_a_row_that_is_too_large_and_the_next_one_names_it() {
     let row = |(key, bytes): &(u32, u32)| ScanRow {
         key: RowKey::new(PARTITION, &place(*key)),
         object: vec![0; *bytes as usize].into(),
@@ -422,7 +426,7 @@ fn a_page_ends_before_a_row_that_is_too_long_and_the_next_one_names_it() {
     let page = |sizes: &[_]| ScanPage { rows: sizes.iter().map(row).collect(), finished: true, ..ScanPage::default() };
     let sizes = [(1, 9), (2, PAGE_OBJECT_BYTES_MAX + 1), (3, 9)];
     assert!(matches!(rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1));
-    assert!(matches!(rows(page(&sizes[1..])), PeerResponse::TooLong { key, .. } if key == place(2).key));
+    assert!(matches!(rows(page(&sizes[1..])), PeerResponse::TooLarge { key, .. } if key == place(2).key));
 }
 
 #[test]
@@ -430,13 +434,13 @@ fn a_replica_is_stalled_while_its_writes_wait_and_none_is_synced() {
     let mut bench = Bench::new();
     bench.now.instant = bench.now.instant + Duration::from_secs(60);
     let delta = field(1, 1).encode();
-    bench.ask(HOG, ReplicaRequest::Apply { place: place(0), delta, cause: ApplyCause::Write });
+    bench.request(HOG, ReplicaRequest::Apply { place: place(0), delta, cause: ApplyCause::Write });
     let is_stalled_after =
         |bench: &Bench, seconds| bench.replica.is_stalled(bench.now.instant + Duration::from_secs(seconds));
     assert!(!is_stalled_after(&bench, 19) && is_stalled_after(&bench, 20));
 
     let leases = StoreLeases { incarnation: Actor(9), dots_end: 1 << 20, lsns_end: 1 << 20 };
-    for done in [StoreDone::Leased(leases), StoreDone::Synced { through: Lsn(1), log_end: 1 }] {
+    for done in [StoreDone::Leased(leases), StoreDone::Synced { through: Lsn(1), wal_end: 1 }] {
         bench.replica.stored(bench.now, done, &mut bench.out);
     }
     assert!(!is_stalled_after(&bench, 20));

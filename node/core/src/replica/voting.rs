@@ -5,7 +5,7 @@
 //! Invariant: a vote leaves only when the object that it describes is synced.
 
 use bytes::Bytes;
-use shoal_protocol::conditional::{Standing, Vote, VoteAsk};
+use shoal_protocol::conditional::{Standing, Vote, VoteRequest};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::Refusal;
 use shoal_storage::rules::Rule;
@@ -19,14 +19,14 @@ use super::{Replica, ReplicaEffect};
 ///
 /// # Errors
 /// `Malformed`: one of the objects does not decode.
-pub fn vote(held: &Bytes, ask: &VoteAsk) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
+pub fn vote(held: &Bytes, request: &VoteRequest) -> Result<(Vote, Option<(Object, Bytes)>), Refusal> {
     let before = Standing::of(&Object::context_in(held).map_err(|_| Refusal::Malformed)?);
     let shown = |have| (before.accepted > have).then(|| held.clone());
     let refusal = (Vote { is_granted: false, standing: before, object: None }, None);
 
-    Ok(match ask {
-        VoteAsk::Read { have } => (Vote { is_granted: true, standing: before, object: shown(*have) }, None),
-        VoteAsk::Prepare { epoch, have } => {
+    Ok(match request {
+        VoteRequest::Read { have } => (Vote { is_granted: true, standing: before, object: shown(*have) }, None),
+        VoteRequest::Prepare { epoch, have } => {
             if *epoch < before.promised || *epoch == before.promised && !Rule::EpochsAreUnique.is_broken() {
                 return Ok(refusal);
             }
@@ -35,7 +35,7 @@ pub fn vote(held: &Bytes, ask: &VoteAsk) -> Result<(Vote, Option<(Object, Bytes)
             let bytes = promise.encode();
             (Vote { is_granted: true, standing, object: shown(*have) }, Some((promise, bytes)))
         }
-        VoteAsk::Accept { object: bytes } => {
+        VoteRequest::Accept { object: bytes } => {
             let object = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
             let standing = Standing::of(object.context());
             let is_outdated = standing.accepted.epoch() < before.promised && !Rule::PromisesAreKept.is_broken();
@@ -49,11 +49,16 @@ pub fn vote(held: &Bytes, ask: &VoteAsk) -> Result<(Vote, Option<(Object, Bytes)
 }
 
 impl<T: Clone> Replica<T> {
-    pub(super) fn vote(&mut self, cx: RequestContext<'_, T>, key: &RowKey, ask: &VoteAsk) -> Result<(), Unserved> {
-        let room = self.store.room();
+    pub(super) fn vote(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        request: &VoteRequest,
+    ) -> Result<(), Unserved> {
+        let free_space = self.store.free_space();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let (held, lsn) = (visible.bytes(), visible.lsn());
-        let (vote, delta) = vote(&held, ask)?;
+        let (vote, delta) = vote(&held, request)?;
 
         let voted = |lsn| ReplicaEffect::Voted { to: cx.from, partition: cx.partition, lsn, vote };
         let Some((delta, bytes)) = delta else {
@@ -63,22 +68,22 @@ impl<T: Clone> Replica<T> {
 
         // A nearly full disk still lets existing keys be read, deleted and renewed.
         let is_new = Object::context_in(&held).is_ok_and(|context| context.is_empty());
-        if room >= DiskSpace::Low && (is_new || bytes.len() > held.len() + RECEIPTS_BYTES) {
+        if free_space >= DiskSpace::Low && (is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES) {
             return Err(Refusal::Full.into());
         }
         // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.
         let deletes =
             || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
-        if room >= DiskSpace::Low || room == DiskSpace::Scarce && deletes() {
+        if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
             let doubled = doubled_bytes(key, held.len(), bytes.len());
             self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()).max(doubled))?;
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
-        self.leave_slowed(cx.now, lsn, voted(lsn), cx.out);
+        self.leave_with_backpressure(cx.now, lsn, voted(lsn), cx.out);
         Ok(())
     }
 }
 
 /// Bytes by which a row may grow on a nearly full disk: a few stored results.
-const RECEIPTS_BYTES: usize = 256;
+const STORED_RESULTS_BYTES: usize = 256;

@@ -11,18 +11,18 @@ use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
-use super::{Question, ReplicaEffect};
+use super::{IncomingRequest, ReplicaEffect};
 
 /// Requests that wait until a row was read, and requests to bind an operation that wait for a free author.
 #[derive(Debug)]
 pub(crate) struct Parked<T> {
-    by_key: BTreeMap<RowKey, Vec<Question<T>>>,
+    by_key: BTreeMap<RowKey, Vec<IncomingRequest<T>>>,
     /// The number of requests of each principal that has any.
     counts: BTreeMap<Option<PrincipalId>, usize>,
     count: usize,
     sweep_at: Option<Instant>,
     /// The principals that have lately waited for large rows: the bytes of the largest, and until when that counts.
-    long_rows: BTreeMap<PrincipalId, (usize, Instant)>,
+    large_rows: BTreeMap<PrincipalId, (usize, Instant)>,
     /// The principal of the last request, and until when the store counts as shared with another one.
     last_principal: Option<PrincipalId>,
     shared_until: Instant,
@@ -30,22 +30,22 @@ pub(crate) struct Parked<T> {
 
 impl<T> Default for Parked<T> {
     fn default() -> Self {
-        let (by_key, counts, long_rows, shared_until) = Default::default();
-        Self { by_key, counts, count: 0, sweep_at: None, long_rows, last_principal: None, shared_until }
+        let (by_key, counts, large_rows, shared_until) = Default::default();
+        Self { by_key, counts, count: 0, sweep_at: None, large_rows, last_principal: None, shared_until }
     }
 }
 
 impl<T> Parked<T> {
-    pub(crate) fn push(&mut self, now: Instant, key: RowKey, question: Question<T>) {
+    pub(crate) fn push(&mut self, now: Instant, key: RowKey, incoming: IncomingRequest<T>) {
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
-        if let Some(principal) = question.principal
+        if let Some(principal) = incoming.principal
             && self.last_principal.replace(principal).is_some_and(|last| last != principal)
         {
             self.shared_until = now + SHARED_FOR;
         }
         self.count += 1;
-        *self.counts.entry(question.principal).or_default() += 1;
-        self.by_key.entry(key).or_default().push(question);
+        *self.counts.entry(incoming.principal).or_default() += 1;
+        self.by_key.entry(key).or_default().push(incoming);
     }
 
     /// Returns the principal for which the row of `key` is read.
@@ -54,19 +54,19 @@ impl<T> Parked<T> {
     }
 
     /// Removes and returns the requests that wait for `key`, in order.
-    pub(crate) fn take(&mut self, key: &RowKey) -> Vec<Question<T>> {
-        let questions = self.by_key.remove(key).unwrap_or_default();
-        self.uncount(&questions);
-        questions
+    pub(crate) fn take(&mut self, key: &RowKey) -> Vec<IncomingRequest<T>> {
+        let requests = self.by_key.remove(key).unwrap_or_default();
+        self.uncount(&requests);
+        requests
     }
 
     /// Removes and returns the requests that are past their deadline, because an author may never come back.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Question<T>> {
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<IncomingRequest<T>> {
         if self.sweep_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
         self.sweep_at = (self.count > 0).then(|| now + SWEEP_EVERY);
-        self.take_if(|question| question.deadline < now)
+        self.take_if(|incoming| incoming.deadline < now)
     }
 
     /// Returns when `take_expired` must be called next.
@@ -75,20 +75,20 @@ impl<T> Parked<T> {
     }
 
     /// Removes and returns the requests that `is_taken` selects.
-    pub(crate) fn take_if(&mut self, is_taken: impl Fn(&Question<T>) -> bool) -> Vec<Question<T>> {
+    pub(crate) fn take_if(&mut self, is_taken: impl Fn(&IncomingRequest<T>) -> bool) -> Vec<IncomingRequest<T>> {
         let mut taken = Vec::new();
-        self.by_key.retain(|_, questions| {
-            taken.extend(questions.extract_if(.., |question| is_taken(question)));
-            !questions.is_empty()
+        self.by_key.retain(|_, requests| {
+            taken.extend(requests.extract_if(.., |incoming| is_taken(incoming)));
+            !requests.is_empty()
         });
         self.uncount(&taken);
         taken
     }
 
-    fn uncount(&mut self, taken: &[Question<T>]) {
+    fn uncount(&mut self, taken: &[IncomingRequest<T>]) {
         self.count -= taken.len();
-        for question in taken {
-            if let Entry::Occupied(mut count) = self.counts.entry(question.principal) {
+        for incoming in taken {
+            if let Entry::Occupied(mut count) = self.counts.entry(incoming.principal) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
@@ -99,13 +99,13 @@ impl<T> Parked<T> {
 
     /// Returns whether a principal has as many requests here as it may have. Others wait behind their rows.
     pub(crate) fn is_full_for(&self, now: Instant, principal: PrincipalId) -> bool {
-        let long = self.long_rows.get(&principal).filter(|(_, until)| now < self.shared_until.min(*until));
-        let count_max = long.map_or(PRINCIPAL_COUNT_MAX, |(bytes, _)| PRINCIPAL_BYTES_MAX.div_ceil(*bytes));
+        let large = self.large_rows.get(&principal).filter(|(_, until)| now < self.shared_until.min(*until));
+        let count_max = large.map_or(PRINCIPAL_COUNT_MAX, |(bytes, _)| PRINCIPAL_BYTES_MAX.div_ceil(*bytes));
         self.count >= count_max && self.counts.get(&Some(principal)).is_some_and(|count| *count >= count_max)
     }
 
     /// Returns whether a principal has fewer requests here than places are free, of `count_max`. So it leaves places to others.
-    pub(crate) fn has_room_for(&self, principal: Option<PrincipalId>, count_max: usize) -> bool {
+    pub(crate) fn has_capacity_for(&self, principal: Option<PrincipalId>, count_max: usize) -> bool {
         self.count + self.counts.get(&principal).unwrap_or(&0) < count_max
     }
 
@@ -113,10 +113,10 @@ impl<T> Parked<T> {
     /// others read rows, too.
     pub(crate) fn note_row(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
         if bytes > PRINCIPAL_BYTES_MAX / PRINCIPAL_COUNT_MAX {
-            self.long_rows.retain(|_, (_, until)| now < *until);
-            let (longest, until) = self.long_rows.entry(principal).or_default();
-            if bytes >= *longest / 2 {
-                (*longest, *until) = (bytes.max(*longest), now + LONG_FOR);
+            self.large_rows.retain(|_, (_, until)| now < *until);
+            let (largest, until) = self.large_rows.entry(principal).or_default();
+            if bytes >= *largest / 2 {
+                (*largest, *until) = (bytes.max(*largest), now + LARGE_FOR);
             }
         }
     }
@@ -130,7 +130,7 @@ impl<T> Parked<T> {
 #[derive(Debug)]
 pub(crate) struct Unsynced<T> {
     /// Each response with the lsn that it waits for, in the order of their arrival.
-    answers: Vec<(Lsn, ReplicaEffect<T>)>,
+    responses: Vec<(Lsn, ReplicaEffect<T>)>,
     last: Lsn,
     /// When the store last synced, or was found without a waiting response.
     moved_at: Instant,
@@ -138,34 +138,34 @@ pub(crate) struct Unsynced<T> {
 
 impl<T> Default for Unsynced<T> {
     fn default() -> Self {
-        Self { answers: Vec::new(), last: Lsn::default(), moved_at: Instant(0) }
+        Self { responses: Vec::new(), last: Lsn::default(), moved_at: Instant(0) }
     }
 }
 
 impl<T> Unsynced<T> {
-    pub(crate) fn push(&mut self, lsn: Lsn, answer: ReplicaEffect<T>) {
+    pub(crate) fn push(&mut self, lsn: Lsn, response: ReplicaEffect<T>) {
         self.last = self.last.max(lsn);
-        self.answers.push((lsn, answer));
+        self.responses.push((lsn, response));
     }
 
     /// Sends every response whose lsn is synced.
     pub(crate) fn release(&mut self, now: Instant, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
         self.moved_at = now;
-        out.extend(self.answers.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, answer)| answer));
-        if self.answers.is_empty() {
-            self.answers.shrink_to(KEPT_COUNT);
+        out.extend(self.responses.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, response)| response));
+        if self.responses.is_empty() {
+            self.responses.shrink_to(KEPT_COUNT);
         }
     }
 
     /// Notes the time before a request is served, whose response may be the first that waits.
     pub(crate) const fn look(&mut self, now: Instant) {
-        if self.answers.is_empty() {
+        if self.responses.is_empty() {
             self.moved_at = now;
         }
     }
 
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        !self.answers.is_empty() && now.since(self.moved_at) >= STALLED_AFTER
+        !self.responses.is_empty() && now.since(self.moved_at) >= STALLED_AFTER
     }
 
     /// Returns the highest lsn that a response has waited for.
@@ -174,11 +174,11 @@ impl<T> Unsynced<T> {
     }
 
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = ReplicaEffect<T>> {
-        std::mem::take(self).answers.into_iter().map(|(_, answer)| answer)
+        std::mem::take(self).responses.into_iter().map(|(_, response)| response)
     }
 
     pub(crate) const fn len(&self) -> usize {
-        self.answers.len()
+        self.responses.len()
     }
 }
 
@@ -193,6 +193,6 @@ const PRINCIPAL_COUNT_MAX: usize = 128;
 /// Bytes of the rows that one principal waits for while others read rows, too: two loads.
 const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
 /// How long a large row counts for its principal. Guess: far longer than reading it takes.
-const LONG_FOR: Duration = Duration::from_secs(1);
+const LARGE_FOR: Duration = Duration::from_secs(1);
 /// How long a store counts as shared after two principals have waited for rows. Guess: the pause between a user's requests.
 const SHARED_FOR: Duration = Duration::from_secs(10);

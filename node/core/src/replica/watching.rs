@@ -12,8 +12,8 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
-use shoal_protocol::watch::{Mark, WatchAnswer};
-use shoal_storage::{Changed, RowKey, WatchId, WatchRequest};
+use shoal_protocol::watch::{Mark, WatchResponse};
+use shoal_storage::{Changed, NewWatch, RowKey, WatchId};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
@@ -21,45 +21,45 @@ use crate::admission::admits;
 
 /// Requests that wait for a change.
 #[derive(Debug)]
-pub(super) struct WatchAskers<T> {
-    askers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
+pub(super) struct Watchers<T> {
+    watchers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
     /// The number of requests of each principal that has any.
     counts: BTreeMap<Option<PrincipalId>, usize>,
     ends: BTreeSet<(Instant, WatchId)>,
-    tickets: BTreeMap<u64, WatchId>,
+    by_number: BTreeMap<u64, WatchId>,
 }
 
 /// What ends the wait of a request if nothing changes: a time, or a cancellation with its watch number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchEnd {
     pub(super) until: Instant,
-    pub(super) ticket: u64,
+    pub(super) watch_number: u64,
 }
 
-impl<T> Default for WatchAskers<T> {
+impl<T> Default for Watchers<T> {
     fn default() -> Self {
-        Self { askers: BTreeMap::new(), counts: BTreeMap::new(), ends: BTreeSet::new(), tickets: BTreeMap::new() }
+        Self { watchers: BTreeMap::new(), counts: BTreeMap::new(), ends: BTreeSet::new(), by_number: BTreeMap::new() }
     }
 }
 
-impl<T> WatchAskers<T> {
+impl<T> Watchers<T> {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.ends.first().map(|(at, _)| *at)
     }
 
     fn take(&mut self, id: WatchId) -> Option<T> {
-        let (asker, wait, principal) = self.askers.remove(&id)?;
+        let (requester, wait, principal) = self.watchers.remove(&id)?;
         if let Some(count @ 2..) = self.counts.remove(&principal) {
             self.counts.insert(principal, count - 1);
         }
         self.ends.remove(&(wait.until, id));
-        self.tickets.remove(&wait.ticket);
-        Some(asker)
+        self.by_number.remove(&wait.watch_number);
+        Some(requester)
     }
 
     /// Removes and returns all requests, after the store has failed.
     pub(super) fn take_all(&mut self) -> Vec<T> {
-        std::mem::take(self).askers.into_values().map(|(asker, ..)| asker).collect()
+        std::mem::take(self).watchers.into_values().map(|(requester, ..)| requester).collect()
     }
 }
 
@@ -77,20 +77,19 @@ impl<T: Clone> Replica<T> {
             return out.push(self.changed(from, Vec::new(), through, true));
         };
         let own_count = self.watches.counts.get(&principal).copied().unwrap_or(0);
-        if !admits(WATCHES_MAX, self.watches.askers.len(), own_count, 1) {
+        if !admits(WATCHES_MAX, self.watches.watchers.len(), own_count, 1) {
             return out.push(refuse(from, Refusal::Overloaded));
         }
-        let id =
-            self.store.watch(WatchRequest { partition, place, after: after.lsn, principal }, &mut self.store_effects);
-        self.watches.askers.insert(id, (from, wait, principal));
+        let id = self.store.watch(NewWatch { partition, place, after: after.lsn, principal }, &mut self.store_effects);
+        self.watches.watchers.insert(id, (from, wait, principal));
         self.watches.counts.insert(principal, own_count + 1);
         self.watches.ends.insert((wait.until, id));
-        self.watches.tickets.insert(wait.ticket, id);
+        self.watches.by_number.insert(wait.watch_number, id);
     }
 
     /// Drops the request with this watch number, if it still waits.
-    pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, ticket: u64) {
-        if let Some(&id) = self.watches.tickets.get(&ticket) {
+    pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, watch_number: u64) {
+        if let Some(&id) = self.watches.by_number.get(&watch_number) {
             self.store.unwatch(id);
             cx.out.extend(self.watches.take(id).map(|to| ReplicaEffect::Dropped { to }));
         }
@@ -112,11 +111,11 @@ impl<T: Clone> Replica<T> {
         while let Some((_, id)) = self.watches.ends.first().copied().filter(|(at, _)| *at <= now) {
             let through = self.store.unwatch(id);
             let Some(from) = self.watches.take(id) else { return };
-            let answer = match through {
+            let response = match through {
                 Some(through) => self.changed(from, Vec::new(), through, false),
                 None => refuse(from, Refusal::Storage),
             };
-            out.push(answer);
+            out.push(response);
         }
     }
 
@@ -127,8 +126,8 @@ impl<T: Clone> Replica<T> {
 
     fn changed(&self, to: T, keys: Vec<(Place, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
         let (collections, keys) = keys.into_iter().map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
-        let answer = WatchAnswer::Changed { keys, through: self.mark(through), is_gap, collections };
-        ReplicaEffect::Answer { to, response: PeerResponse::Watch(answer) }
+        let response = WatchResponse::Changed { keys, through: self.mark(through), is_gap, collections };
+        ReplicaEffect::Respond { to, response: PeerResponse::Watch(response) }
     }
 }
 
@@ -153,7 +152,7 @@ const WATCHES_MAX: usize = 20_000;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;
 
@@ -161,7 +160,7 @@ mod tests {
     fn a_report_of_long_names_ends_early_and_its_mark_stays_before_the_rest() {
         let change = |lsn: u64| {
             let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{lsn:0500}").into() };
-            (RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, &place), Lsn(lsn))
+            (RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 }, &place), Lsn(lsn))
         };
         let mut keys: Vec<_> = (1..=256).rev().map(change).collect();
         let through = shorten(&mut keys).unwrap();

@@ -14,7 +14,7 @@ use shoal_protocol::object::{Object, Versioned, merge};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 
 use super::OperatorView;
-use super::topic::{Answers, Respondent};
+use super::topic::{Respondent, Responses};
 
 impl OperatorView<'_> {
     /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for one of them.
@@ -29,11 +29,11 @@ impl OperatorView<'_> {
     }
 
     /// Combines the responses.
-    pub(super) fn explanation(&self, partition: Partition, answers: &Answers) -> Explanation {
+    pub(super) fn explanation(&self, partition: Partition, responses: &Responses) -> Explanation {
         let owners = self.rings.map(|rings| (rings.owners(partition), rings.target().preference(partition)));
         let (holders, preference) = owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
         let replica = |node: NodeId, role| {
-            let held = (role != ReplicaRole::Fallback).then(|| held(answers.get(&Respondent::of(node))));
+            let held = (role != ReplicaRole::Fallback).then(|| held(responses.get(&Respondent::of(node))));
             ReplicaView { node, name: self.name_of(node), role, held }
         };
         let role = |node: NodeId| if preference.is_primary(node) { ReplicaRole::Primary } else { ReplicaRole::Former };
@@ -42,7 +42,7 @@ impl OperatorView<'_> {
         Explanation {
             partition,
             replicas: replicas.chain(fallbacks.map(|&node| replica(node, ReplicaRole::Fallback))).collect(),
-            hints: answers.iter().filter_map(|(respondent, answer)| hint(*respondent, answer)).collect(),
+            hints: responses.iter().filter_map(|(respondent, response)| hint(*respondent, response)).collect(),
             stores: self.known_stores().into_iter().collect(),
         }
     }
@@ -51,7 +51,7 @@ impl OperatorView<'_> {
     /// tell it.
     fn known_stores(&self) -> BTreeMap<Actor, String> {
         let mut stores = BTreeMap::new();
-        for layout in self.system.state().formed().into_iter().chain(self.system.layouts()) {
+        for layout in self.metadata.state().formed().into_iter().chain(self.metadata.layouts()) {
             stores.extend(layout.stores().iter().map(|(node, store)| (store.incarnation, self.name_of(*node))));
         }
         for (member, _) in self.gossip.members() {
@@ -62,10 +62,10 @@ impl OperatorView<'_> {
     }
 }
 
-fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
-    match answer {
+fn held(response: Option<&PeerResponse>) -> Result<Held, String> {
+    match response {
         Some(PeerResponse::State { object, digest }) => {
-            Ok(Held { object: without_receipts(object).unwrap_or_else(|| object.clone()), digest: *digest })
+            Ok(Held { object: without_stored_results(object).unwrap_or_else(|| object.clone()), digest: *digest })
         }
         Some(PeerResponse::Refused(Refusal::NotSynced)) => Err("catching up".into()),
         Some(PeerResponse::Refused(Refusal::OtherEpoch)) => Err("busy; try again".into()),
@@ -76,7 +76,7 @@ fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
 
 /// Returns the state of a consistent key as a read shows it, and its promise; `None` for other objects. With the
 /// sequence slot in a stored result, a writer could replace that stored result.
-fn without_receipts(object: &Bytes) -> Option<Bytes> {
+fn without_stored_results(object: &Bytes) -> Option<Bytes> {
     let standing = Standing::of(&Object::context_in(object).ok()?);
     if standing.accepted == Ballot(0) {
         return None;
@@ -85,25 +85,29 @@ fn without_receipts(object: &Bytes) -> Option<Bytes> {
     Some(merge(&state.shown(), &standing.promised.promise()).encode())
 }
 
-fn hint(respondent: Respondent, answer: &PeerResponse) -> Option<HintView> {
-    let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, answer) else { return None };
+fn hint(respondent: Respondent, response: &PeerResponse) -> Option<HintView> {
+    let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, response) else { return None };
     let is_there = Object::decode(object).is_ok_and(|delta| delta != Object::default());
     is_there.then(|| HintView { holder: respondent.node, target, delta: object.clone() })
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::{Epoch, Stamp, Ticket, Unmet, Version};
-    use shoal_protocol::object::{Digest, Receipt, Value};
+    use shoal_protocol::conditional::{Epoch, IdempotencyKey, Stamp, Unmet, Version};
+    use shoal_protocol::object::{Digest, StoredResult, Value};
 
     use super::*;
 
     #[test]
-    fn the_state_of_a_consistent_key_is_shown_with_its_promise_and_without_receipts() {
+    fn the_state_of_a_consistent_key_is_shown_with_its_promise_and_without_stored_results() {
         let bare = Versioned { ballot: Epoch(1).start(), value: Some(Value::json("1")), ..Versioned::default() };
         let mut stored = bare.clone();
         let outcome = Err(Unmet::Exists { version: Version(1) });
-        stored.ledger.receipts.push(Receipt { ticket: Ticket { lane: 7, stamp: Stamp(1) }, digest: 0, outcome });
+        stored.ledger.stored_results.push(StoredResult {
+            idempotency_key: IdempotencyKey { slot: 7, stamp: Stamp(1) },
+            digest: 0,
+            outcome,
+        });
 
         let [stored, bare] = [stored, bare].map(|state| merge(&state.object(), &Epoch(5).promise()).encode());
         let shown = held(Some(&PeerResponse::State { object: stored, digest: Digest(1) }));

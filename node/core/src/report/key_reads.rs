@@ -20,7 +20,7 @@ struct OpenKeyRead {
     /// When the missing responses count as lost.
     until: Instant,
     /// The numbers of the open requests.
-    questions: BTreeSet<u64>,
+    requests: BTreeSet<u64>,
 }
 
 impl KeyReads {
@@ -32,15 +32,15 @@ impl KeyReads {
         self.0.iter().filter(|read| read.until > now && &**read.account.name() == principal).count() < KEYS_MAX
     }
 
-    pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, questions: BTreeSet<u64>) {
+    pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, requests: BTreeSet<u64>) {
         self.0.retain(|read| read.until > now);
-        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + ANSWERS_WITHIN), questions });
+        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + RESPONSES_WITHIN), requests });
     }
 
-    pub(super) fn answered(&mut self, question: u64) {
+    pub(super) fn on_response(&mut self, number: u64) {
         self.0.retain_mut(|read| {
-            read.questions.remove(&question);
-            !read.questions.is_empty()
+            read.requests.remove(&number);
+            !read.requests.is_empty()
         });
     }
 }
@@ -48,7 +48,7 @@ impl KeyReads {
 /// Keys of one principal at a time. Objects of the largest default size then fill an eighth of a connection's buffer.
 const KEYS_MAX: usize = 2;
 /// The least time for which a missing response counts. Guess: a slow link carries the largest object in this time.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSES_WITHIN: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -56,16 +56,16 @@ mod tests {
     use crate::admission::Budget;
 
     #[test]
-    fn explained_keys_count_for_their_principal_until_all_nodes_have_answered_whatever_the_deadline() {
+    fn explained_keys_count_for_their_principal_until_all_nodes_have_responded_whatever_the_deadline() {
         let mut reads = KeyReads::new();
         let ada = Budget::new(1).account("ada");
         reads.began(Instant(0), Instant(1), &ada, [1, 2].into());
         reads.began(Instant(0), Instant(1), &ada, [3, 4].into());
 
-        reads.answered(1);
+        reads.on_response(1);
         assert!(!reads.admits(Instant(2), "ada") && reads.admits(Instant(2), "bob"));
-        assert!(reads.admits(Instant(0) + ANSWERS_WITHIN, "ada"), "responses can get lost");
-        reads.answered(2);
+        assert!(reads.admits(Instant(0) + RESPONSES_WITHIN, "ada"), "responses can get lost");
+        reads.on_response(2);
         assert!(reads.admits(Instant(2), "ada"));
     }
 }

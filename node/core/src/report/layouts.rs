@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::cluster::{ClassMoves, LayoutNode, LayoutWait, Layouts};
-use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 
 use super::OperatorView;
 use crate::cluster::rebalancing;
-use crate::cluster::ring::{Ring, TransitionStep};
+use crate::cluster::ring::{RebalancingStep, Ring};
 use crate::decommission;
 
 impl OperatorView<'_> {
@@ -27,12 +27,12 @@ impl OperatorView<'_> {
         };
 
         let target = rings.target();
-        let staged = self.system.state().staged();
+        let staged = self.metadata.state().staged();
         let planned = target.layout().intent().join(&Intent { nodes: staged.clone() });
         let after = Ring::new(Layout::new(planned, target.layout().stores().clone()));
         let before = rings.older().last().unwrap_or(target);
 
-        let classes = self.system.state().classes();
+        let classes = self.metadata.state().classes();
         let shares = |ring: &Ring| {
             let mut shares: BTreeMap<NodeId, DataShare> = BTreeMap::new();
             for partition in classes.iter().flat_map(|class| partitions(*class)) {
@@ -69,17 +69,17 @@ impl OperatorView<'_> {
             active: rings.ids().collect(),
             nodes: nodes.into_iter().map(node).collect(),
             moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
-            waits: rings.older().iter().map(|from| self.wait(TransitionStep { from, to: target })).collect(),
-            pulls: self.transition.counts(),
+            waits: rings.older().iter().map(|from| self.wait(RebalancingStep { from, to: target })).collect(),
+            pulls: self.rebalancing.counts(),
             parting: decommission::parting(rings, self.gossip, self.state.presence),
         }
     }
 
     /// Returns the nodes that still prevent the end of an older layout.
-    fn wait(&self, step: TransitionStep<'_>) -> LayoutWait {
-        let evidence = rebalancing::evidence(self.system.state(), step);
+    fn wait(&self, step: RebalancingStep<'_>) -> LayoutWait {
+        let evidence = rebalancing::evidence(self.metadata.state(), step);
         let has_all = |node: &NodeId| {
-            self.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
+            self.metadata.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
         };
         let lacking = |nodes: &[NodeId], has: &dyn Fn(&NodeId) -> bool| {
             nodes.iter().copied().filter(|node| !has(node) && !evidence.gone.contains(node)).collect()
@@ -106,11 +106,11 @@ fn size(sizes: Option<&Sizes>, partition: Partition) -> u64 {
     sizes.and_then(|sizes| sizes.get(&partition)).copied().unwrap_or(0)
 }
 
-pub(super) fn partitions(class: Class) -> impl Iterator<Item = Partition> {
+pub(super) fn partitions(class: ReplicationClass) -> impl Iterator<Item = Partition> {
     (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
 }
 
-fn moves(class: Class, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
+fn moves(class: ReplicationClass, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
     let mut moves = ClassMoves { class, partitions: 0, bytes: sizes.map(|_| 0) };
     for partition in partitions(class) {
         let (old, new) = (before.preference(partition), after.preference(partition));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
-use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{NodeRole, StoreMark};
 use shoal_protocol::member::{Liveness, Member};
 
@@ -12,7 +12,7 @@ use super::OperatorView;
 impl OperatorView<'_> {
     /// Returns the state of each member as this node sees it, this node first.
     pub(crate) fn members_status(&self) -> Vec<MemberStatus> {
-        let layout = self.system.target();
+        let layout = self.metadata.target();
         let lists = |node: NodeId| layout.is_some_and(|layout| layout.lists(node));
         // Gossip tells of a new store seconds before the cluster metadata does. Until the layout names it, it lacks
         // data.
@@ -52,7 +52,7 @@ impl OperatorView<'_> {
     }
 
     /// Returns the holders of each partition of a replication class; `None` until there is a layout.
-    pub(crate) fn routes(&self, class: Class) -> Option<Routes> {
+    pub(crate) fn routes(&self, class: ReplicationClass) -> Option<Routes> {
         let ring = self.rings?.target();
         let nodes = ring.layout().members();
         let index = |node: &NodeId| nodes.binary_search(node).ok().and_then(|at| u16::try_from(at).ok());
@@ -61,7 +61,7 @@ impl OperatorView<'_> {
             preference.primaries.iter().filter_map(index).collect()
         };
         Some(Routes {
-            view: self.system.view(),
+            view: self.metadata.view(),
             preference: (0..PARTITIONS_COUNT).map(list).collect(),
             nodes: nodes.iter().map(|&node| self.endpoint(node)).collect(),
         })
@@ -82,7 +82,7 @@ impl OperatorView<'_> {
 
     /// Returns the role of a node in the newest layout. Its settings count only until it has one.
     pub(super) fn role_of(&self, node: NodeId) -> Option<&NodeRole> {
-        self.system.target()?.intent().nodes.get(&node)
+        self.metadata.target()?.intent().nodes.get(&node)
     }
 
     /// Returns the address and placement of a node, as far as this one knows them.

@@ -48,8 +48,8 @@ impl OperatorView<'_> {
 
     /// Returns whether each active layout has enough complete members to store a change.
     fn has_majority(&self) -> bool {
-        let state = self.system.state();
-        self.system.layouts().iter().all(|layout| {
+        let state = self.metadata.state();
+        self.metadata.layouts().iter().all(|layout| {
             let left = || layout.members().iter().filter(|node| !state.is_given_up(**node));
             left().filter(|node| self.is_complete(**node)).count() >= layout.majority().min(left().count())
         })
@@ -71,7 +71,7 @@ impl OperatorView<'_> {
             left < numbers.fences()
         };
         let rings = || self.rings.iter().flat_map(|rings| rings.iter());
-        let classes = self.system.state().classes();
+        let classes = self.metadata.state().classes();
         let all = classes.into_iter().flat_map(partitions);
         all.filter(|partition| rings().any(|ring| is_short(ring, *partition))).collect()
     }
@@ -94,13 +94,13 @@ fn names(partitions: &[Partition]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
     #[test]
     fn partitions_are_named_by_class_and_as_ranges() {
-        let [one, two] = [1, 2].map(|n| Class { n, r: 0, w: 1 });
+        let [one, two] = [1, 2].map(|n| ReplicationClass { n, r: 0, w: 1 });
         let all = [(one, 0), (one, 1), (one, 2), (one, 7), (two, 8), (two, 255)];
         let all = all.map(|(class, index)| Partition { class, index });
         assert_eq!(names(&all), "n=1 r=majority w=1: 0-2, 7; n=2 r=majority w=1: 8, 255");

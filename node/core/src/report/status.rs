@@ -7,8 +7,8 @@ use shoal_protocol::member::Presence;
 use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
 
-use super::{OwnSettings, ReportView, StoreFigures};
-use crate::cluster::metadata::System;
+use super::{OwnSettings, ReportView, StoreMetrics};
+use crate::cluster::metadata::ClusterMetadata;
 use crate::coordinator::clock_dispute;
 use crate::decommission::DRAINING;
 
@@ -21,33 +21,33 @@ impl<T: Copy> ReportView<'_, T> {
             cluster: self.view.own.cluster,
             version: self.view.own.version.to_owned(),
             incarnation: self.view.state.incarnation,
-            layout: self.view.system.target().map(|layout| layout.id()),
+            layout: self.view.metadata.target().map(|layout| layout.id()),
             serving: self.serving(),
             members: self.view.members_status(),
             warnings: self.warnings(),
-            figures: self.figures(now),
-            forgetting: self.forgetting.clone(),
+            metrics: self.named_metrics(now),
+            tombstone_gc: self.tombstone_gc.clone(),
         }
     }
 
     fn serving(&self) -> Result<(), String> {
-        let StoreFigures { failed_count, stalled_count, count, .. } = self.stores;
+        let StoreMetrics { failed_count, stalled_count, count, .. } = self.stores;
         if failed_count > 0 {
             return Err(format!("storage failed and is being reopened ({failed_count} of {count} stores)"));
         }
         if stalled_count > 0 {
             return Err(format!("the disk hangs: writes are not synced ({stalled_count} of {count} stores)"));
         }
-        if self.health.waits_for_double {
+        if self.health.waits_for_duplicate {
             return Err("another process runs as this node: this one waits until that one has ended".into());
         }
         if self.view.rings.is_none() {
-            return Err(formation_progress(self.view.system, self.health.failed_seeds));
+            return Err(formation_progress(self.view.metadata, self.health.failed_seeds));
         }
         if self.health.is_draining {
             return Err(DRAINING.into());
         }
-        if self.view.system.is_superseded() {
+        if self.view.metadata.is_superseded() {
             return Err("another store goes on as this node".into());
         }
         if !self.health.is_proven {
@@ -59,8 +59,8 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns warnings about limits that are near, and about work that does not go on.
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.forgetting.behind_partitions > 0 {
-            let count = self.forgetting.behind_partitions;
+        if self.tombstone_gc.behind_partitions > 0 {
+            let count = self.tombstone_gc.behind_partitions;
             warnings.push(format!(
                 "this node has missed tombstone GC: it shows no row of {count} partitions before it has \
                  taken them over from other nodes"
@@ -90,7 +90,7 @@ impl<T: Copy> ReportView<'_, T> {
         if self.view.state.presence == Presence::Parting {
             warnings.push("this node is draining and still passes hints on: do not stop it yet".into());
         }
-        if self.view.transition.is_lossy() {
+        if self.view.rebalancing.is_lossy() {
             warnings.push(
                 "this node lost its data when too few other replicas were complete: writes that \
                  only lost disks had acknowledged are gone"
@@ -106,7 +106,7 @@ impl<T: Copy> ReportView<'_, T> {
             ));
         }
         warnings.extend(self.health.clock_dispute_ms.map(clock_dispute));
-        if self.health.has_double {
+        if self.health.has_duplicate {
             warnings.push(
                 "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
             );
@@ -128,7 +128,7 @@ impl<T: Copy> ReportView<'_, T> {
 }
 
 /// Returns what the formation of the cluster waits for.
-pub(crate) fn formation_progress(system: &System, failed_seeds: &BTreeMap<String, String>) -> String {
+pub(crate) fn formation_progress(metadata: &ClusterMetadata, failed_seeds: &BTreeMap<String, String>) -> String {
     let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
-    std::iter::once(system.standing().to_string()).chain(failed).collect()
+    std::iter::once(metadata.standing().to_string()).chain(failed).collect()
 }

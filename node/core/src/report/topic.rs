@@ -9,7 +9,7 @@ use shoal_protocol::client::{ClientResponse, MemberView, Status};
 use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
-use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+use shoal_protocol::repair::{RepairRequest, RepairResponse};
 
 use super::OperatorView;
 
@@ -49,7 +49,7 @@ impl From<NodeQuery> for PeerRequest {
         match query {
             NodeQuery::Members => Self::Node(NodeRequest::Members),
             NodeQuery::Repair => Self::Node(NodeRequest::Report),
-            NodeQuery::Sizes => Self::Repair(RepairAsk::Sizes),
+            NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes),
             NodeQuery::Object(request) => Self::Replica(request),
         }
     }
@@ -77,7 +77,7 @@ impl Respondent {
     }
 }
 
-pub(super) type Answers = BTreeMap<Respondent, PeerResponse>;
+pub(super) type Responses = BTreeMap<Respondent, PeerResponse>;
 
 impl OperatorView<'_> {
     /// Returns the nodes to ask about a topic.
@@ -94,14 +94,14 @@ impl OperatorView<'_> {
     }
 
     /// Combines the responses of nodes into the response to the client.
-    pub(super) fn combine(&self, topic: &Topic, answers: &Answers) -> ClientResponse {
+    pub(super) fn combine(&self, topic: &Topic, responses: &Responses) -> ClientResponse {
         let nodes = self.known_nodes().into_iter();
         match topic {
-            Topic::Status(status) => ClientResponse::Status(Box::new(confirmed((**status).clone(), answers))),
+            Topic::Status(status) => ClientResponse::Status(Box::new(confirmed((**status).clone(), responses))),
             Topic::Members => ClientResponse::MemberViews(
                 nodes
                     .map(|(node, name)| {
-                        let members = match answers.get(&Respondent::of(node)) {
+                        let members = match responses.get(&Respondent::of(node)) {
                             Some(PeerResponse::Members(members)) => Some(members.clone()),
                             Some(_) | None => None,
                         };
@@ -112,7 +112,7 @@ impl OperatorView<'_> {
             Topic::Repair => ClientResponse::Repair(
                 nodes
                     .map(|(node, name)| {
-                        let report = match answers.get(&Respondent::of(node)) {
+                        let report = match responses.get(&Respondent::of(node)) {
                             Some(PeerResponse::Report(report)) => Some((**report).clone()),
                             Some(_) | None => None,
                         };
@@ -120,18 +120,18 @@ impl OperatorView<'_> {
                     })
                     .collect(),
             ),
-            Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(answers)))),
-            Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, answers)),
+            Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(responses)))),
+            Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, responses)),
         }
     }
 }
 
 /// Corrects a status by what the other members say of themselves. The connection to a killed process stays open for
 /// seconds, in which its node may have lost its disk. So a member that has not responded does not count as linked.
-fn confirmed(mut status: Status, answers: &Answers) -> Status {
+fn confirmed(mut status: Status, responses: &Responses) -> Status {
     for member in status.members.iter_mut().filter(|member| member.endpoint.node != status.node) {
         let node = member.endpoint.node;
-        let own = match answers.get(&Respondent::of(node)) {
+        let own = match responses.get(&Respondent::of(node)) {
             Some(PeerResponse::Members(members)) => members.iter().find(|own| own.endpoint.node == node),
             Some(_) | None => None,
         };
@@ -143,10 +143,10 @@ fn confirmed(mut status: Status, answers: &Answers) -> Status {
 
 /// Returns the size in bytes of each partition at the holder that has most of it. Other holders may still be
 /// pulling it.
-fn largest(answers: &Answers) -> BTreeMap<Partition, u64> {
+fn largest(responses: &Responses) -> BTreeMap<Partition, u64> {
     let mut sizes = BTreeMap::new();
-    for answer in answers.values() {
-        let PeerResponse::Repair(RepairAnswer::Sizes(held)) = answer else { continue };
+    for response in responses.values() {
+        let PeerResponse::Repair(RepairResponse::Sizes(held)) = response else { continue };
         for (partition, size) in held {
             let known = sizes.entry(*partition).or_default();
             *known = size.bytes.max(*known);

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_gossip::Gossip;
-use shoal_protocol::healing::{Amount, ForgettingReport};
+use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
 use shoal_protocol::member::{Presence, StoreLease};
 use shoal_protocol::peer::StoreGeneration;
-use shoal_storage::{DiskSpace, Memory, RowTally, WriteVolume};
+use shoal_storage::{DiskSpace, Memory, RowCounts, WriteVolume};
 
 use crate::admission::Budget;
-use crate::cluster::metadata::System;
-use crate::cluster::rebalancing::Transition;
+use crate::cluster::metadata::ClusterMetadata;
+use crate::cluster::rebalancing::Rebalancing;
 use crate::cluster::ring::Rings;
 use crate::coordinator::Coordinator;
-use crate::paxos::ProposerFigures;
+use crate::paxos::ProposerMetrics;
 use crate::repair::{Handoff, Repair};
 use crate::replica::Repaired;
 
@@ -22,7 +22,7 @@ use crate::replica::Repaired;
 pub(crate) struct OperatorView<'a> {
     pub(crate) own: OwnSettings<'a>,
     pub(crate) state: OwnState,
-    pub(crate) system: &'a System,
+    pub(crate) metadata: &'a ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(crate) rings: Option<&'a Rings>,
     /// The newest store generation of each holder that is catching up.
@@ -32,7 +32,7 @@ pub(crate) struct OperatorView<'a> {
     pub(crate) linked: &'a BTreeMap<NodeId, u64>,
     /// Nodes that can be reached.
     pub(crate) alive: &'a BTreeSet<NodeId>,
-    pub(crate) transition: &'a Transition,
+    pub(crate) rebalancing: &'a Rebalancing,
 }
 
 /// The settings that describe this node. They are not taken from gossip, which may have shortened them.
@@ -62,16 +62,16 @@ pub(crate) struct OwnState {
 pub(crate) struct ReportView<'a, T> {
     pub(crate) view: OperatorView<'a>,
     pub(crate) health: NodeHealth<'a>,
-    pub(crate) stores: StoreFigures,
+    pub(crate) stores: StoreMetrics,
     /// One for each worker.
     pub(crate) coordinators: Vec<&'a Coordinator<T>>,
-    pub(crate) proposer: ProposerFigures,
+    pub(crate) proposer: ProposerMetrics,
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,
     /// Notices of pending handoffs that other nodes have not confirmed.
     pub(crate) unconfirmed_notices_count: usize,
-    pub(crate) forgetting: ForgettingReport,
+    pub(crate) tombstone_gc: GcReport,
     /// Returns the number of allocations of this process, if the host counts them.
     pub(crate) allocations: Option<fn() -> u64>,
 }
@@ -81,9 +81,9 @@ pub(crate) struct NodeHealth<'a> {
     /// Whether other nodes have confirmed that the data directory is not an outdated copy.
     pub(crate) is_proven: bool,
     /// Whether another process runs under this node's id.
-    pub(crate) has_double: bool,
+    pub(crate) has_duplicate: bool,
     /// Whether other nodes refuse this process until another one has ended.
-    pub(crate) waits_for_double: bool,
+    pub(crate) waits_for_duplicate: bool,
     pub(crate) is_draining: bool,
     /// How far this node's clock is ahead of the majority's; `None` if the difference is small.
     pub(crate) clock_ahead_ms: Option<i64>,
@@ -94,7 +94,7 @@ pub(crate) struct NodeHealth<'a> {
 }
 
 /// The metrics of all stores and their replicas together.
-pub(crate) struct StoreFigures {
+pub(crate) struct StoreMetrics {
     pub(crate) count: u8,
     /// Stores that have failed, and are being reopened.
     pub(crate) failed_count: usize,
@@ -111,13 +111,13 @@ pub(crate) struct StoreFigures {
     /// Bytes written to the rows.
     pub(crate) written: WriteVolume,
     /// Bytes written to the WALs since each was opened.
-    pub(crate) log_bytes: u64,
+    pub(crate) wal_bytes: u64,
     pub(crate) memory: Memory,
     pub(crate) repaired: Repaired,
     /// The rows of each keyspace, also of dropped ones that are not removed yet.
-    pub(crate) keyspaces: BTreeMap<KeyspaceId, RowTally>,
+    pub(crate) keyspaces: BTreeMap<KeyspaceId, RowCounts>,
     /// By how many bytes the rows have shrunk since their files were last compacted.
     pub(crate) reclaimable_bytes: u64,
     /// The rows that were purged since the process began, and the bytes that this has freed.
-    pub(crate) forgotten: Amount,
+    pub(crate) purged: Amount,
 }

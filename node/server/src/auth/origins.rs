@@ -35,19 +35,19 @@ impl Origins {
         let Some((scheme, page)) = origin.split_once("://") else { return false };
         // Clients can write or omit the default port of a scheme.
         let implied = if scheme == "https" { ":443" } else { ":80" };
-        let [page, asked] = [page, authority].map(|named| named.strip_suffix(implied).unwrap_or(named));
-        page.eq_ignore_ascii_case(asked) && self.is_own_host(host(asked))
+        let [page, requested] = [page, authority].map(|named| named.strip_suffix(implied).unwrap_or(named));
+        page.eq_ignore_ascii_case(requested) && self.is_own_host(host(requested))
     }
 
     /// Whether a request without an origin can read data at `authority`. Browsers omit the origin when a page
     /// reads from its own server, so `authority` must belong to this node or to a listed origin.
     pub(crate) fn allow_unnamed(&self, authority: &str) -> bool {
-        let asked = host(authority);
+        let requested = host(authority);
         let is_listed = |allowed: &String| match allowed.split_once("://") {
-            Some((_, listed)) => host(listed).eq_ignore_ascii_case(asked),
+            Some((_, listed)) => host(listed).eq_ignore_ascii_case(requested),
             None => allowed == "*",
         };
-        self.is_own_host(asked) || self.allowed.iter().any(is_listed)
+        self.is_own_host(requested) || self.allowed.iter().any(is_listed)
     }
 
     fn is_own_host(&self, host: &str) -> bool {

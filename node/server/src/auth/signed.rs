@@ -159,13 +159,13 @@ mod tests {
         let known = Credential { name: "backend".into(), proof: Proof::SigningKey(key), grants, expires_at: None };
         let kid = known.id().to_string();
         let credential = |id| Some(&known).filter(|known| known.id() == id);
-        let ask = |token: &str| recognize(token, credential, None, NOW);
-        let ask_in_shop = |token: &str| recognize(token, credential, Some("shop"), NOW);
+        let check = |token: &str| recognize(token, credential, None, NOW);
+        let request_in_shop = |token: &str| recognize(token, credential, Some("shop"), NOW);
         let header = json!({ "alg": "EdDSA", "kid": kid, "typ": "JWT" });
         let exp = NOW.0 / 1_000 + 60;
         let claims = json!({ "sub": "ada", "exp": exp, "grants": ["write:app/user:ada"], "iat": 1 });
 
-        let ada = ask(&signed(&pair, &header, &claims)).unwrap();
+        let ada = check(&signed(&pair, &header, &claims)).unwrap();
         assert_eq!((&ada.name[..], ada.credential), ("user ada of backend", Some(known.id())));
         assert_eq!(ada.rights, Rights::of(&["write:app/user:ada".parse().unwrap()]));
 
@@ -175,13 +175,14 @@ mod tests {
             signed(&pair, &header, &changed)
         };
         let half = with("exp", json!(exp as f64 + 0.5));
-        assert_eq!(ask(&half).unwrap().expires_at, Some(WallTime(exp * 1_000 + 500)));
-        assert!(ask(&with("nbf", json!(exp as f64 - 60.5))).is_ok() && ask(&with("aud", json!("x"))).is_ok());
+        assert_eq!(check(&half).unwrap().expires_at, Some(WallTime(exp * 1_000 + 500)));
+        assert!(check(&with("nbf", json!(exp as f64 - 60.5))).is_ok() && check(&with("aud", json!("x"))).is_ok());
         assert!(
-            ask_in_shop(&with("aud", json!("shop"))).is_ok() && ask_in_shop(&with("aud", json!(["x", "shop"]))).is_ok()
+            request_in_shop(&with("aud", json!("shop"))).is_ok()
+                && request_in_shop(&with("aud", json!(["x", "shop"]))).is_ok()
         );
         for aud in [json!("x"), json!(["x", "y"]), json!([]), json!(""), json!("shop "), Json::Null] {
-            let refused = ask_in_shop(&with("aud", aud)).unwrap_err();
+            let refused = request_in_shop(&with("aud", aud)).unwrap_err();
             assert!(refused.contains("token_audience"), "{refused}");
         }
 
@@ -214,7 +215,7 @@ mod tests {
             (format!("{good}A"), "signature"),
             ("a.b.c".into(), "header"),
         ] {
-            let refused = ask(&token).unwrap_err();
+            let refused = check(&token).unwrap_err();
             assert!(refused.contains(reason), "{refused} where {reason} was due");
         }
     }

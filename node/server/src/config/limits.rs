@@ -185,7 +185,7 @@ limits! {
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
     /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows file; beyond that,
     /// writes get backpressure.
-    wal_bytes_max: node.storage.log_bytes, "BYTES", usize::MAX;
+    wal_bytes_max: node.storage.wal_bytes, "BYTES", usize::MAX;
     /// Most bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
     hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
     /// Most bytes of hints for all unreachable nodes.
@@ -219,9 +219,9 @@ limits! {
     /// Objects per second for anti-entropy and transfers.
     repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
     /// Days for which the removal of tombstones waits for a node that does not run.
-    away_days: node.forgetting.away_days, "COUNT", 10_000;
+    away_days: node.tombstone_gc.away_days, "COUNT", 10_000;
     /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it shorter.
-    day_ms: node.forgetting.day_ms, "MS", 365 * DAY_MS;
+    day_ms: node.tombstone_gc.day_ms, "MS", 365 * DAY_MS;
     /// Most gaps in an object's context, which are earlier operations that have not arrived yet.
     gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
 }

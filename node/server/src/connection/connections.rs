@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use shoal_core::admission::Hold;
+use shoal_core::admission::Reservation;
 use shoal_core::node::{ConnectionId, LinkId, WorkerId};
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
@@ -17,13 +17,13 @@ use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::trace::TraceParent;
-use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+use shoal_protocol::watch::{WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::event::Answered;
+use super::event::HttpResult;
 use super::links::frame_limit;
-use super::outbox::{FrameTooLong, Outbox};
+use super::outbox::{FrameTooLarge, Outbox};
 
 /// The connections on which both ends have sent their hello.
 pub(crate) struct Connections {
@@ -32,11 +32,11 @@ pub(crate) struct Connections {
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
     /// HTTP requests that wait for a response. Each has a connection id of its own.
-    http_requests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
+    http_requests: BTreeMap<ConnectionId, oneshot::Sender<HttpResult>>,
     http_requests_count: u64,
     /// The requests for changes that `call` has refused lately. Their watches may have ended before they learn this,
     /// and the cancellations must not fill the link instead.
-    unsent_tickets: BTreeSet<u64>,
+    unsent_watches: BTreeSet<u64>,
 }
 
 struct IncomingLink {
@@ -52,8 +52,8 @@ struct OutgoingLink {
 
 impl Connections {
     pub(crate) fn new(worker: WorkerId) -> Self {
-        let (clients, links, peers, http_requests, unsent_tickets) = Default::default();
-        Self { worker, clients, links, peers, http_requests, http_requests_count: 0, unsent_tickets }
+        let (clients, links, peers, http_requests, unsent_watches) = Default::default();
+        Self { worker, clients, links, peers, http_requests, http_requests_count: 0, unsent_watches }
     }
 
     pub(crate) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
@@ -67,8 +67,9 @@ impl Connections {
 
     /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
     pub(crate) fn supersede(&self, from: NodeId, boot_nonce: u64) {
-        let earlier = self.links.values().filter(|asker| asker.from == from && asker.boot_nonce != boot_nonce);
-        earlier.for_each(|asker| asker.outbox.kill());
+        let earlier =
+            self.links.values().filter(|requester| requester.from == from && requester.boot_nonce != boot_nonce);
+        earlier.for_each(|requester| requester.outbox.kill());
         if let Some(peer) = self.peers.get(&from)
             && peer.boot_nonce != boot_nonce
         {
@@ -95,7 +96,7 @@ impl Connections {
     }
 
     /// Adds an HTTP request that waits for a response. Returns the ids under which the node will respond to it.
-    pub(crate) fn expect(&mut self, waiting: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
+    pub(crate) fn expect(&mut self, waiting: oneshot::Sender<HttpResult>) -> (ConnectionId, RequestId) {
         self.http_requests_count += 1;
         let connection = ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
         self.http_requests.insert(connection, waiting);
@@ -113,34 +114,34 @@ impl Connections {
     }
 
     /// Sends a client the response to its request.
-    pub(crate) fn answer_client(
+    pub(crate) fn respond_to_client(
         &mut self,
         connection: ConnectionId,
         request: RequestId,
         result: &Result<ClientResponse, RequestError>,
-        held: Option<Hold>,
+        reservation: Option<Reservation>,
     ) {
         if let Some(waiting) = self.http_requests.remove(&connection) {
             // The client may have disconnected.
-            let _ = waiting.send((result.clone(), held));
+            let _ = waiting.send((result.clone(), reservation));
             return;
         }
         let Some(outbox) = self.clients.get(&connection) else { return };
         outbox.settle(request);
-        outbox.make_room(held.as_ref().map_or(0, Hold::bytes));
-        if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, result) {
+        outbox.reserve(reservation.as_ref().map_or(0, Reservation::bytes));
+        if let Err(FrameTooLarge { bytes }) = outbox.queue(FrameKind::Response, request, result) {
             let error = Err::<ClientResponse, _>(frame_limit(bytes, PEER_FRAME_BYTES_MAX));
             let _ = outbox.queue(FrameKind::Response, request, &error);
         }
     }
 
     /// Sends another node the response to its request.
-    pub(crate) fn answer_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
-        let Some(asker) = self.links.get(&link) else { return };
-        let outbox = &asker.outbox;
-        let is_sent = if matches!(response, PeerResponse::Watch(WatchAnswer::Changed { .. })) {
+    pub(crate) fn respond_to_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
+        let Some(requester) = self.links.get(&link) else { return };
+        let outbox = &requester.outbox;
+        let is_sent = if matches!(response, PeerResponse::Watch(WatchResponse::Changed { .. })) {
             outbox.for_watch(outbox.watcher(request), || queue_response(outbox, request, response))
-        } else if outbox.is_behind() && response.shown_bytes() > SHORT_ANSWER_BYTES {
+        } else if outbox.is_behind() && response.shown_bytes() > SMALL_RESPONSE_BYTES {
             // The asking node reads too slowly, and will ask another replica. Normally its own flow control prevents that.
             false
         } else {
@@ -155,8 +156,8 @@ impl Connections {
 
     /// Frees the place of another node's request that gets no response.
     pub(crate) fn drop_peer_call(&self, link: LinkId, request: RequestId) {
-        if let Some(asker) = self.links.get(&link) {
-            asker.outbox.settle(request);
+        if let Some(requester) = self.links.get(&link) {
+            requester.outbox.settle(request);
         }
     }
 
@@ -177,32 +178,34 @@ impl Connections {
                 // A short line always fits into a frame.
                 let _ = peer.outbox.queue(FrameKind::Trace, request, &parent.to_string());
             }
-            if let Err(FrameTooLong { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
+            if let Err(FrameTooLarge { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
                 warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
             }
         };
-        let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(ask)) = &call.request { Some(ask) } else { None };
+        let watch =
+            if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
         match watch {
-            Some(WatchAsk::Changes { ticket, .. } | WatchAsk::PartitionChanges { ticket, .. }) => {
+            Some(WatchRequest::Changes { watch_number, .. } | WatchRequest::PartitionChanges { watch_number, .. }) => {
                 if !peer.outbox.for_watch(call.principal, queue) {
-                    self.unsent_tickets.insert(*ticket);
+                    self.unsent_watches.insert(*watch_number);
                     return Err(Refusal::Overloaded);
                 }
             }
-            Some(WatchAsk::Cancel { ticket, .. }) if self.unsent_tickets.contains(ticket) => {}
-            Some(WatchAsk::Cancel { .. } | WatchAsk::Show { .. }) | None => queue(),
+            Some(WatchRequest::Cancel { watch_number, .. }) if self.unsent_watches.contains(watch_number) => {}
+            Some(WatchRequest::Cancel { .. } | WatchRequest::Show { .. }) | None => queue(),
         }
         Ok(())
     }
 
     /// Drops the refused requests. Call it once the node knows of these refusals, and all its effects are performed.
     pub(crate) fn forget_unsent(&mut self) {
-        self.unsent_tickets.clear();
+        self.unsent_watches.clear();
     }
 
     /// Closes all connections to these nodes at once.
     pub(crate) fn cut(&self, nodes: &BTreeSet<NodeId>) {
-        let links = self.links.values().filter(|asker| nodes.contains(&asker.from)).map(|asker| &asker.outbox);
+        let links =
+            self.links.values().filter(|requester| nodes.contains(&requester.from)).map(|requester| &requester.outbox);
         let peers = self.peers.iter().filter(|(node, _)| nodes.contains(node)).map(|(_, peer)| &peer.outbox);
         links.chain(peers).for_each(|outbox| outbox.kill());
     }
@@ -214,7 +217,7 @@ impl Connections {
 
     /// Says goodbye on all connections. Each is removed when it has ended.
     pub(crate) fn dismiss_all(&self, error: &RequestError) {
-        let links = self.links.values().map(|asker| &asker.outbox);
+        let links = self.links.values().map(|requester| &requester.outbox);
         let peers = self.peers.values().map(|peer| &peer.outbox);
         self.clients.values().chain(links).chain(peers).for_each(|outbox| outbox.end_with(error));
     }
@@ -232,7 +235,7 @@ impl Connections {
 
 /// Queues a response for another node, or a refusal if the response does not fit into a frame.
 fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
-    if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, response) {
+    if let Err(FrameTooLarge { bytes }) = outbox.queue(FrameKind::Response, request, response) {
         let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
         let _ = outbox.queue(FrameKind::Response, request, &refusal);
     }
@@ -240,7 +243,7 @@ fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) 
 
 /// A response with objects of up to this size is sent even to a node that reads too slowly. So large responses for one
 /// client cannot make the usual reads of other clients fail.
-const SHORT_ANSWER_BYTES: usize = 4 << 10;
+const SMALL_RESPONSE_BYTES: usize = 4 << 10;
 /// The bit that distinguishes HTTP requests from connections.
 const HTTP_CONNECTION_BIT: u64 = 1 << 63;
 
@@ -290,40 +293,41 @@ mod tests {
         let (connections, outbox) = connected();
         let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
         let report =
-            PeerResponse::Watch(WatchAnswer::Changed { keys, through, is_gap: false, collections: Vec::new() });
-        let answer = |request, principal| {
+            PeerResponse::Watch(WatchResponse::Changed { keys, through, is_gap: false, collections: Vec::new() });
+        let response = |request, principal| {
             outbox.add_watcher(RequestId(request), principal);
-            connections.answer_peer(LINK, RequestId(request), &report);
+            connections.respond_to_peer(LINK, RequestId(request), &report);
             assert_eq!(outbox.watcher(RequestId(request)), None);
         };
-        let answers = || drain(&outbox).iter().map(|body| codec::decode(body).unwrap()).collect::<Vec<PeerResponse>>();
+        let responses =
+            || drain(&outbox).iter().map(|body| codec::decode(body).unwrap()).collect::<Vec<PeerResponse>>();
 
-        (0..2_000).for_each(|request| answer(request, HOG));
-        answer(2_000, OTHER);
-        let sent = answers();
+        (0..2_000).for_each(|request| response(request, HOG));
+        response(2_000, OTHER);
+        let sent = responses();
         assert!((50..70).contains(&sent.iter().filter(|sent| **sent == report).count()));
         assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::Overloaded), report.clone()]);
 
-        answer(2_001, HOG);
-        assert_eq!(answers(), std::slice::from_ref(&report));
+        response(2_001, HOG);
+        assert_eq!(responses(), std::slice::from_ref(&report));
     }
 
     #[tokio::test]
-    async fn questions_for_changes_and_cancellations_cannot_fill_a_link() {
+    async fn requests_for_changes_and_cancellations_cannot_fill_a_link() {
         let (mut connections, outbox) = connected();
         let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
         // Asks and cancels in one loop iteration.
-        let mut watch = |principal, ticket| {
-            let changes = WatchAsk::Changes { place: place.clone(), after: None, wait_ms: 1, ticket };
-            let cancel = WatchAsk::Cancel { place: place.clone(), ticket, partition: None };
-            let [asked, _] = [(principal, changes), (None, cancel)].map(|(principal, ask)| {
-                let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(ask)));
-                connections.call(NODE, RequestId(ticket), &PeerCall { principal, ..call }, None)
+        let mut watch = |principal, watch_number| {
+            let changes = WatchRequest::Changes { place: place.clone(), after: None, wait_ms: 1, watch_number };
+            let cancel = WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
+            let [request, _] = [(principal, changes), (None, cancel)].map(|(principal, request)| {
+                let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(request)));
+                connections.call(NODE, RequestId(watch_number), &PeerCall { principal, ..call }, None)
             });
-            asked.is_ok()
+            request.is_ok()
         };
 
-        let sent_count = (0..10_000).filter(|ticket| watch(HOG, *ticket)).count();
+        let sent_count = (0..10_000).filter(|watch_number| watch(HOG, *watch_number)).count();
         assert!((500..1_000).contains(&sent_count), "{sent_count}");
         assert!(watch(OTHER, 10_000));
         assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each request that was sent is cancelled");

@@ -24,7 +24,7 @@ pub(crate) async fn decode_call(body: Bytes, principal: &str, slots: &FairSlots)
         return checked(call);
     }
 
-    let decode = move || match codec::decode_from_stranger(&body) {
+    let decode = move || match codec::decode_untrusted(&body) {
         Ok(call) => checked(call),
         Err(error) if error.is_unknown_variant() => Err(RequestError::Unsupported),
         Err(error) => Err(RequestError::BadRequest { reason: error.to_string() }),
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_batch_waits_for_its_turn_and_a_small_one_does_not() {
+    async fn a_large_batch_is_queued_and_a_small_one_does_not() {
         let slots = FairSlots::new(1);
         let decode = |count| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_very_long_request_with_few_values_waits_for_its_turn() {
+    async fn a_very_large_request_with_few_values_is_queued() {
         let slots = FairSlots::new(1);
         let _taken = slots.take(ClientKey::Principal("bob".into())).await;
         let waits = |key_bytes| {

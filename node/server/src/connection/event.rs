@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use shoal_core::admission::{Account, Hold};
-use shoal_core::node::{ConnectionId, Input, LinkId, Measures, Principal, WorkerId};
+use shoal_core::admission::{Account, Reservation};
+use shoal_core::node::{ConnectionId, Input, LinkId, NodeMetrics, Principal, WorkerId};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, SessionGrant, Status, Welcome};
 use shoal_protocol::error::RequestError;
@@ -30,9 +30,9 @@ use crate::limits::time_shares::TimeShares;
 use crate::telemetry::request_times::RequestTimes;
 use crate::telemetry::tracer::RequestName;
 
-/// The response to an HTTP request. The `Hold` counts the response in the client's share of the memory until the
+/// The response to an HTTP request. The `Reservation` counts the response in the client's share of the memory until the
 /// client has read it.
-pub(crate) type Answered = (Result<ClientResponse, RequestError>, Option<Hold>);
+pub(crate) type HttpResult = (Result<ClientResponse, RequestError>, Option<Reservation>);
 
 /// A message to the event loop.
 pub(crate) enum Event {
@@ -49,22 +49,27 @@ pub(crate) enum Event {
     /// A client has disconnected.
     ClientGone { connection: ConnectionId },
     /// A request over HTTP. `name` is its name in the log.
-    Ask { credentials: PresentedCredentials, call: ClientCall, name: RequestName, answer: oneshot::Sender<Answered> },
+    Request {
+        credentials: PresentedCredentials,
+        call: ClientCall,
+        name: RequestName,
+        reply_to: oneshot::Sender<HttpResult>,
+    },
     /// The next request from this peer belongs to a trace.
     Trace { link: LinkId, request: RequestId, parent: TraceParent },
     /// An HTTP client requests a session.
-    Grant { credentials: PresentedCredentials, answer: oneshot::Sender<Result<SessionGrant, RequestError>> },
+    Grant { credentials: PresentedCredentials, reply_to: oneshot::Sender<Result<SessionGrant, RequestError>> },
     /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller is
     /// authenticated. The response is the account of its principal.
     Authorize {
         credentials: PresentedCredentials,
         right: Option<Right>,
-        answer: oneshot::Sender<Result<Account, RequestError>>,
+        reply_to: oneshot::Sender<Result<Account, RequestError>>,
     },
     /// An HTTP client requests the node's status.
-    Status { answer: oneshot::Sender<Status> },
+    Status { reply_to: oneshot::Sender<Status> },
     /// An HTTP client requests the node's metrics.
-    Measures { answer: oneshot::Sender<Measures> },
+    Metrics { reply_to: oneshot::Sender<NodeMetrics> },
     /// A node has dialed this one and sent its hello. If the response is `Ok`, with this node's own hello,
     /// requests follow.
     PeerHello {
@@ -84,7 +89,7 @@ pub(crate) enum Event {
     /// The node cannot be reached for gossip at present.
     GossipUnreachable { node: NodeId },
     /// A task needs this node's hello for a connection that it opens.
-    OwnHello { answer: oneshot::Sender<PeerHello> },
+    OwnHello { reply_to: oneshot::Sender<PeerHello> },
     /// A node has responded at a seed's address.
     Found { hello: PeerHello, seed: String, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can be sent to
@@ -177,10 +182,10 @@ impl EventSender {
     ///
     /// # Errors
     /// `Stopping` if the event loop has ended.
-    pub(crate) async fn ask<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Result<T, LinkEnd> {
-        let (answer, answered) = oneshot::channel();
-        self.send(event(answer)).await?;
-        answered.await.map_err(|_| LinkEnd::Stopping)
+    pub(crate) async fn request<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Result<T, LinkEnd> {
+        let (reply_to, receiver) = oneshot::channel();
+        self.send(event(reply_to)).await?;
+        receiver.await.map_err(|_| LinkEnd::Stopping)
     }
 }
 

@@ -173,7 +173,7 @@ pub(crate) async fn gossip(
             outbox: Rc::clone(&outbox),
             told_bytes: Cell::default(),
         };
-        let verdict = sender.ask(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict }).await?;
+        let verdict = sender.request(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict }).await?;
         verdict.map_err(LinkEnd::Refused)?;
         met.set(Some(node));
         let (never, _) =
@@ -206,7 +206,7 @@ async fn exchange_hellos(
 ) -> Result<PeerHello, LinkEnd> {
     let hello: PeerHello = match opened {
         Opened::Here(_) => {
-            send_frame(outbox, FrameKind::Hello, &sender.ask(|answer| Event::OwnHello { answer }).await?)?;
+            send_frame(outbox, FrameKind::Hello, &sender.request(|reply_to| Event::OwnHello { reply_to }).await?)?;
             frames.first(FrameKind::Welcome).await?
         }
         Opened::There => frames.first(FrameKind::Hello).await?,

@@ -20,14 +20,14 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::watch::WatchAsk;
+use shoal_protocol::watch::WatchRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use super::decoding::{decode_call, list_bytes};
 use super::event::{Event, EventSender};
-use super::load::{RemoteKind, is_long, take_long};
-use super::outbox::{Admission, FrameTooLong, LinkEnd, Outbox};
+use super::load::{RemoteKind, is_large, take_large};
+use super::outbox::{Admission, FrameTooLarge, LinkEnd, Outbox};
 use crate::auth::PresentedCredentials;
 use crate::limits::connection_limit::ConnectionPermit;
 use crate::limits::time_shares::{Stepped, step};
@@ -60,7 +60,7 @@ where
         let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
         let arrival = Rc::clone(&outbox);
         let verdict = sender
-            .ask(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
+            .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
         outbox.account().iter().for_each(|account| permit.belongs_to(account.name()));
@@ -68,7 +68,7 @@ where
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
         loop {
-            outbox.until_answers_fit().await;
+            outbox.until_responses_fit().await;
             // One read can bring thousands of requests.
             step().await;
             let frame = frames.next_within(&outbox).await?;
@@ -97,7 +97,7 @@ where
         identity.check_node(from).map_err(LinkEnd::Refused)?;
 
         let arrival = Rc::clone(&outbox);
-        let verdict = sender.ask(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
+        let verdict = sender.request(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
         send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
         loop {
@@ -142,7 +142,7 @@ where
     let announced = Cell::new(None);
 
     let conversation = async {
-        let own = sender.ask(|answer| Event::OwnHello { answer }).await?;
+        let own = sender.request(|reply_to| Event::OwnHello { reply_to }).await?;
         send_frame(&outbox, FrameKind::Hello, &own)?;
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
         let hello: PeerHello = frames.first(FrameKind::Welcome).await?;
@@ -151,13 +151,13 @@ where
 
         match purpose {
             DialPurpose::Find { seed } => {
-                sender.ask(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
+                sender.request(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
             DialPurpose::Link { node } if hello.member.node == node => {
                 announced.set(Some(node));
                 let arrival = Rc::clone(&outbox);
-                let verdict = sender.ask(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
+                let verdict = sender.request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
                 verdict.map_err(LinkEnd::Refused)?;
                 loop {
                     let frame = frames.next().await?;
@@ -172,7 +172,7 @@ where
                         Err(error) => return Err(bad(error)),
                     };
                     sender
-                        .send(Event::Input(Input::PeerAnswer { from: node, request: frame.request, response }))
+                        .send(Event::Input(Input::PeerResponse { from: node, request: frame.request, response }))
                         .await?;
                 }
             }
@@ -231,7 +231,7 @@ async fn take_client_call(
         Capacity::OnlyForStatus => true,
     };
 
-    let has_room = |call: &ClientCall| {
+    let has_capacity = |call: &ClientCall| {
         if is_in_doubt {
             call.request == ClientRequest::Cluster(ClusterRequest::Status) && outbox.admit_beyond_share(request)
         } else {
@@ -239,7 +239,7 @@ async fn take_client_call(
         }
     };
     let error = match decode_call(frame.body, &caller.principal.name, &sender.decoder).await {
-        Ok(call) if has_room(&call) => {
+        Ok(call) if has_capacity(&call) => {
             let place = sender.reserve().await?;
             place.send(Event::Input(Input::ClientCall { connection, request, caller: caller.clone(), call }));
             return Ok(());
@@ -267,10 +267,12 @@ async fn take_peer_call(
     };
 
     // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
-    let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(ask)) = &call.request { Some(ask) } else { None };
-    if watch.is_some_and(WatchAsk::waits_for_changes) {
+    let watch =
+        if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
+    if watch.is_some_and(WatchRequest::waits_for_changes) {
         outbox.add_watcher(request, call.principal);
-    } else if !matches!(watch, Some(WatchAsk::Cancel { .. })) && admit(&frame, call.principal, outbox)? != Capacity::Yes
+    } else if !matches!(watch, Some(WatchRequest::Cancel { .. }))
+        && admit(&frame, call.principal, outbox)? != Capacity::Yes
     {
         return refuse(Refusal::Overloaded);
     }
@@ -332,11 +334,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 return Ok(frame);
             }
             if let Some(bytes) = self.frames.announced()
-                && is_long(bytes)
+                && is_large(bytes)
                 && let Some(account) = outbox.account()
             {
                 // The request is counted again when it is admitted.
-                let (frame, _room) = take_long(&account, bytes, self.next()).await.map_err(LinkEnd::Refused)?;
+                let (frame, _reservation) = take_large(&account, bytes, self.next()).await.map_err(LinkEnd::Refused)?;
                 // The next frames would keep the memory of this one, for as long as the connection is not read.
                 if bytes as usize > READ_BYTES {
                     *self.frames.buffer() = self.frames.buffer()[..].into();
@@ -378,22 +380,22 @@ pub(crate) fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, LinkEnd> {
 }
 
 pub(crate) fn send_frame<T: Serialize>(outbox: &Outbox, kind: FrameKind, body: &T) -> Result<(), LinkEnd> {
-    outbox.queue(kind, RequestId(0), body).map_err(too_long)
+    outbox.queue(kind, RequestId(0), body).map_err(too_large)
 }
 
 fn send_response<T: Serialize>(outbox: &Outbox, request: RequestId, body: &T) -> Result<(), LinkEnd> {
-    outbox.queue(FrameKind::Response, request, body).map_err(too_long)
+    outbox.queue(FrameKind::Response, request, body).map_err(too_large)
 }
 
 fn malformed(error: FrameError) -> LinkEnd {
-    if let FrameError::TooLong { bytes, bytes_max } = error {
+    if let FrameError::TooLarge { bytes, bytes_max } = error {
         LinkEnd::Refused(frame_limit(bytes.into(), bytes_max))
     } else {
         bad(error)
     }
 }
 
-fn too_long(error: FrameTooLong) -> LinkEnd {
+fn too_large(error: FrameTooLarge) -> LinkEnd {
     LinkEnd::Refused(frame_limit(error.bytes, PEER_FRAME_BYTES_MAX))
 }
 
@@ -434,7 +436,7 @@ mod tests {
     use crate::connection::load::Load;
 
     #[tokio::test]
-    async fn a_connection_that_is_not_read_does_not_keep_the_memory_of_its_last_long_frame() {
+    async fn a_connection_that_is_not_read_does_not_keep_the_memory_of_its_last_large_frame() {
         let outbox = Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);
         outbox.bill(&Budget::new(16 << 20).account("ada"));
         let mut sent = bytes::BytesMut::new();

@@ -10,7 +10,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use shoal_core::admission::{Account, Hold, admits};
+use shoal_core::admission::{Account, Reservation, admits};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
 use shoal_protocol::id::PrincipalId;
@@ -57,12 +57,12 @@ impl Load {
     pub(crate) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let own = shares.get(&principal).copied().unwrap_or_default();
-        let has_room = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
-        if has_room {
+        let has_capacity = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
+        if has_capacity {
             *total += bytes;
             shares.insert(principal, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
         }
-        has_room
+        has_capacity
     }
 
     /// Returns the number of a principal's open requests from all nodes.
@@ -83,8 +83,8 @@ impl Load {
 }
 
 /// Whether a request of this size must wait for capacity before it is read.
-pub(crate) const fn is_long(bytes: u32) -> bool {
-    bytes > LONG_BYTES
+pub(crate) const fn is_large(bytes: u32) -> bool {
+    bytes > LARGE_BYTES
 }
 
 /// Waits until the account has capacity for a large request, then reads it. Returns what was read, and the reserved
@@ -92,23 +92,23 @@ pub(crate) const fn is_long(bytes: u32) -> bool {
 ///
 /// # Errors
 /// `BadRequest` if the request was not complete in time.
-pub(crate) async fn take_long<T>(
+pub(crate) async fn take_large<T>(
     account: &Account,
     bytes: u32,
     read: impl Future<Output = T>,
-) -> Result<(T, Hold), RequestError> {
+) -> Result<(T, Reservation), RequestError> {
     // A request above the limit of frames is refused later, so it needs no more capacity than that.
     let bytes = bytes.min(CLIENT_FRAME_BYTES_MAX) as usize;
     let whole = async {
         let mut pause = LOOK_AGAIN_AFTER;
-        let room = loop {
+        let reservation = loop {
             match account.reserve(bytes) {
-                Some(room) => break room,
+                Some(reservation) => break reservation,
                 None => sleep(pause).await,
             }
             pause = (2 * pause).min(LOOK_AGAIN_AFTER_MAX);
         };
-        (read.await, room)
+        (read.await, reservation)
     };
     let late = |_| RequestError::BadRequest { reason: format!("the request took over {} s", WHOLE_WITHIN.as_secs()) };
     timeout(WHOLE_WITHIN, whole).await.map_err(late)
@@ -116,7 +116,7 @@ pub(crate) async fn take_long<T>(
 
 /// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its
 /// connections and never finish it.
-const LONG_BYTES: u32 = 16 << 10;
+const LARGE_BYTES: u32 = 16 << 10;
 /// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16 MiB, takes
 /// this long at 1 Mbit/s.
 const WHOLE_WITHIN: Duration = Duration::from_secs(150);
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_of_other_nodes_share_their_room_and_a_single_one_is_always_taken() {
+    fn requests_of_other_nodes_share_their_capacity_and_a_single_one_is_always_taken() {
         let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
         let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
         assert!(load.admit(hog, 321) && !load.admit(hog, 1));
@@ -142,20 +142,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn long_requests_wait_for_room_in_their_own_share_and_must_arrive_in_time() {
+    async fn large_requests_wait_for_capacity_in_their_own_share_and_must_arrive_in_time() {
         let budget = Budget::new(32 << 20);
         let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
         let slow = |account: Account| {
-            tokio::spawn(async move { take_long(&account, u32::MAX, std::future::pending::<()>()).await.map(|_| ()) })
+            tokio::spawn(async move { take_large(&account, u32::MAX, std::future::pending::<()>()).await.map(|_| ()) })
         };
         let both = [slow(hog.clone()), slow(hog.clone())];
         tokio::task::yield_now().await;
-        let late = take_long(&hog, LONG_BYTES + 1, async { 1 });
+        let late = take_large(&hog, LARGE_BYTES + 1, async { 1 });
         assert!(timeout(WHOLE_WITHIN / 2, late).await.is_err(), "the whole capacity is taken");
-        assert_eq!(take_long(&other, LONG_BYTES + 1, async { 2 }).await.unwrap().0, 2);
+        assert_eq!(take_large(&other, LARGE_BYTES + 1, async { 2 }).await.unwrap().0, 2);
         for slow in both {
             assert_eq!(slow.await.unwrap().unwrap_err().code(), "bad_request");
         }
-        assert_eq!(take_long(&hog, LONG_BYTES + 1, async { 3 }).await.unwrap().0, 3);
+        assert_eq!(take_large(&hog, LARGE_BYTES + 1, async { 3 }).await.unwrap().0, 3);
     }
 }

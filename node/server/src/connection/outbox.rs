@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use serde::Serialize;
-use shoal_core::admission::{Account, Hold, admits};
+use shoal_core::admission::{Account, Reservation, admits};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
@@ -72,8 +72,8 @@ struct Inner {
 
 /// The memory of one connection that counts in its principal's share.
 struct BilledMemory {
-    requests: Hold,
-    waiting: Hold,
+    requests: Reservation,
+    waiting: Reservation,
 }
 
 impl Inner {
@@ -145,7 +145,7 @@ pub(crate) enum Admission {
 
 /// The frame is larger than any reader accepts. It was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FrameTooLong {
+pub(crate) struct FrameTooLarge {
     /// The frame's length.
     pub(crate) bytes: u64,
 }
@@ -158,7 +158,7 @@ impl Outbox {
 
     /// Counts the memory of this connection in a principal's share from now on.
     pub(crate) fn bill(&self, account: &Account) {
-        let share = BilledMemory { requests: account.hold(), waiting: account.hold() };
+        let share = BilledMemory { requests: account.reservation(), waiting: account.reservation() };
         self.inner.borrow_mut().share = Some(share);
     }
 
@@ -196,11 +196,11 @@ impl Outbox {
         }
 
         // Check the limits that it shares with other connections.
-        let has_room = match &mut inner.share {
+        let has_capacity = match &mut inner.share {
             Some(share) => share.requests.grow_to(bytes_after),
             None => self.load.admit(principal, bytes),
         };
-        if !has_room {
+        if !has_capacity {
             return Admission::NodeOverloaded;
         }
 
@@ -226,9 +226,10 @@ impl Outbox {
     }
 
     /// Waits while the client has unread responses and no capacity in its share for more.
-    pub(crate) async fn until_answers_fit(&self) {
+    pub(crate) async fn until_responses_fit(&self) {
         let is_blocked = |inner: &Inner| {
-            inner.waiting_bytes > 0 && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_room(1))
+            inner.waiting_bytes > 0
+                && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_capacity(1))
         };
         while is_blocked(&self.inner.borrow()) {
             self.written.notified().await;
@@ -244,12 +245,12 @@ impl Outbox {
         let (Some(share), Some((bytes, _))) = (&mut inner.share, inner.in_flight.get_mut(&request)) else {
             return true;
         };
-        let has_room = share.requests.grow_to(inner.in_flight_bytes + more);
-        if has_room {
+        let has_capacity = share.requests.grow_to(inner.in_flight_bytes + more);
+        if has_capacity {
             *bytes += more;
             inner.in_flight_bytes += more;
         }
-        has_room
+        has_capacity
     }
 
     /// Removes a served request from the open ones.
@@ -275,7 +276,7 @@ impl Outbox {
 
     /// Reserves space for a frame of about this size. Without it, a large frame would be copied several times
     /// while the buffer grows.
-    pub(crate) fn make_room(&self, bytes: usize) {
+    pub(crate) fn reserve(&self, bytes: usize) {
         let mut inner = self.inner.borrow_mut();
         if inner.state == OutboxState::Open && inner.waiting_bytes <= self.limits.outbox_bytes_max {
             inner.buffer.reserve(bytes);
@@ -285,13 +286,13 @@ impl Outbox {
     /// Queues a frame. Drops it if the connection is ending, because the other end would not read it.
     ///
     /// # Errors
-    /// `FrameTooLong`. Nothing was queued.
+    /// `FrameTooLarge`. Nothing was queued.
     pub(crate) fn queue<T: Serialize>(
         &self,
         kind: FrameKind,
         request: RequestId,
         body: &T,
-    ) -> Result<(), FrameTooLong> {
+    ) -> Result<(), FrameTooLarge> {
         let mut inner = self.inner.borrow_mut();
         if inner.state != OutboxState::Open {
             return Ok(());
@@ -314,7 +315,7 @@ impl Outbox {
         let bytes = (inner.buffer.len() - start) as u64;
         if bytes > u64::from(PEER_FRAME_BYTES_MAX) {
             inner.buffer.truncate(start);
-            return Err(FrameTooLong { bytes });
+            return Err(FrameTooLarge { bytes });
         }
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
@@ -335,7 +336,7 @@ impl Outbox {
     /// Lets `queue` add a message of a watch, if its principal has capacity in its share of this link. Returns whether
     /// it had.
     pub(crate) fn for_watch(&self, principal: Option<PrincipalId>, queue: impl FnOnce()) -> bool {
-        if !self.inner.borrow().watch_shares.has_room(principal) {
+        if !self.inner.borrow().watch_shares.has_capacity(principal) {
             return false;
         }
         let before = self.inner.borrow().waiting_bytes;
@@ -476,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_beyond_the_limits_are_refused_until_another_one_is_answered() {
+    fn requests_beyond_the_limits_are_refused_until_another_one_completes() {
         let outbox = outbox();
         assert_eq!(outbox.admit(None, RequestId(1), 60), Admission::Admitted);
         assert_eq!(outbox.admit(None, RequestId(1), 1), Admission::Duplicate);
@@ -488,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_decoded_request_counts_until_its_answer() {
+    fn the_memory_of_a_decoded_request_counts_until_its_response() {
         let budget = Budget::new(1_000);
         let outbox = outbox();
         outbox.bill(&budget.account("ada"));
@@ -510,9 +511,9 @@ mod tests {
     }
 
     #[test]
-    fn a_short_answer_does_not_keep_the_room_that_was_made_for_a_long_one() {
+    fn a_small_response_does_not_keep_the_capacity_that_was_reserved_for_a_large_one() {
         let outbox = outbox();
-        outbox.make_room(7 << 20);
+        outbox.reserve(7 << 20);
         outbox.queue(FrameKind::Response, RequestId(1), &"short").unwrap();
         assert!(outbox.inner.borrow().buffer.capacity() <= CLIENT_SPARE_BYTES_MAX);
     }
@@ -549,11 +550,11 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_client_that_is_far_above_its_share_gets_no_further_answer() {
+    async fn a_client_that_is_far_above_its_share_gets_no_further_response() {
         let account = Budget::new(1_000).account("ada");
         let outbox = outbox();
         outbox.bill(&account);
-        let mut other_connections = account.hold();
+        let mut other_connections = account.reservation();
         other_connections.set(64 << 20);
         outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
         assert!(matches!(outbox.until_dead().now_or_never(), Some(LinkEnd::SlowReader { .. })));
@@ -569,7 +570,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn connections_of_one_principal_share_its_room_and_give_it_back_when_they_end() {
+    async fn connections_of_one_principal_share_its_capacity_and_give_it_back_when_they_end() {
         let load = Arc::new(Load::new(LoadLimits::default()));
         let budget = Budget::new(100);
         let client = || {
@@ -594,19 +595,19 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_client_without_room_has_one_status_open_and_must_read_before_it_asks_again() {
+    async fn a_client_without_capacity_has_one_status_open_and_must_read_before_its_next_request() {
         let budget = Budget::new(100);
         let outbox = outbox();
         outbox.bill(&budget.account("ada"));
         outbox.queue(FrameKind::Response, RequestId(1), &"fits").unwrap();
-        assert!(outbox.until_answers_fit().now_or_never().is_some());
+        assert!(outbox.until_responses_fit().now_or_never().is_some());
 
         let _all = budget.account("ada").reserve(100 - budget.held()).unwrap();
         assert!(outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3)));
         outbox.settle(RequestId(2));
         assert!(outbox.admit_beyond_share(RequestId(3)));
 
-        let mut next = std::pin::pin!(outbox.until_answers_fit());
+        let mut next = std::pin::pin!(outbox.until_responses_fit());
         assert!((&mut next).now_or_never().is_none());
         assert!(outbox.drain_into(&mut Writes(Vec::new())).now_or_never().is_none());
         assert!(next.now_or_never().is_some());

@@ -32,7 +32,7 @@ struct WatchMessage {
 
 impl WatchShares {
     /// Returns whether a principal may queue another message.
-    pub(crate) fn has_room(&self, principal: Option<PrincipalId>) -> bool {
+    pub(crate) fn has_capacity(&self, principal: Option<PrincipalId>) -> bool {
         let own = self.shares.get(&principal).copied().unwrap_or(0);
         own < SHARE_BYTES && admits(WINDOW_BYTES, self.waiting_bytes, own, 1)
     }
@@ -71,7 +71,7 @@ mod tests {
     /// bytes.
     fn fill(shares: &mut WatchShares, principal: u64, other_bytes: usize) -> usize {
         let (principal, before) = (Some(PrincipalId(principal)), shares.waiting_bytes);
-        while shares.has_room(principal) {
+        while shares.has_capacity(principal) {
             shares.queued(principal, REPORT_BYTES, other_bytes + shares.waiting_bytes + REPORT_BYTES);
         }
         shares.waiting_bytes - before
@@ -82,7 +82,7 @@ mod tests {
         let mut shares = WatchShares::default();
         assert_eq!(fill(&mut shares, 1, 100), SHARE_BYTES);
         shares.written(100 + REPORT_BYTES - 1);
-        assert!(!shares.has_room(Some(PrincipalId(1))));
+        assert!(!shares.has_capacity(Some(PrincipalId(1))));
         shares.written(1);
         assert_eq!(fill(&mut shares, 1, 0), REPORT_BYTES);
         shares.written(SHARE_BYTES);

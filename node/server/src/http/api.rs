@@ -43,7 +43,7 @@ use super::caller::HttpCaller;
 use super::problem::Problem;
 use super::routes::Site;
 use super::upload;
-use crate::connection::load::{is_long, take_long};
+use crate::connection::load::{is_large, take_large};
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
@@ -53,7 +53,7 @@ use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
 /// Returns all routes of the API.
 pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
-    let routes = table().into_iter().fold(Router::new(), |routes, (_, path, answer)| routes.route(path, answer));
+    let routes = table().into_iter().fold(Router::new(), |routes, (_, path, response)| routes.route(path, response));
     routes.layer(DefaultBodyLimit::disable()).layer(from_fn_with_state(Arc::clone(site), take_body))
 }
 
@@ -80,23 +80,23 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
     unsupported::check(request.method(), request.uri(), request.headers())?;
 
     let (parts, body) = request.into_parts();
-    let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= STRANGERS_BODY_BYTES_MAX);
-    let account = if is_short { None } else { Some(caller.authorize(None).await?) };
+    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
+    let account = if is_small { None } else { Some(caller.authorize(None).await?) };
     let max = BODY_BYTES_MAX as u64;
     let announced = body.size_hint().lower();
-    let too_long = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
+    let too_large = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
     if announced > max {
         // A client that waits for permission to send the body (`Expect: 100-continue`) then does not send it.
-        return Err(too_long.into());
+        return Err(too_large.into());
     }
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
     let whole = upload::collect(body, BODY_BYTES_MAX);
-    let body = match account.filter(|_| is_long(bytes)) {
+    let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
-            let (body, room) = take_long(&account, bytes, whole).await?;
-            caller.held.add(Some(room));
+            let (body, reservation) = take_large(&account, bytes, whole).await?;
+            caller.held.add(Some(reservation));
             body
         }
         None => whole.await,
@@ -104,8 +104,8 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
 
     // If the client has disconnected, it reads no response. So the only error that matters here is a body that
     // is too large.
-    let answer = next.run(Request::from_parts(parts, body.ok_or(too_long)?.into())).await;
-    let (parts, body) = answer.into_parts();
+    let response = next.run(Request::from_parts(parts, body.ok_or(too_large)?.into())).await;
+    let (parts, body) = response.into_parts();
     // A stream of events counts each event separately.
     let body = match body.size_hint().exact() {
         Some(_) => caller.held.keep(to_bytes(body, usize::MAX).await.map_err(Problem::damaged)?)?.into(),
@@ -153,8 +153,8 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
 
     let FoundRecord { record, context, version } =
         target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
-    if let Some(answer) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {
-        return Ok(answer);
+    if let Some(response) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {
+        return Ok(response);
     }
     // The context is returned for an absent key, too, because the next write needs it.
     let headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
@@ -245,7 +245,7 @@ const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
 /// Largest body in bytes: a value of the largest size, and what surrounds it.
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Largest body in bytes that is read before the caller is authenticated. Most values are smaller.
-const STRANGERS_BODY_BYTES_MAX: u64 = 16 << 10;
+const UNAUTHENTICATED_BODY_BYTES_MAX: u64 = 16 << 10;
 /// Status of the response after a keyspace was created.
 const CREATED: StatusCode = StatusCode::CREATED;
 

@@ -15,7 +15,7 @@ impl HttpCaller {
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        if bytes <= SHORT_BYTES {
+        if bytes <= SMALL_BYTES {
             return Ok(self.site.short_work.take(self.client()).await.run_here(work).await);
         }
         self.site.long_work.take(self.client()).await.run(work).await.map_err(Problem::damaged)
@@ -23,7 +23,7 @@ impl HttpCaller {
 }
 
 /// Work on up to this many bytes takes about a millisecond, even if they are nested maps.
-const SHORT_BYTES: usize = 8 << 10;
+const SMALL_BYTES: usize = 8 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -38,7 +38,7 @@ mod tests {
     async fn a_client_that_leaves_gives_its_slot_back_when_its_work_has_ended() {
         let (end, ended) = mpsc::channel::<()>();
         let slots = FairSlots::new(1);
-        let client = ClientKey::Stranger(None, 0);
+        let client = ClientKey::Unauthenticated(None, 0);
         let left = slots.take(client.clone()).await.run(move || ended.recv()).now_or_never();
         assert!(left.is_none());
         assert!(slots.take(client.clone()).now_or_never().is_none());

@@ -61,40 +61,40 @@ impl HttpCaller {
 
     /// Requests a session for the caller.
     pub(super) async fn grant(&self) -> Result<SessionGrant, Problem> {
-        let (answer, answered) = oneshot::channel();
+        let (reply_to, receiver) = oneshot::channel();
         self.site
             .commands
-            .send(self.client(), RouteCommand::Grant { credentials: self.credentials.clone(), answer })
+            .send(self.client(), RouteCommand::Grant { credentials: self.credentials.clone(), reply_to })
             .await;
-        Ok(answered.await.map_err(|_| Problem::stopping())??)
+        Ok(receiver.await.map_err(|_| Problem::stopping())??)
     }
 
     /// Sends a request to the node, as a native client does.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         deadline_ms: Option<u32>,
         request: ClientRequest,
     ) -> Result<ClientResponse, Problem> {
-        Ok(self.ask_node(deadline_ms, request).await??)
+        Ok(self.request_raw(deadline_ms, request).await??)
     }
 
     /// Does the same, and returns an error of the node as it is.
-    pub(super) async fn ask_node(
+    pub(super) async fn request_raw(
         &self,
         deadline_ms: Option<u32>,
         request: ClientRequest,
     ) -> Result<Result<ClientResponse, RequestError>, Problem> {
-        let (answer, answered) = oneshot::channel();
-        let unanswered = if may_write(&request) {
+        let (reply_to, receiver) = oneshot::channel();
+        let no_response = if may_write(&request) {
             || RequestError::Unknown { acked: 0, needed: 1 }.into()
         } else {
             Problem::stopping
         };
         let call = Box::new(ClientCall { deadline_ms: deadline_ms.unwrap_or(DEADLINE_MS), request });
         let command =
-            RouteCommand::Ask { credentials: self.credentials.clone(), call, name: self.name.clone(), answer };
+            RouteCommand::Request { credentials: self.credentials.clone(), call, name: self.name.clone(), reply_to };
         self.site.commands.send(self.client(), command).await;
-        let (result, held) = answered.await.map_err(|_| unanswered())?;
+        let (result, held) = receiver.await.map_err(|_| no_response())?;
         self.held.add(held);
         Ok(result)
     }
@@ -102,12 +102,12 @@ impl HttpCaller {
     /// Checks that the caller has `right` on every keyspace, and returns its account. `None` only checks that
     /// the caller is authenticated.
     pub(super) async fn authorize(&self, right: Option<Right>) -> Result<Account, Problem> {
-        let (answer, answered) = oneshot::channel();
+        let (reply_to, receiver) = oneshot::channel();
         self.site
             .commands
-            .send(self.client(), RouteCommand::Authorize { credentials: self.credentials.clone(), right, answer })
+            .send(self.client(), RouteCommand::Authorize { credentials: self.credentials.clone(), right, reply_to })
             .await;
-        Ok(answered.await.map_err(|_| Problem::stopping())??)
+        Ok(receiver.await.map_err(|_| Problem::stopping())??)
     }
 }
 

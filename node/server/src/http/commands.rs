@@ -7,7 +7,7 @@
 use axum::extract::ws::WebSocket;
 use futures_util::FutureExt;
 use shoal_core::admission::Account;
-use shoal_core::node::Measures;
+use shoal_core::node::NodeMetrics;
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, SessionGrant, Status};
 use shoal_protocol::error::RequestError;
@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::auth::PresentedCredentials;
-use crate::connection::event::Answered;
+use crate::connection::event::HttpResult;
 use crate::limits::connection_limit::{ClientKey, ConnectionPermit};
 use crate::limits::slots::{FairSlot, FairSlots};
 use crate::telemetry::tracer::RequestName;
@@ -25,22 +25,22 @@ pub(super) enum RouteCommand {
     /// Return the node's status.
     Status(oneshot::Sender<Status>),
     /// Return the node's metrics.
-    Measures(oneshot::Sender<Measures>),
+    Metrics(oneshot::Sender<NodeMetrics>),
     /// Perform a request, as for a native client. `name` is its name in the log.
-    Ask {
+    Request {
         credentials: PresentedCredentials,
         call: Box<ClientCall>,
         name: RequestName,
-        answer: oneshot::Sender<Answered>,
+        reply_to: oneshot::Sender<HttpResult>,
     },
     /// Grant a session to the caller.
-    Grant { credentials: PresentedCredentials, answer: oneshot::Sender<Result<SessionGrant, RequestError>> },
+    Grant { credentials: PresentedCredentials, reply_to: oneshot::Sender<Result<SessionGrant, RequestError>> },
     /// Check that the caller has `right` on every keyspace; `None` only checks that the caller is
     /// authenticated.
     Authorize {
         credentials: PresentedCredentials,
         right: Option<Right>,
-        answer: oneshot::Sender<Result<Account, RequestError>>,
+        reply_to: oneshot::Sender<Result<Account, RequestError>>,
     },
     /// Serve a client on a WebSocket. The flag says whether its connection is private.
     Client(Box<WebSocket>, bool, ConnectionPermit),
@@ -93,7 +93,7 @@ mod tests {
         let status = || RouteCommand::Status(oneshot::channel().0);
         let many = (0..10 * COUNT_MAX).map(|_| commands.send(client("hog"), status()));
         let mut many = Box::pin(unconstrained(join_all(many)));
-        let mut other = Box::pin(commands.send(client("other"), RouteCommand::Measures(oneshot::channel().0)));
+        let mut other = Box::pin(commands.send(client("other"), RouteCommand::Metrics(oneshot::channel().0)));
         assert!((&mut many).now_or_never().is_none() && (&mut other).now_or_never().is_none());
         // Let all tasks begin.
         for _ in 0..10 * COUNT_MAX {

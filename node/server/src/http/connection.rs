@@ -40,20 +40,20 @@ pub(super) async fn serve(
         }
         let mut request = upload::receive(request);
         request.extensions_mut().insert(link.clone());
-        routes.call(request).map_ok(move |answer| announce(answer, begun.elapsed()))
+        routes.call(request).map_ok(move |response| announce(response, begun.elapsed()))
     });
     let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
     Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
 }
 
 /// Adds the header that says how long the connection stays open after this response.
-fn announce(mut answer: Response, age: Duration) -> Response {
+fn announce(mut response: Response, age: Duration) -> Response {
     // In a response that changes the protocol, `Connection` names the new protocol.
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (name, value) = if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -88,21 +88,21 @@ mod tests {
         (client, serve(Box::new(server), link, Router::new().route("/", get(async || "responded"))))
     }
 
-    async fn ask(client: &mut DuplexStream) -> String {
+    async fn send_request(client: &mut DuplexStream) -> String {
         client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"responded") {
-            assert_ne!(client.read_buf(&mut answer).await.unwrap(), 0, "the connection broke");
+        let mut response = Vec::new();
+        while !response.ends_with(b"responded") {
+            assert_ne!(client.read_buf(&mut response).await.unwrap(), 0, "the connection broke");
         }
-        String::from_utf8(answer).unwrap()
+        String::from_utf8(response).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_connection_ends_after_an_answer_that_says_so() {
+    async fn a_busy_connection_ends_after_a_response_that_says_so() {
         let (mut client, served) = connected();
         let command = async {
             let begun = Instant::now();
-            while !ask(&mut client).await.contains("\r\nconnection: close\r\n") {
+            while !send_request(&mut client).await.contains("\r\nconnection: close\r\n") {
                 advance(Duration::from_millis(700)).await;
             }
             assert!(begun.elapsed() >= OPEN_WITHIN);
@@ -115,8 +115,8 @@ mod tests {
     async fn an_idle_connection_lasts_for_longer_than_its_client_was_told() {
         let (mut client, served) = connected();
         let command = async {
-            let answer = ask(&mut client).await;
-            let (_, told) = answer.split_once("keep-alive: timeout=").unwrap();
+            let response = send_request(&mut client).await;
+            let (_, told) = response.split_once("keep-alive: timeout=").unwrap();
             let told = Duration::from_secs(told.split("\r\n").next().unwrap().parse().unwrap());
             let begun = Instant::now();
             assert_eq!(client.read(&mut [0]).await.unwrap(), 0);

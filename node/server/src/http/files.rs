@@ -62,7 +62,7 @@ impl Files {
     }
 
     /// Returns the response to a request for `path`.
-    pub(super) fn answer(&self, path: &str, asked: &HeaderMap) -> Response {
+    pub(super) fn respond(&self, path: &str, request_headers: &HeaderMap) -> Response {
         let Some(file) = self.0.get(path) else {
             return (StatusCode::NOT_FOUND, format!("no file `{path}`\n")).into_response();
         };
@@ -74,7 +74,7 @@ impl Files {
             (CACHE_CONTROL, "no-cache"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
-        if asked.get(IF_NONE_MATCH).is_some_and(|tag| tag.as_bytes() == file.tag.as_bytes()) {
+        if request_headers.get(IF_NONE_MATCH).is_some_and(|tag| tag.as_bytes() == file.tag.as_bytes()) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
         }
         (headers, file.bytes.clone()).into_response()
@@ -136,7 +136,7 @@ mod tests {
         std::fs::create_dir(directory.path().join("web/snippets")).unwrap();
         std::fs::write(directory.path().join("web/snippets/a.wasm"), "\0asm").unwrap();
         let files = Files::read(&directory.path().join("web")).unwrap();
-        let status = |path| files.answer(path, &HeaderMap::new()).status();
+        let status = |path| files.respond(path, &HeaderMap::new()).status();
         assert_eq!((status("index.js"), status("snippets/a.wasm")), (StatusCode::OK, StatusCode::OK));
         for path in ["", "snippets", "../secret", "/index.js", "snippets/../index.js", "index.js/"] {
             assert_eq!(status(path), StatusCode::NOT_FOUND, "{path}");
@@ -148,10 +148,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a.wasm"), "\0asm").unwrap();
         let files = Files::read(directory.path()).unwrap();
-        let first = files.answer("a.wasm", &HeaderMap::new());
+        let first = files.respond("a.wasm", &HeaderMap::new());
         assert_eq!(first.headers()[CONTENT_TYPE], "application/wasm");
         let known = HeaderMap::from_iter([(IF_NONE_MATCH, first.headers()[ETAG].clone())]);
-        assert_eq!(files.answer("a.wasm", &known).status(), StatusCode::NOT_MODIFIED);
+        assert_eq!(files.respond("a.wasm", &known).status(), StatusCode::NOT_MODIFIED);
     }
 
     #[test]

@@ -12,13 +12,13 @@ use prometheus_client::registry::Registry;
 use shoal_protocol::access::Right;
 
 use super::caller::HttpCaller;
-use super::metrics::Figures;
+use super::metrics::NodeCollector;
 use super::problem::Problem;
 use super::routes::{HttpConnection, Site};
 
 /// Returns 200 while the node accepts requests of clients, otherwise 503 and the reason.
 pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extension<HttpConnection>) -> Response {
-    match site.status(link.permit.stranger()).await.map(|status| status.serving) {
+    match site.status(link.permit.unauthenticated()).await.map(|status| status.serving) {
         Some(Ok(())) => "ready\n".into_response(),
         Some(Err(reason)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n").into_response(),
@@ -29,10 +29,10 @@ pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extens
 pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     let site = &caller.site;
-    let measures = site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
+    let metrics = site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
     let mut counted = Registry::with_prefix(PREFIX);
     let mut text = String::new();
-    counted.register_collector(Box::new(Figures(measures)));
+    counted.register_collector(Box::new(NodeCollector(metrics)));
     encode_registry(&mut text, &site.measured)
         .and_then(|()| encode_registry(&mut text, &counted))
         .and_then(|()| encode_eof(&mut text))

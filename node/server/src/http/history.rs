@@ -63,13 +63,13 @@ pub(super) async fn record(site: Arc<Site>, data_dir: PathBuf) {
     let (mut reads, mut writes, mut since) = (Times::default(), Times::default(), Instant::now());
     loop {
         sleep(SAMPLE_EVERY).await;
-        let Some(measures) = site.measures(ClientKey::Stranger(None, 0)).await else { return };
+        let Some(metrics) = site.metrics(ClientKey::Unauthenticated(None, 0)).await else { return };
         let elapsed = std::mem::replace(&mut since, Instant::now()).elapsed();
         let path = data_dir.clone();
         let space = spawn_blocking(move || (used_bytes(&path), disk::free_bytes(&path).ok()));
         let Ok((disk_used_bytes, disk_free_bytes)) = space.await else { return };
 
-        let now = measures.requests;
+        let now = metrics.requests;
         let mut samples = site.history.lock();
         if samples.len() == SAMPLES_COUNT_MAX {
             samples.pop_front();

@@ -3,23 +3,23 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Bytes;
-use shoal_core::admission::Hold;
+use shoal_core::admission::Reservation;
 use shoal_protocol::error::RequestError;
 
 /// The memory that one request occupies. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct RequestMemory(Arc<Mutex<Vec<Hold>>>);
+pub(super) struct RequestMemory(Arc<Mutex<Vec<Reservation>>>);
 
 impl RequestMemory {
-    pub(super) fn add(&self, hold: Option<Hold>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
+    pub(super) fn add(&self, reservation: Option<Reservation>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(reservation);
     }
 
     /// Whether a further scan would find no capacity in the client's share. It would then wait for memory that this
     /// request holds itself.
     pub(super) fn is_full(&self) -> bool {
-        let holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        holds.last().is_some_and(|hold| !hold.account().has_room_for_answer())
+        let reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        reservations.last().is_some_and(|reservation| !reservation.account().has_capacity_for_response())
     }
 
     /// Counts a text that is being written, and has `bytes` so far.
@@ -27,17 +27,18 @@ impl RequestMemory {
     /// # Errors
     /// As for `keep`.
     pub(super) fn count_text(&self, bytes: usize) -> Result<(), RequestError> {
-        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
-        let has_room = holds.last_mut().is_none_or(|hold| hold.overdraw_to(hold.bytes() + more));
-        if has_room { Ok(()) } else { Err(NO_ROOM) }
+        let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(reservations.iter().map(Reservation::bytes).sum());
+        let has_capacity =
+            reservations.last_mut().is_none_or(|reservation| reservation.overdraw_to(reservation.bytes() + more));
+        if has_capacity { Ok(()) } else { Err(NO_CAPACITY) }
     }
 
     /// Counts such a text even if there is no capacity, because it reports writes that were made.
     pub(super) fn force_text(&self, bytes: usize) {
-        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
-        holds.last_mut().into_iter().for_each(|hold| hold.set(hold.bytes() + more));
+        let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(reservations.iter().map(Reservation::bytes).sum());
+        reservations.last_mut().into_iter().for_each(|reservation| reservation.set(reservation.bytes() + more));
     }
 
     /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the
@@ -47,21 +48,21 @@ impl RequestMemory {
     /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be several times as long
     /// as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
-        let mut holds = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        let Some(mut hold) = holds.pop() else { return Ok(text) };
-        hold.set(holds.iter().map(Hold::bytes).sum::<usize>() + hold.bytes());
-        drop(holds);
-        if !hold.overdraw_to(text.len()) {
-            return Err(NO_ROOM);
+        let mut reservations = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let Some(mut reservation) = reservations.pop() else { return Ok(text) };
+        reservation.set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
+        drop(reservations);
+        if !reservation.overdraw_to(text.len()) {
+            return Err(NO_CAPACITY);
         }
-        hold.set(text.len());
-        Ok(Bytes::from_owner(Kept { text, _hold: hold }))
+        reservation.set(text.len());
+        Ok(Bytes::from_owner(Kept { text, _reservation: reservation }))
     }
 }
 
 struct Kept {
     text: Bytes,
-    _hold: Hold,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for Kept {
@@ -71,7 +72,7 @@ impl AsRef<[u8]> for Kept {
 }
 
 /// The error for a client whose share is used up. The delay is a guess: the time that it takes to read a response.
-pub(super) const NO_ROOM: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
+pub(super) const NO_CAPACITY: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
 
 #[cfg(test)]
 mod tests {
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_holds_its_length_until_the_last_part_of_it_has_left() {
+    fn a_response_holds_its_length_until_the_last_part_of_it_has_left() {
         let budget = Budget::new(1_000);
         let held = RequestMemory::default();
         held.add(budget.account("a").reserve(300));
@@ -95,16 +96,16 @@ mod tests {
         assert_eq!(held.keep(Bytes::from_static(b"ok")).unwrap(), "ok");
 
         let _others = budget.account("a").reserve(600);
-        let answers = [(); 2].map(|()| {
-            held.add(Some(budget.account("a").hold()));
+        let responses = [(); 2].map(|()| {
+            held.add(Some(budget.account("a").reservation()));
             held.keep(Bytes::from(vec![b'x'; 500]))
         });
-        assert!(answers[0].is_ok() && answers[1].is_err(), "only one response has an overdraft");
+        assert!(responses[0].is_ok() && responses[1].is_err(), "only one response has an overdraft");
         assert_eq!(budget.held(), 1_100);
     }
 
     #[test]
-    fn a_long_text_can_be_sent_while_another_client_holds_the_budget() {
+    fn a_large_text_can_be_sent_while_another_client_holds_the_budget() {
         let budget = Budget::new(256 << 20);
         let _hog = budget.account("hog").reserve(256 << 20).unwrap();
         let held = RequestMemory::default();

@@ -12,21 +12,21 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use shoal_core::coordinator::Times;
-use shoal_core::node::Measures;
+use shoal_core::node::NodeMetrics;
 use shoal_protocol::id::NodeId;
 
 /// The metrics that come from the `Node`.
 #[derive(Debug)]
-pub(super) struct Figures(pub(super) Measures);
+pub(super) struct NodeCollector(pub(super) NodeMetrics);
 
-impl Collector for Figures {
+impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_status(&mut encoder)?;
         self.encode_requests(&mut encoder)
     }
 }
 
-impl Figures {
+impl NodeCollector {
     fn encode_status(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let status = &self.0.status;
         encoder
@@ -40,21 +40,21 @@ impl Figures {
             ("members_reachable", reachable as u64),
             ("warnings", status.warnings.len() as u64),
         ];
-        let mut figures: BTreeMap<&str, u64> =
-            status.figures.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
+        let mut metrics: BTreeMap<&str, u64> =
+            status.metrics.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
 
         for family in FAMILIES {
             let mut metric = encoder.encode_descriptor(family.name, family.help, None, family.kind.metric_type())?;
-            for (labels, figure) in family.figures {
+            for (labels, key) in family.metrics {
                 // Some metrics exist only if the process can measure them.
-                if let Some(value) = figures.remove(figure) {
+                if let Some(value) = metrics.remove(key) {
                     family.kind.encode(&mut metric.encode_family(labels)?, value)?;
                 }
             }
         }
 
         // Metrics without a family become gauges.
-        for (name, value) in figures {
+        for (name, value) in metrics {
             let help = name.replace('_', " ");
             encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?.encode_gauge(&value)?;
         }
@@ -83,16 +83,16 @@ impl Figures {
             members.find(|member| member.node == *node).map(|member| member.name.as_str())
         };
         let replicas: Vec<_> =
-            requests.replicas.iter().filter_map(|(node, figures)| Some((name_of(node)?, figures))).collect();
+            requests.replicas.iter().filter_map(|(node, metrics)| Some((name_of(node)?, metrics))).collect();
         let help = "Time until a replica responds to a request";
         let mut metric = encoder.encode_descriptor("replica_duration_seconds", help, None, MetricType::Histogram)?;
-        for (node, figures) in &replicas {
-            encode_times(&mut metric.encode_family(&[("node", *node)])?, &figures.answers)?;
+        for (node, metrics) in &replicas {
+            encode_times(&mut metric.encode_family(&[("node", *node)])?, &metrics.responses)?;
         }
         let help = "Requests to which a replica did not respond";
         let mut metric = encoder.encode_descriptor("replica_failures", help, None, MetricType::Counter)?;
-        for (node, figures) in &replicas {
-            for (reason, count) in [("refused", figures.refused), ("late", figures.late), ("lost", figures.lost)] {
+        for (node, metrics) in &replicas {
+            for (reason, count) in [("refused", metrics.refused), ("late", metrics.late), ("lost", metrics.lost)] {
                 encode_count(&mut metric.encode_family(&[("node", *node), ("reason", reason)])?, count)?;
             }
         }
@@ -127,7 +127,7 @@ struct Family {
     kind: MetricKind,
     help: &'static str,
     /// The labels of each value (at most one), and its name.
-    figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
+    metrics: &'static [(&'static [(&'static str, &'static str)], &'static str)],
 }
 
 #[derive(Clone, Copy)]
@@ -159,9 +159,9 @@ const fn family(
     name: &'static str,
     kind: MetricKind,
     help: &'static str,
-    figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
+    metrics: &'static [(&'static [(&'static str, &'static str)], &'static str)],
 ) -> Family {
-    Family { name, kind, help, figures }
+    Family { name, kind, help, metrics }
 }
 
 const FAMILIES: &[Family] = &[

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_that_quotes_a_long_input_keeps_its_beginning_and_its_end() {
+    fn an_error_that_quotes_a_large_input_keeps_its_beginning_and_its_end() {
         let Problem { detail, .. } = Problem::request(format!("invalid {} for a number", "€".repeat(1 << 20)));
         assert!(
             detail.starts_with("invalid €")

@@ -17,7 +17,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::registry::Registry;
 use shoal_core::admission::Budget;
-use shoal_core::node::Measures;
+use shoal_core::node::NodeMetrics;
 use shoal_protocol::client::Status;
 use shoal_protocol::error::RequestError;
 use tokio::sync::oneshot;
@@ -89,18 +89,18 @@ pub(super) fn routes(site: Arc<Site>) -> Router {
 /// others.
 async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let origin = request.headers().get(ORIGIN).cloned();
-    let asked = authority(request.headers());
+    let requested = authority(request.headers());
     // Load balancers use any name for the node, and these responses contain no data.
     let is_health = HEALTH_PATHS.contains(&request.uri().path());
-    let refused = match (&origin, asked) {
+    let refused = match (&origin, requested) {
         (Some(origin), _) => {
             let origin = origin.to_str().unwrap_or_default();
-            let is_allowed = site.web.origins.allow(origin, asked.unwrap_or_default());
+            let is_allowed = site.web.origins.allow(origin, requested.unwrap_or_default());
             (!is_allowed).then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
         }
-        (None, Some(asked)) if !is_health => {
-            let is_allowed = site.web.origins.allow_unnamed(asked);
-            (!is_allowed).then(|| format!("{asked} is not a name of this node (`advertise_client`, `web_origins`)"))
+        (None, Some(request)) if !is_health => {
+            let is_allowed = site.web.origins.allow_unnamed(request);
+            (!is_allowed).then(|| format!("{request} is not a name of this node (`advertise_client`, `web_origins`)"))
         }
         // Browsers always send a host name.
         (None, _) => None,
@@ -110,8 +110,8 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
     }
 
     // Before a page can write, the browser asks for permission with an `OPTIONS` request.
-    let is_question = request.method() == Method::OPTIONS && origin.is_some();
-    let mut response = if is_question { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+    let is_query = request.method() == Method::OPTIONS && origin.is_some();
+    let mut response = if is_query { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
 
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("origin"));
@@ -122,7 +122,7 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
             HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
         );
     }
-    if is_question {
+    if is_query {
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE"));
         headers.insert(
             ACCESS_CONTROL_ALLOW_HEADERS,
@@ -138,16 +138,16 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
 impl Site {
     /// Returns the node's status; `None` if the node is stopping.
     pub(super) async fn status(&self, client: ClientKey) -> Option<Status> {
-        let (answer, answered) = oneshot::channel();
-        self.commands.send(client, RouteCommand::Status(answer)).await;
-        answered.await.ok()
+        let (reply_to, receiver) = oneshot::channel();
+        self.commands.send(client, RouteCommand::Status(reply_to)).await;
+        receiver.await.ok()
     }
 
     /// Returns the node's metrics; `None` if the node is stopping.
-    pub(super) async fn measures(&self, client: ClientKey) -> Option<Measures> {
-        let (answer, answered) = oneshot::channel();
-        self.commands.send(client, RouteCommand::Measures(answer)).await;
-        answered.await.ok()
+    pub(super) async fn metrics(&self, client: ClientKey) -> Option<NodeMetrics> {
+        let (reply_to, receiver) = oneshot::channel();
+        self.commands.send(client, RouteCommand::Metrics(reply_to)).await;
+        receiver.await.ok()
     }
 }
 
@@ -156,15 +156,15 @@ async fn discover(
     Extension(link): Extension<HttpConnection>,
     headers: HeaderMap,
 ) -> Response {
-    match site.status(link.permit.stranger()).await {
+    match site.status(link.permit.unauthenticated()).await {
         Some(status) => {
             // A client that sends a false header misleads only itself.
             let forwarded = headers.get(FORWARDED_PROTO).map(|scheme| scheme == "https");
             let is_https = forwarded.unwrap_or(link.is_tls);
             let is_proxied = forwarded == Some(true);
             let authority = authority(&headers).filter(|name| !name.is_empty());
-            let asked = DiscoveryRequest { authority, is_https, is_proxied };
-            let document = DiscoveryDocument::new(&status, site.web.certificates.hashes(), asked);
+            let request = DiscoveryRequest { authority, is_https, is_proxied };
+            let document = DiscoveryDocument::new(&status, site.web.certificates.hashes(), request);
             ([(CACHE_CONTROL, "no-store")], Json(document)).into_response()
         }
         None => Problem::stopping().into_response(),
@@ -190,23 +190,23 @@ async fn upgrade(
         .on_upgrade(async move |socket| {
             // If the node is stopping, the socket is dropped.
             commands
-                .send(link.permit.stranger(), RouteCommand::Client(Box::new(socket), link.is_private, permit))
+                .send(link.permit.unauthenticated(), RouteCommand::Client(Box::new(socket), link.is_private, permit))
                 .await;
         })
 }
 
 async fn file(State(site): State<Arc<Site>>, Path(path): Path<String>, headers: HeaderMap) -> Response {
-    site.files.answer(&path, &headers)
+    site.files.respond(&path, &headers)
 }
 
 /// Serves the demo page. Its other files are under `/shoal/`.
 async fn demo(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
-    site.files.answer("demo/index.html", &headers)
+    site.files.respond("demo/index.html", &headers)
 }
 
 /// Serves the demo's service worker, which can only control pages below its own path.
 async fn demo_worker(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
-    site.files.answer("demo/worker.js", &headers)
+    site.files.respond("demo/worker.js", &headers)
 }
 
 /// Returns the `host[:port]` that the request was sent to.

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn key_updates_of_a_client_that_reads_nothing_queue_no_answers() {
+    async fn key_updates_of_a_client_that_reads_nothing_queue_no_responses() {
         let (secure, tls) = tls_ends(([127, 0, 0, 1], 7400).into());
         let (near, far) = duplex(16 << 10);
         let (server, client) =

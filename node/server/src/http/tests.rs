@@ -45,7 +45,7 @@ async fn connect(server: SocketAddr, last: u8, request: &str) -> Socket {
     socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), 0)).into()).unwrap();
     socket.connect(&server.into()).unwrap();
     socket.set_nonblocking(true).unwrap();
-    ask(&socket, request).await;
+    send_request(&socket, request).await;
     socket
 }
 
@@ -59,7 +59,7 @@ async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
     (connect(server, 1, HEALTH).await, crowd)
 }
 
-async fn ask(mut socket: &Socket, request: &str) {
+async fn send_request(mut socket: &Socket, request: &str) {
     socket.write_all(request.as_bytes()).unwrap();
     while arrived(socket).is_empty() {
         yield_now().await;
@@ -78,9 +78,10 @@ async fn a_client_does_not_wait_for_each_connection_of_a_crowd_with_pipelined_re
     let test = async {
         let (client, crowd) = client_and_crowd(HEALTH).await;
         crowd.iter().for_each(|mut socket| socket.write_all(HEALTH.repeat(200).as_bytes()).unwrap());
-        ask(&client, HEALTH).await;
-        let answers = crowd.iter().map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
-        let count: usize = answers.sum();
+        send_request(&client, HEALTH).await;
+        let responses =
+            crowd.iter().map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
+        let count: usize = responses.sum();
         assert!(count < 8 * CROWD_COUNT, "the crowd got {count} responses first");
     };
     LocalSet::new().run_until(test).await;
@@ -93,7 +94,7 @@ async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets
         let [first, next, ping] = [0x02, 0x00, 0x89].map(|kind| [kind, 0x80, 0, 0, 0, 0]);
         let frames = [&first[..], &next.repeat(8_000), &ping].concat();
         crowd.iter().for_each(|mut socket| _ = socket.write(&frames).unwrap());
-        ask(&client, HEALTH).await;
+        send_request(&client, HEALTH).await;
         let count = crowd.iter().filter(|socket| !arrived(socket).is_empty()).count();
         assert!(count < CROWD_COUNT / 2, "{count} sockets were read up to their ping first");
     };

@@ -50,20 +50,20 @@ pub(crate) async fn serve(connection: &Connection, origins: &Origins, windows: &
 struct Session {
     _settings: (Contained<SendStream>, Vec<Contained<RecvStream>>),
     request: Contained<RecvStream>,
-    answer: Contained<SendStream>,
+    response: Contained<SendStream>,
     stream: (Contained<SendStream>, Contained<RecvStream>),
 }
 
 impl Session {
     async fn accept(connection: &Connection, origins: &Origins) -> io::Result<Self> {
         let settings = exchange_settings(connection).await?;
-        let (mut answer, mut request) = accept_stream(connection).await?;
-        let asked = ConnectRequest::read(&mut Stepped(&mut request)).await.map_err(io::Error::other)?;
-        let status = status_for(&asked, origins);
-        ConnectResponse::new(status).write(&mut answer).await.map_err(io::Error::other)?;
+        let (mut response, mut request) = accept_stream(connection).await?;
+        let connect = ConnectRequest::read(&mut Stepped(&mut request)).await.map_err(io::Error::other)?;
+        let status = status_for(&connect, origins);
+        ConnectResponse::new(status).write(&mut response).await.map_err(io::Error::other)?;
         if !status.is_success() {
-            part(connection, &mut answer).await;
-            return Err(io::Error::other(format!("{} responded with {status}", asked.url)));
+            part(connection, &mut response).await;
+            return Err(io::Error::other(format!("{} responded with {status}", connect.url)));
         }
         let (send, mut receive) = accept_stream(connection).await?;
         // The stream begins with its kind and the session's id, which are skipped because there is only one
@@ -71,16 +71,17 @@ impl Session {
         for _ in 0..2 {
             web_transport_proto::VarInt::read(&mut receive).await.map_err(io::Error::other)?;
         }
-        Ok(Self { _settings: settings, request, answer, stream: (send, receive) })
+        Ok(Self { _settings: settings, request, response, stream: (send, receive) })
     }
 
     async fn serve(mut self, connection: &Connection, windows: &Windows<'_>, sender: &EventSender) -> LinkEnd {
         let (send, receive) = (windows.meter(self.stream.0), windows.meter(self.stream.1));
         let client = async { Err::<Infallible, _>(serve_client(receive, send, true, windows.permit(), sender).await) };
         let page = async {
-            let Err(_) = tokio::try_join!(keep_alive(&mut self.answer), until_ended(windows.meter(&mut self.request)));
+            let Err(_) =
+                tokio::try_join!(keep_alive(&mut self.response), until_ended(windows.meter(&mut self.request)));
             // This also ends the client's conversation, in the normal way.
-            part(connection, &mut self.answer).await;
+            part(connection, &mut self.response).await;
             std::future::pending::<Result<Infallible, LinkEnd>>().await
         };
         let Err(end) = tokio::try_join!(client, page);
@@ -89,7 +90,7 @@ impl Session {
             LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
                 let capsule = Capsule::CloseWebTransportSession { code: CLOSE_SLOW_READER, reason: end.to_string() };
                 // If the browser does not read, there may be no capacity for this message.
-                let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.answer, &capsule)).await;
+                let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.response, &capsule)).await;
             }
             LinkEnd::GoodbyeSaid => {
                 // The other end closes the connection after it has read the goodbye. Ending the session now
@@ -105,7 +106,7 @@ impl Session {
             | LinkEnd::Stopping => {}
         }
 
-        part(connection, &mut self.answer).await;
+        part(connection, &mut self.response).await;
         end
     }
 }
@@ -135,11 +136,11 @@ async fn exchange_settings(connection: &Connection) -> io::Result<(Contained<Sen
 }
 
 /// Returns the status for a session request: success if its path and origin are allowed.
-fn status_for(asked: &ConnectRequest, origins: &Origins) -> StatusCode {
-    let origin = asked.headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
-    let port = asked.url.port().map_or_else(String::new, |port| format!(":{port}"));
-    let authority = format!("{}{port}", asked.url.host_str().unwrap_or_default());
-    if asked.url.path() != WEBTRANSPORT_PATH {
+fn status_for(connect: &ConnectRequest, origins: &Origins) -> StatusCode {
+    let origin = connect.headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
+    let port = connect.url.port().map_or_else(String::new, |port| format!(":{port}"));
+    let authority = format!("{}{port}", connect.url.host_str().unwrap_or_default());
+    if connect.url.path() != WEBTRANSPORT_PATH {
         StatusCode::NOT_FOUND
     } else if origin.is_some_and(|origin| !origins.allow(origin, &authority)) {
         StatusCode::FORBIDDEN
@@ -150,22 +151,22 @@ fn status_for(asked: &ConnectRequest, origins: &Origins) -> StatusCode {
 
 /// Sends a message at intervals, because browsers have no keep-alives of their own and a page that only
 /// watches is silent for long.
-async fn keep_alive(answer: &mut SendStream) -> Result<Infallible, LinkEnd> {
+async fn keep_alive(response: &mut SendStream) -> Result<Infallible, LinkEnd> {
     loop {
         sleep(BEAT).await;
         // Receivers must ignore messages of this kind.
-        send_capsule(answer, &Capsule::Grease { num: 0 }).await?;
+        send_capsule(response, &Capsule::Grease { num: 0 }).await?;
     }
 }
 
-async fn send_capsule(answer: &mut SendStream, capsule: &Capsule) -> io::Result<()> {
+async fn send_capsule(response: &mut SendStream, capsule: &Capsule) -> io::Result<()> {
     let mut body = BytesMut::new();
     let mut out = BytesMut::new();
     capsule.encode(&mut body);
     Frame::DATA.encode(&mut out);
     web_transport_proto::VarInt::from_u32(body.len() as u32).encode(&mut out);
     out.unsplit(body);
-    answer.write_all(&out).await.map_err(io::Error::from)
+    response.write_all(&out).await.map_err(io::Error::from)
 }
 
 /// Waits until the page has ended its session.
@@ -178,8 +179,8 @@ async fn until_ended(request: impl AsyncRead + Unpin) -> Result<Infallible, Link
 
 /// Ends the session and the connection. Without a message before it, the end of the session means code 0.
 /// Waits for the other end to close the connection first, because it then has received everything.
-async fn part(connection: &Connection, answer: &mut SendStream) {
-    if answer.finish().is_ok() {
+async fn part(connection: &Connection, response: &mut SendStream) {
+    if response.finish().is_ok() {
         let _ = timeout(GOODBYE_WITHIN, connection.closed()).await;
     }
     connection.close(H3_NO_ERROR, b"");

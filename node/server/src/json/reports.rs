@@ -15,7 +15,7 @@ mod value;
 mod versioning;
 
 pub use explain::{ExplainedKey, role};
-pub use gc::{date, forgotten};
+pub use gc::{date, purged};
 pub use gone::{Gone, Range};
 pub use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
 pub use layouts::{layouts, role_word};

@@ -33,9 +33,9 @@ struct Permits {
     /// The numbers of each holder's permits.
     held: BTreeMap<ClientKey, BTreeSet<u64>>,
     /// The ranks of the holders, so that a flood of connections needs no search.
-    strangers: BTreeSet<HolderRank>,
+    unauthenticated: BTreeSet<HolderRank>,
     principals: BTreeSet<HolderRank>,
-    strangers_count: usize,
+    unauthenticated_count: usize,
     last: u64,
 }
 
@@ -53,13 +53,13 @@ struct PermitEntry {
 pub(crate) enum ClientKey {
     /// A client that is not authenticated, with its address. If a proxy has not forwarded that address, the
     /// connection gets a number of its own.
-    Stranger(Option<IpAddr>, u64),
+    Unauthenticated(Option<IpAddr>, u64),
     Principal(Arc<str>),
 }
 
 impl ClientKey {
-    fn stranger(address: Option<IpAddr>, permit_number: u64) -> Self {
-        Self::Stranger(address.map(network), if address.is_some() { 0 } else { permit_number })
+    fn unauthenticated(address: Option<IpAddr>, permit_number: u64) -> Self {
+        Self::Unauthenticated(address.map(network), if address.is_some() { 0 } else { permit_number })
     }
 }
 
@@ -93,7 +93,10 @@ impl ConnectionLimit {
         permits.last += 1;
         let number = permits.last;
         let lost = Arc::<Notify>::default();
-        permits.insert(number, PermitEntry { holder: ClientKey::stranger(address, number), lost: Arc::clone(&lost) });
+        permits.insert(
+            number,
+            PermitEntry { holder: ClientKey::unauthenticated(address, number), lost: Arc::clone(&lost) },
+        );
         let (principal, is_nodes) = Default::default();
         Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), principal, is_nodes, lost })
     }
@@ -108,8 +111,8 @@ impl Permits {
     fn loser(&self, count_max: usize) -> Option<u64> {
         let largest = self.principals.last().filter(|(count, _)| *count > count_max / SMALL_PART);
         let (_, Reverse(oldest)) = match largest {
-            Some(largest) if self.strangers_count <= count_max / STRANGERS_PART => largest,
-            Some(_) | None => self.strangers.last()?,
+            Some(largest) if self.unauthenticated_count <= count_max / UNAUTHENTICATED_PART => largest,
+            Some(_) | None => self.unauthenticated.last()?,
         };
         Some(*oldest)
     }
@@ -131,9 +134,9 @@ impl Permits {
         let rank = |numbers: &BTreeSet<u64>| Some((numbers.len(), Reverse(*numbers.first()?)));
         let (before, rank_before) = (numbers.len(), rank(&numbers));
         change(&mut numbers);
-        let ranks = if matches!(holder, ClientKey::Stranger(..)) {
-            self.strangers_count = self.strangers_count + numbers.len() - before;
-            &mut self.strangers
+        let ranks = if matches!(holder, ClientKey::Unauthenticated(..)) {
+            self.unauthenticated_count = self.unauthenticated_count + numbers.len() - before;
+            &mut self.unauthenticated
         } else {
             &mut self.principals
         };
@@ -161,7 +164,7 @@ impl ConnectionPermit {
     pub(crate) fn forwards_for(&self, address: Option<IpAddr>) {
         *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
         if self.principal.get().is_none() {
-            self.move_to(self.stranger());
+            self.move_to(self.unauthenticated());
         }
     }
 
@@ -189,8 +192,8 @@ impl ConnectionPermit {
     }
 
     /// Returns the holder that stands for clients of this connection until they are authenticated.
-    pub(crate) fn stranger(&self) -> ClientKey {
-        ClientKey::stranger(self.address(), self.number)
+    pub(crate) fn unauthenticated(&self) -> ClientKey {
+        ClientKey::unauthenticated(self.address(), self.number)
     }
 
     /// Returns the party to which the time of this connection is charged now.
@@ -198,7 +201,7 @@ impl ConnectionPermit {
         match self.principal.get() {
             Some(name) => Payer::Client(ClientKey::Principal(Arc::clone(name))),
             None if self.is_nodes.load(Relaxed) => Payer::Nodes,
-            None => Payer::Client(self.stranger()),
+            None => Payer::Client(self.unauthenticated()),
         }
     }
 
@@ -224,7 +227,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// While unauthenticated clients have at most one in this many permits, a principal above `SMALL_PART` loses a permit
 /// first.
-const STRANGERS_PART: usize = 8;
+const UNAUTHENTICATED_PART: usize = 8;
 /// A principal with no more than one in this many permits loses none.
 const SMALL_PART: usize = 32;
 
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_give_way_first_and_of_them_the_oldest_of_the_busiest_address() {
+    fn unauthenticated_clients_give_way_first_and_of_them_the_oldest_of_the_busiest_address() {
         let limit = ConnectionLimit::new(64);
         let known = limit.enter(address(1)).unwrap();
         known.belongs_to("ada");
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn of_strangers_with_one_connection_each_the_oldest_gives_way() {
+    fn of_unauthenticated_clients_with_one_connection_each_the_oldest_gives_way() {
         let behind_proxy = |_| None;
         for address_of in [behind_proxy, address] {
             let limit = ConnectionLimit::new(8);
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_from_the_address_of_a_node_do_not_take_its_place() {
+    fn unauthenticated_clients_from_the_address_of_a_node_do_not_take_its_place() {
         let limit = ConnectionLimit::new(8);
         let node = limit.enter(address(1)).unwrap();
         node.belongs_to_node();

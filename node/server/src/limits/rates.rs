@@ -100,8 +100,8 @@ impl Rates {
         }
         let actual = count.get().into();
         let max = self.burst.into();
-        let too_long = |_| RequestError::Limit { limit: "batch".into(), actual, max };
-        limiter.check_key_n(&principal.name, count).map_err(too_long)?.map_err(|not_until| {
+        let too_large = |_| RequestError::Limit { limit: "batch".into(), actual, max };
+        limiter.check_key_n(&principal.name, count).map_err(too_large)?.map_err(|not_until| {
             if lines.check_key(&principal.name).is_ok() {
                 warn!(target: "audit", by = principal.name, %credential, "rate limited");
             }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_has_its_own_bucket_and_is_told_when_it_has_room_again() {
+    fn each_name_has_its_own_bucket_and_is_told_when_it_has_capacity_again() {
         let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 20 });
         let [ada, bob] = ["user ada", "user bob"].map(named);
         for _ in 0..20 {

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_asks_for_little_waits_for_one_job_of_another_client() {
+    fn a_client_that_requests_little_waits_for_one_job_of_another_client() {
         for name in ["a", "z"] {
             let slots = FairSlots::new(2);
             let take = |name| Box::pin(slots.take(client(name)));

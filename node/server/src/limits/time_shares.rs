@@ -1,11 +1,11 @@
 //! Shares the time that connections take on the node's thread among clients, however many connections each one has.
 //!
 //! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks before each *step*, such
-//! as a read, a write or the next request (`poll_step`). Once the payer has spent a `TURN`, its tasks get no more steps and
-//! wait in its queue. A *round* ends when all other tasks and the sockets have been looked at. Then each payer gets a
-//! new quantum, but only one of the unauthenticated clients does, because an unauthenticated client can have many
-//! addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from other
-//! clients.
+//! as a read, a write or the next request (`poll_step`). Once the payer has spent a `QUANTUM`, its tasks get no more
+//! steps and wait in its queue. A *round* ends when all other tasks and the sockets have been looked at. Then each
+//! payer gets a new quantum, but only one of the unauthenticated clients does, because an unauthenticated client can
+//! have many addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from
+//! other clients.
 //! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/security.md#the-nodes-thread.
 //! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
 
@@ -33,7 +33,7 @@ pub(crate) struct TimeShares {
     sweep_count: Cell<usize>,
     /// The shares that need a new quantum, without those of unauthenticated clients.
     due: RefCell<Vec<Rc<TimeShare>>>,
-    due_strangers: RefCell<VecDeque<Rc<TimeShare>>>,
+    due_unauthenticated: RefCell<VecDeque<Rc<TimeShare>>>,
     became_due: Notify,
 }
 
@@ -54,7 +54,7 @@ struct TimeShare {
     /// The time that no quantum has paid for yet.
     spent: Cell<Duration>,
     /// Calls the tasks that wait for a step, in order.
-    line: RefCell<VecDeque<oneshot::Sender<()>>>,
+    queue: RefCell<VecDeque<oneshot::Sender<()>>>,
     is_due: Cell<bool>,
 }
 
@@ -79,9 +79,9 @@ thread_local! {
 impl TimeShares {
     /// Creates the shares, and starts the task that gives them their quanta.
     pub(crate) fn start() -> Rc<Self> {
-        let (shares, sweep_count, due, due_strangers, became_due) = Default::default();
-        let shares = Rc::new(Self { shares, sweep_count, due, due_strangers, became_due });
-        spawn_local(Rc::clone(&shares).give_turns());
+        let (shares, sweep_count, due, due_unauthenticated, became_due) = Default::default();
+        let shares = Rc::new(Self { shares, sweep_count, due, due_unauthenticated, became_due });
+        spawn_local(Rc::clone(&shares).run_round_robin());
         shares
     }
 
@@ -97,7 +97,7 @@ impl TimeShares {
             }
 
             // The first task of a queue always gets on, even if other tasks of its payer have run before it.
-            let allowed = if is_called { TURN } else { TURN.saturating_sub(share.spent.get()) };
+            let allowed = if is_called { QUANTUM } else { QUANTUM.saturating_sub(share.spent.get()) };
             CURRENT.set(Some(TimedPoll { began: Instant::now(), allowed, steps_count: 0, is_stopped: false }));
             let outcome = task.as_mut().poll(cx);
             let poll = CURRENT.take().expect("no charged task runs inside of another one");
@@ -105,7 +105,7 @@ impl TimeShares {
 
             if poll.is_stopped && call.is_none() {
                 let (caller, called) = oneshot::channel();
-                share.line.borrow_mut().push_back(caller);
+                share.queue.borrow_mut().push_back(caller);
                 // This poll only registers the waker.
                 let _ = call.insert(called).poll_unpin(cx);
             }
@@ -130,16 +130,16 @@ impl TimeShares {
             shares.retain(|_, share| Rc::strong_count(share) > 1);
             self.sweep_count.set(2 * shares.len() + SWEEP_COUNT_MIN);
         }
-        let (spent, line, is_due) = Default::default();
-        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), spent, line, is_due });
+        let (spent, queue, is_due) = Default::default();
+        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), spent, queue, is_due });
         Rc::clone(shares.entry(payer).or_insert_with_key(new))
     }
 
     fn note_if_due(&self, share: &Rc<TimeShare>) {
-        let needs_turn = share.spent.get() >= TURN || !share.line.borrow().is_empty();
-        if needs_turn && !share.is_due.replace(true) {
-            if matches!(share.payer, Payer::Client(ClientKey::Stranger(..))) {
-                self.due_strangers.borrow_mut().push_back(Rc::clone(share));
+        let needs_quantum = share.spent.get() >= QUANTUM || !share.queue.borrow().is_empty();
+        if needs_quantum && !share.is_due.replace(true) {
+            if matches!(share.payer, Payer::Client(ClientKey::Unauthenticated(..))) {
+                self.due_unauthenticated.borrow_mut().push_back(Rc::clone(share));
             } else {
                 self.due.borrow_mut().push(Rc::clone(share));
             }
@@ -147,18 +147,18 @@ impl TimeShares {
         }
     }
 
-    async fn give_turns(self: Rc<Self>) {
+    async fn run_round_robin(self: Rc<Self>) {
         loop {
             self.became_due.notified().await;
             yield_now().await;
-            let stranger = self.due_strangers.borrow_mut().pop_front();
-            for share in self.due.take().into_iter().chain(stranger) {
+            let unauthenticated = self.due_unauthenticated.borrow_mut().pop_front();
+            for share in self.due.take().into_iter().chain(unauthenticated) {
                 share.is_due.set(false);
-                share.spent.set(share.spent.get().saturating_sub(TURN));
+                share.spent.set(share.spent.get().saturating_sub(QUANTUM));
                 share.call_next();
                 self.note_if_due(&share);
             }
-            if !self.due_strangers.borrow().is_empty() {
+            if !self.due_unauthenticated.borrow().is_empty() {
                 self.became_due.notify_one();
             }
         }
@@ -168,9 +168,9 @@ impl TimeShares {
 impl TimeShare {
     /// Wakes the first task of the queue, if time is left. That task calls the next one, so a long queue costs nothing.
     fn call_next(&self) {
-        let mut line = self.line.borrow_mut();
+        let mut queue = self.queue.borrow_mut();
         // A call fails if its task has ended.
-        while self.spent.get() < TURN && line.pop_front().is_some_and(|caller| caller.send(()).is_err()) {}
+        while self.spent.get() < QUANTUM && queue.pop_front().is_some_and(|caller| caller.send(()).is_err()) {}
     }
 }
 
@@ -231,7 +231,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stepped<S> {
 }
 
 /// The time of one payer in a round. Guess: a round without work takes a hundredth of it.
-const TURN: Duration = Duration::from_micros(500);
+const QUANTUM: Duration = Duration::from_micros(500);
 /// Charged for each step beside the measured time, because a request also causes work in the event loop. Guess.
 const STEP: Duration = Duration::from_micros(4);
 /// Most time that a payer can owe. A busy machine can interrupt any poll for long.
@@ -250,14 +250,14 @@ mod tests {
     use crate::limits::slots::FairSlots;
 
     /// With a paused clock, only steps are charged.
-    const TURN_STEPS_COUNT: usize = (TURN.as_micros() / STEP.as_micros()) as usize;
+    const QUANTUM_STEPS_COUNT: usize = (QUANTUM.as_micros() / STEP.as_micros()) as usize;
 
     fn principal(name: &str) -> Payer {
         Payer::Client(ClientKey::Principal(name.into()))
     }
 
-    fn stranger(last: u8) -> Payer {
-        Payer::Client(ClientKey::Stranger(Some(IpAddr::from([192, 0, 2, last])), 0))
+    fn unauthenticated(last: u8) -> Payer {
+        Payer::Client(ClientKey::Unauthenticated(Some(IpAddr::from([192, 0, 2, last])), 0))
     }
 
     /// Starts a task for each payer that takes 1,000 steps. Returns the number of steps so far.
@@ -291,25 +291,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_gets_one_turn_in_a_round_however_many_connections_it_has() {
+    async fn a_client_gets_one_quantum_in_a_round_however_many_connections_it_has() {
         let hog = std::iter::repeat_n(principal("hog"), 500);
-        assert!(LocalSet::new().run_until(steps_beside_ten(hog)).await <= 20 * TURN_STEPS_COUNT);
+        assert!(LocalSet::new().run_until(steps_beside_ten(hog)).await <= 20 * QUANTUM_STEPS_COUNT);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_strangers_together_get_one_turn_in_a_round() {
+    async fn all_unauthenticated_clients_together_get_one_quantum_in_a_round() {
         // Each of them has its first quantum at once.
         assert!(
-            LocalSet::new().run_until(steps_beside_ten((0..250).map(stranger))).await <= (250 + 20) * TURN_STEPS_COUNT
+            LocalSet::new().run_until(steps_beside_ten((0..250).map(unauthenticated))).await
+                <= (250 + 20) * QUANTUM_STEPS_COUNT
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_tasks_all_finish_without_idle_time_even_if_some_in_the_line_end_early() {
+    async fn waiting_tasks_all_finish_without_idle_time_even_if_some_in_the_queue_end_early() {
         let began = Instant::now();
         let all = async {
             let shares = TimeShares::start();
-            let count = flood(&shares, (0..40).map(|at| if at < 20 { principal("hog") } else { stranger(at / 4) }));
+            let count =
+                flood(&shares, (0..40).map(|at| if at < 20 { principal("hog") } else { unauthenticated(at / 4) }));
             while count.get() < 40_000 {
                 shares.charge(|| principal("hog"), pin!(step())).now_or_never();
                 yield_now().await;
@@ -332,7 +334,7 @@ mod tests {
             spawn_local(async {}).await.unwrap();
             drop(taken);
             slots.take(key("ada")).await;
-            assert!(count.get() <= 20 * TURN_STEPS_COUNT);
+            assert!(count.get() <= 20 * QUANTUM_STEPS_COUNT);
         };
         LocalSet::new().run_until(all).await;
     }
@@ -344,10 +346,10 @@ mod tests {
             let mut endless = Stepped(tokio::io::repeat(0));
             while endless.read_u8().await.is_ok() {
                 reads_count += 1;
-                tokio::time::advance(TURN / 4).now_or_never();
+                tokio::time::advance(QUANTUM / 4).now_or_never();
             }
         };
-        let one_poll = async { TimeShares::start().charge(|| stranger(1), pin!(parser)).now_or_never() };
+        let one_poll = async { TimeShares::start().charge(|| unauthenticated(1), pin!(parser)).now_or_never() };
         assert!(LocalSet::new().run_until(one_poll).await.is_none());
         assert_eq!(reads_count, 4);
     }

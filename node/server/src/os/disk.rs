@@ -18,7 +18,7 @@ use redb::StorageBackend;
 use redb::backends::FileBackend;
 use shoal_storage::engine::cells::directory_name;
 use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
-use shoal_storage::engine::{Disk, LogMode, META_FILE, OpenError, check_format};
+use shoal_storage::engine::{Disk, META_FILE, OpenError, WalMode, check_format};
 use shoal_storage::{CellId, StoreFailure};
 use tracing::info;
 
@@ -29,7 +29,7 @@ use super::private_files;
 #[derive(Clone, Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,
-    log_mode: LogMode,
+    wal_mode: WalMode,
     /// The locked file. Dropping the last clone releases the lock.
     lock: Arc<File>,
 }
@@ -46,7 +46,7 @@ impl DirectoryDisk {
         own(&path).map_err(failed)?;
         let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { log_mode: probe(&path), path, lock: Arc::new(lock) }),
+            Ok(()) => Ok(Self { wal_mode: probe(&path), path, lock: Arc::new(lock) }),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -68,7 +68,7 @@ impl DirectoryDisk {
 
 impl Disk for DirectoryDisk {
     type File = FileBackend;
-    type LogFile = LogFile;
+    type WalFile = WalFile;
 
     fn exists(&self, name: &str) -> io::Result<bool> {
         self.path.join(name).try_exists()
@@ -91,12 +91,12 @@ impl Disk for DirectoryDisk {
         FileBackend::new(writable(&self.path.join(name))?).map_err(io::Error::other)
     }
 
-    fn open_log(&self, name: &str) -> io::Result<LogFile> {
-        LogFile::open(&self.path.join(name), self.log_mode)
+    fn open_wal(&self, name: &str) -> io::Result<WalFile> {
+        WalFile::open(&self.path.join(name), self.wal_mode)
     }
 
-    fn log_mode(&self) -> LogMode {
-        self.log_mode
+    fn wal_mode(&self) -> WalMode {
+        self.wal_mode
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -113,7 +113,7 @@ impl Disk for DirectoryDisk {
         let path = self.path.join(directory_name(cell));
         own(&path)?;
         self.sync_directory()?;
-        Ok(Self { log_mode: probe(&path), path, lock: Arc::clone(&self.lock) })
+        Ok(Self { wal_mode: probe(&path), path, lock: Arc::clone(&self.lock) })
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -134,25 +134,25 @@ pub(crate) fn free_bytes(_: &Path) -> io::Result<u64> {
 }
 
 #[derive(Debug)]
-pub struct LogFile {
+pub struct WalFile {
     file: FileBackend,
-    log_mode: LogMode,
+    wal_mode: WalMode,
     /// Whether data may exist that was not synced.
     is_unsynced: AtomicBool,
 }
 
-impl LogFile {
-    fn open(path: &Path, log_mode: LogMode) -> io::Result<Self> {
-        let file = match log_mode {
-            LogMode::Direct => direct(path)?,
-            LogMode::Synced => writable(path)?,
+impl WalFile {
+    fn open(path: &Path, wal_mode: WalMode) -> io::Result<Self> {
+        let file = match wal_mode {
+            WalMode::Direct => direct(path)?,
+            WalMode::Synced => writable(path)?,
         };
         let file = FileBackend::new(file).map_err(io::Error::other)?;
-        Ok(Self { file, log_mode, is_unsynced: AtomicBool::new(true) })
+        Ok(Self { file, wal_mode, is_unsynced: AtomicBool::new(true) })
     }
 }
 
-impl StorageBackend for LogFile {
+impl StorageBackend for WalFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -175,7 +175,7 @@ impl StorageBackend for LogFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.log_mode == LogMode::Synced {
+        if self.wal_mode == WalMode::Synced {
             self.is_unsynced.store(true, Ordering::Relaxed);
         }
         self.file.write(offset, data)
@@ -184,13 +184,13 @@ impl StorageBackend for LogFile {
 
 /// Returns how WAL files can be written here. Some file systems do not support O_DIRECT, which only a write
 /// can show.
-fn probe(directory: &Path) -> LogMode {
+fn probe(directory: &Path) -> WalMode {
     let path = directory.join(PROBE_FILE);
     let block = Blocks::zeroed(BLOCK_BYTES);
-    let written = LogFile::open(&path, LogMode::Direct).and_then(|file| file.write(0, &block));
+    let written = WalFile::open(&path, WalMode::Direct).and_then(|file| file.write(0, &block));
     // An error here is ignored: if it persists, the next file operation reports it.
     let _ = fs::remove_file(&path);
-    if written.is_ok() { LogMode::Direct } else { LogMode::Synced }
+    if written.is_ok() { WalMode::Direct } else { WalMode::Synced }
 }
 
 #[cfg(target_os = "linux")]
@@ -238,19 +238,19 @@ mod tests {
 
     /// Each mode can read and overwrite what the other one has written.
     #[test]
-    fn log_files_are_the_same_in_either_mode() {
+    fn wal_files_are_the_same_in_either_mode() {
         let directory = tempfile::tempdir().unwrap();
         let disk = DirectoryDisk::open(directory.path()).unwrap();
-        let modes = if disk.log_mode() == LogMode::Direct {
-            vec![LogMode::Synced, LogMode::Direct, LogMode::Synced]
+        let modes = if disk.wal_mode() == WalMode::Direct {
+            vec![WalMode::Synced, WalMode::Direct, WalMode::Synced]
         } else {
-            vec![LogMode::Synced; 2]
+            vec![WalMode::Synced; 2]
         };
 
         let path = directory.path().join("log-000001");
         let mut expected = blocks(0);
         for (step, mode) in (1..).zip(modes) {
-            let file = LogFile::open(&path, mode).unwrap();
+            let file = WalFile::open(&path, mode).unwrap();
             file.set_len(expected.len() as u64).unwrap();
             let mut found = blocks(9);
             file.read(0, &mut found).unwrap();
@@ -269,13 +269,13 @@ mod tests {
     fn only_a_direct_write_needs_no_sync_and_the_first_sync_is_always_done() {
         let directory = tempfile::tempdir().unwrap();
         let disk = DirectoryDisk::open(directory.path()).unwrap();
-        let file = disk.open_log("log-000001").unwrap();
+        let file = disk.open_wal("log-000001").unwrap();
         let is_unsynced = || file.is_unsynced.load(Ordering::Relaxed);
         assert!(is_unsynced(), "an earlier process may have written");
         file.sync_data().unwrap();
         assert!(!is_unsynced());
         file.write(0, &blocks(1)).unwrap();
-        assert_eq!(is_unsynced(), disk.log_mode() == LogMode::Synced);
+        assert_eq!(is_unsynced(), disk.wal_mode() == WalMode::Synced);
         file.set_len(BLOCK_BYTES as u64).unwrap();
         assert!(is_unsynced(), "a length is not data");
     }
@@ -286,6 +286,6 @@ mod tests {
         let disk = DirectoryDisk::open(directory.path()).unwrap();
         assert_eq!(disk.list().unwrap(), [LOCK_FILE]);
         assert!(disk.free_bytes().unwrap() > 0);
-        assert_eq!(probe(&directory.path().join("missing")), LogMode::Synced);
+        assert_eq!(probe(&directory.path().join("missing")), WalMode::Synced);
     }
 }

@@ -19,8 +19,10 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
-use shoal_storage::engine::{Disk, Doubt, Engine, Lane, LogLane, OpenError, OpenOptions, ReadLane, Rest, RowsLane};
-use shoal_storage::{CellId, LogEffect, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure};
+use shoal_storage::engine::{
+    Disk, Doubt, Engine, IoThread, OpenError, OpenOptions, ReadThread, Rest, RowsThread, WalThread,
+};
+use shoal_storage::{CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure, WalEffect};
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::inbox::{Inbox, Taken};
@@ -56,7 +58,7 @@ pub struct StorageThreads {
 /// Work for the next `submit`, by thread. Empty after each `submit`.
 #[derive(Debug, Default)]
 struct Added {
-    log: Vec<LogEffect>,
+    wal: Vec<WalEffect>,
     rows: Vec<RowsEffect>,
     reads: Vec<ReadEffect>,
     lists: Vec<ReadEffect>,
@@ -64,7 +66,7 @@ struct Added {
 
 #[derive(Debug, Default)]
 struct Inboxes {
-    log: Inbox<LogEffect>,
+    wal: Inbox<WalEffect>,
     rows: Inbox<RowsEffect>,
     reads: Inbox<ReadEffect>,
     lists: Inbox<ReadEffect>,
@@ -81,10 +83,10 @@ struct ThreadState<D: Disk> {
     inboxes: Arc<Inboxes>,
     /// Each is `None` while the files are not open. Results are sent while its lock is held, so that none of
     /// a failed engine arrives after those of the next one.
-    log: Mutex<Option<LogLane<D>>>,
-    rows: Mutex<Option<RowsLane>>,
-    reads: Mutex<Option<ReadLane>>,
-    lists: Mutex<Option<ReadLane>>,
+    wal: Mutex<Option<WalThread<D>>>,
+    rows: Mutex<Option<RowsThread>>,
+    reads: Mutex<Option<ReadThread>>,
+    lists: Mutex<Option<ReadThread>>,
     /// How much of the files must be distrusted at the next opening, because of the failures since the last
     /// one.
     doubt: Mutex<Doubt>,
@@ -105,12 +107,12 @@ impl StorageThreads {
     ) -> Result<(Self, Recovered), OpenError> {
         let (engine, recovered) = Engine::open(&disk, &options)?;
         let inboxes = Arc::new(Inboxes::default());
-        let (log, rows, reads) = lanes(engine, &inboxes);
+        let (wal, rows, reads) = io_threads(engine, &inboxes);
         let shared = Arc::new(ThreadState {
             disk,
             options,
             inboxes: Arc::clone(&inboxes),
-            log: Mutex::new(Some(log)),
+            wal: Mutex::new(Some(wal)),
             rows: Mutex::new(Some(rows)),
             lists: Mutex::new(Some(reads.clone())),
             reads: Mutex::new(Some(reads)),
@@ -119,13 +121,13 @@ impl StorageThreads {
             commits,
         });
 
-        let for_log = Arc::clone(&shared);
+        let for_wal = Arc::clone(&shared);
         let for_rows = Arc::clone(&shared);
         let for_lists = Arc::clone(&shared);
         let for_reads = shared;
-        let name = |lane: &str| format!("shoal-{lane}-{}", options.place.cell.0);
+        let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
         let threads = vec![
-            spawn(name("wal"), move || for_log.run_log()),
+            spawn(name("wal"), move || for_wal.run_wal()),
             spawn(name("rows"), move || for_rows.run(&for_rows.inboxes.rows, &for_rows.rows)),
             spawn(name("reads"), move || for_reads.run(&for_reads.inboxes.reads, &for_reads.reads)),
             spawn(name("lists"), move || for_lists.run(&for_lists.inboxes.lists, &for_lists.lists)),
@@ -136,7 +138,7 @@ impl StorageThreads {
     /// Adds an effect, to be submitted by the next `submit`.
     pub fn add(&mut self, effect: StoreEffect) {
         match effect {
-            StoreEffect::Log(effect) => self.added.log.push(effect),
+            StoreEffect::Wal(effect) => self.added.wal.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
             StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Partitions | ReadEffect::Weigh { .. })) => {
                 self.added.lists.push(effect)
@@ -147,7 +149,7 @@ impl StorageThreads {
                 self.inboxes.rows.clear();
                 self.inboxes.reads.clear();
                 self.inboxes.lists.clear();
-                self.inboxes.log.reopen();
+                self.inboxes.wal.reopen();
             }
         }
     }
@@ -156,11 +158,11 @@ impl StorageThreads {
     /// a flush may pause.
     pub fn submit(&mut self, pressure: f32) {
         self.inboxes.pressure.store(pressure.to_bits(), Ordering::Relaxed);
-        let Added { log, rows, reads, lists } = &mut self.added;
-        if !log.is_empty() || !reads.is_empty() {
+        let Added { wal, rows, reads, lists } = &mut self.added;
+        if !wal.is_empty() || !reads.is_empty() {
             self.inboxes.foreground_count.fetch_add(1, Ordering::Relaxed);
         }
-        self.inboxes.log.push(log);
+        self.inboxes.wal.push(wal);
         self.inboxes.rows.push(rows);
         self.inboxes.reads.push(reads);
         self.inboxes.lists.push(lists);
@@ -169,7 +171,7 @@ impl StorageThreads {
     /// Drops all work that has not begun, as if the process had been killed. Work that has begun may still be
     /// completed.
     pub fn abandon(&self) {
-        self.inboxes.log.forget();
+        self.inboxes.wal.forget();
         self.inboxes.rows.forget();
         self.inboxes.reads.forget();
         self.inboxes.lists.forget();
@@ -181,7 +183,7 @@ impl Drop for StorageThreads {
         self.inboxes.lists.stop();
         self.inboxes.reads.stop();
         self.inboxes.rows.stop();
-        self.inboxes.log.stop();
+        self.inboxes.wal.stop();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a storage thread panicked");
@@ -191,25 +193,25 @@ impl Drop for StorageThreads {
 }
 
 impl<D: Disk> ThreadState<D> {
-    fn run_log(&self) {
+    fn run_wal(&self) {
         let mut looked_at = Instant::now();
         loop {
             let idle_after = Some(IDLE_AFTER);
-            match self.inboxes.log.take(idle_after) {
+            match self.inboxes.wal.take(idle_after) {
                 Taken::Work(effects) => {
                     let began = Instant::now();
-                    let is_heard = self.work(&self.log, |lane| lane.perform(effects));
+                    let is_heard = self.work(&self.wal, |io_thread| io_thread.perform(effects));
                     self.commits.0.observe(began.elapsed().as_secs_f64());
-                    if !is_heard || !self.work(&self.log, LogLane::keep_ahead) {
+                    if !is_heard || !self.work(&self.wal, WalThread::keep_ahead) {
                         return;
                     }
                     if began.duration_since(looked_at) >= LOOK_PERIOD {
                         looked_at = began;
-                        self.work(&self.log, LogLane::look_at_space);
+                        self.work(&self.wal, WalThread::look_at_space);
                     }
                 }
                 Taken::Idle => {
-                    if !self.work(&self.log, Lane::idle) {
+                    if !self.work(&self.wal, IoThread::idle) {
                         return;
                     }
                 }
@@ -219,16 +221,16 @@ impl<D: Disk> ThreadState<D> {
                     }
                 }
                 Taken::Stopped => {
-                    self.work(&self.log, Lane::idle);
+                    self.work(&self.wal, IoThread::idle);
                     return;
                 }
             }
         }
     }
 
-    fn run<L: Lane>(&self, inbox: &Inbox<L::Effect>, lane: &Mutex<Option<L>>) {
+    fn run<L: IoThread>(&self, inbox: &Inbox<L::Effect>, io_thread: &Mutex<Option<L>>) {
         while let Taken::Work(effects) = inbox.take(None) {
-            if !self.work(lane, |lane| lane.perform(effects)) {
+            if !self.work(io_thread, |io_thread| io_thread.perform(effects)) {
                 return;
             }
         }
@@ -236,9 +238,9 @@ impl<D: Disk> ThreadState<D> {
 
     /// Performs work and sends the results. Returns `false` if they have no receiver any more. While the
     /// files are not open, the work is dropped, because the store has failed and does not expect results.
-    fn work<L>(&self, lane: &Mutex<Option<L>>, work: impl FnOnce(&mut L) -> Vec<StoreDone>) -> bool {
-        let mut lane = locked(lane);
-        let done = lane.as_mut().map(work).unwrap_or_default();
+    fn work<L>(&self, io_thread: &Mutex<Option<L>>, work: impl FnOnce(&mut L) -> Vec<StoreDone>) -> bool {
+        let mut io_thread = locked(io_thread);
+        let done = io_thread.as_mut().map(work).unwrap_or_default();
         if let Some(StoreDone::Failed(failure)) = done.last() {
             tracing::error!(store = %self.options.place, %failure, "storage stopped");
             self.doubt(failure);
@@ -248,11 +250,11 @@ impl<D: Disk> ThreadState<D> {
 
     /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
     fn reopen(&self) -> bool {
-        let mut log = locked(&self.log);
+        let mut wal = locked(&self.wal);
         let mut rows = locked(&self.rows);
         let mut reads = locked(&self.reads);
         let mut lists = locked(&self.lists);
-        (*log, *rows, *reads, *lists) = (None, None, None, None);
+        (*wal, *rows, *reads, *lists) = (None, None, None, None);
 
         let mut wait = REOPEN_WAIT_MIN;
         loop {
@@ -261,9 +263,9 @@ impl<D: Disk> ThreadState<D> {
                 Ok((engine, recovered)) => {
                     tracing::info!(store = %self.options.place, "storage reopened");
                     *locked(&self.doubt) = self.options.doubt;
-                    let (log_lane, rows_lane, read_lane) = lanes(engine, &self.inboxes);
-                    *lists = Some(read_lane.clone());
-                    (*log, *rows, *reads) = (Some(log_lane), Some(rows_lane), Some(read_lane));
+                    let (wal_thread, rows_thread, read_thread) = io_threads(engine, &self.inboxes);
+                    *lists = Some(read_thread.clone());
+                    (*wal, *rows, *reads) = (Some(wal_thread), Some(rows_thread), Some(read_thread));
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {
@@ -274,7 +276,7 @@ impl<D: Disk> ThreadState<D> {
                 }
             }
 
-            if self.inboxes.log.is_stopped_within(wait) {
+            if self.inboxes.wal.is_stopped_within(wait) {
                 return false;
             }
             wait = (wait * 2).min(REOPEN_WAIT_MAX);
@@ -292,9 +294,9 @@ impl<D: Disk> ThreadState<D> {
     }
 }
 
-fn lanes<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (LogLane<D>, RowsLane, ReadLane) {
-    let (log, rows, reads) = engine.into_lanes();
-    (log, rows.resting(rest(Arc::clone(inboxes))), reads)
+fn io_threads<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (WalThread<D>, RowsThread, ReadThread) {
+    let (wal, rows, reads) = engine.into_io_threads();
+    (wal, rows.resting(rest(Arc::clone(inboxes))), reads)
 }
 
 /// Creates the function that a flush calls between two chunks. While memory is plentiful, it pauses twice as long as
@@ -338,7 +340,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::id::{Partition, ReplicationClass};
     use shoal_protocol::repair::KeyPaging;
     use shoal_storage::{KeysId, KeysRequest};
 
@@ -347,7 +349,8 @@ mod tests {
     #[test]
     fn a_list_of_keys_or_partitions_does_not_use_the_thread_for_reads() {
         let mut threads = StorageThreads { inboxes: Arc::default(), threads: Vec::new(), added: Added::default() };
-        let (partition, paging) = (Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
+        let (partition, paging) =
+            (Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
         let list = KeysRequest { id: KeysId(1), partition, buckets: [0].into(), after: None, paging, bytes_max: 1 };
         threads.add(StoreEffect::Reads(ReadEffect::Keys(list)));
         threads.add(StoreEffect::Reads(ReadEffect::Partitions));

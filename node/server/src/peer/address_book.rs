@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_book_that_cannot_be_read_is_begun_anew() {
+    fn a_book_that_cannot_be_read_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         for text in ["no toml", "version = 2\n[nodes]\n", "version = 1\n[nodes]\nx = []\n"] {
             fs::write(dir.path().join(FILE), text).unwrap();

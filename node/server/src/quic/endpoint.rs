@@ -271,14 +271,14 @@ mod tests {
     #[tokio::test]
     async fn no_loop_resets_the_connections_of_another_one() {
         let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
-        let stranger = tokio::net::UdpSocket::bind(loopback).await.unwrap();
+        let outsider = tokio::net::UdpSocket::bind(loopback).await.unwrap();
         let mut tokens = Vec::new();
         for number in [0, 2, 2] {
             let endpoint = open(bind(loopback, false).unwrap(), None, &secret, node, number).unwrap();
             // A short header, any connection id, and a body.
-            stranger.send_to(&[0x40; 90], endpoint.local_addr().unwrap()).await.unwrap();
+            outsider.send_to(&[0x40; 90], endpoint.local_addr().unwrap()).await.unwrap();
             let mut reset = [0; 100];
-            let length = stranger.recv(&mut reset).await.unwrap();
+            let length = outsider.recv(&mut reset).await.unwrap();
             tokens.push(reset[length - 16..length].to_vec());
         }
         assert_ne!(tokens[0], tokens[1]);

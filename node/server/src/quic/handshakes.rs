@@ -11,13 +11,13 @@ use crate::limits::connection_limit::{ClientKey, network};
 use crate::limits::slots::{FairSlot, FairSlots};
 
 /// The attempts that wait for their handshake.
-pub(crate) struct HandshakeLine {
+pub(crate) struct HandshakeQueue {
     /// Each attempt takes 1.
     places: Budget,
     slot: FairSlots,
 }
 
-impl HandshakeLine {
+impl HandshakeQueue {
     pub(crate) fn new() -> Self {
         Self { places: Budget::new(WAITING_COUNT_MAX), slot: FairSlots::new(1) }
     }
@@ -34,7 +34,7 @@ impl HandshakeLine {
         let slot = self.slot.clone();
         Some(async move {
             let _place = place;
-            slot.take(ClientKey::Stranger(Some(network), 0)).await
+            slot.take(ClientKey::Unauthenticated(Some(network), 0)).await
         })
     }
 }
@@ -51,16 +51,16 @@ mod tests {
 
     #[test]
     fn a_flood_of_handshakes_delays_another_address_by_one_of_them() {
-        let line = HandshakeLine::new();
+        let queue = HandshakeQueue::new();
         let [hog, other] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
-        let running = line.enter(hog).unwrap().now_or_never().unwrap();
-        let mut flood: Vec<_> = std::iter::from_fn(|| line.enter(hog).map(Box::pin)).collect();
-        assert!(flood.iter_mut().all(|turn| turn.now_or_never().is_none()));
-        assert!(flood.len() == WAITING_COUNT_MAX && line.is_long());
+        let running = queue.enter(hog).unwrap().now_or_never().unwrap();
+        let mut flood: Vec<_> = std::iter::from_fn(|| queue.enter(hog).map(Box::pin)).collect();
+        assert!(flood.iter_mut().all(|slot| slot.now_or_never().is_none()));
+        assert!(flood.len() == WAITING_COUNT_MAX && queue.is_long());
 
-        let mut turn = Box::pin(line.enter(other).expect("it has a place in the reserve"));
-        assert!((&mut turn).now_or_never().is_none());
+        let mut slot = Box::pin(queue.enter(other).expect("it has a place in the reserve"));
+        assert!((&mut slot).now_or_never().is_none());
         drop(running);
-        assert!(turn.now_or_never().is_some());
+        assert!(slot.now_or_never().is_some());
     }
 }

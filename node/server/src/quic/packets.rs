@@ -291,8 +291,8 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_that_quic_drops_does_not_count() {
-        let answer = |check: &PacketCheck| (0..10_000).for_each(|number| check.count_sent(number, &SHORT, &PING));
-        for check in after_dropped_packets(answer, &ACK) {
+        let response = |check: &PacketCheck| (0..10_000).for_each(|number| check.count_sent(number, &SHORT, &PING));
+        for check in after_dropped_packets(response, &ACK) {
             assert!(!passes(&check, 1_001, SHORT, &PING));
             assert!(passes(&check, 1_002, SHORT, &ACK));
         }
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn most_packets_are_lost_if_all_of_them_are_full_of_short_frames_or_ranges() {
+    fn most_packets_are_lost_if_all_of_them_are_full_of_small_frames_or_ranges() {
         let ack_with_ranges = |count: u16| {
             [&[0x02, 0, 0][..], &(0x4000 | count).to_be_bytes(), &[0], &[0, 0].repeat(count.into())].concat()
         };

@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use quinn::{Connection, VarInt};
-use shoal_core::admission::{Budget, Hold};
+use shoal_core::admission::{Budget, Reservation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::endpoint::WINDOW_BYTES_MAX;
@@ -36,7 +36,7 @@ pub(crate) struct Windows<'a> {
     check: PacketCheck,
     /// Bytes moved since the pool was last asked.
     moved_bytes: Cell<usize>,
-    wide: OnceCell<Hold>,
+    wide: OnceCell<Reservation>,
     recent_writes: Cell<RecentWrites>,
     /// The send window that the connection has now.
     send_bytes: Cell<u32>,
@@ -83,7 +83,7 @@ impl WindowPool {
 
     /// Reserves wide windows for one more connection of a principal. A connection is busy in one direction at a time, so
     /// one window is counted.
-    fn reserve(&self, principal: &str) -> Option<Hold> {
+    fn reserve(&self, principal: &str) -> Option<Reservation> {
         self.budget.account(principal).reserve(WINDOW_BYTES_MAX as usize)
     }
 }
@@ -101,8 +101,8 @@ impl<'a> Windows<'a> {
         self.moved_bytes.set(self.moved_bytes.get() + bytes);
         if self.moved_bytes.get() >= NARROW_BYTES as usize && self.wide.get().is_none() {
             self.moved_bytes.set(0);
-            if let Some(hold) = self.permit.principal().and_then(|principal| self.pool.reserve(principal)) {
-                self.wide.get_or_init(|| hold);
+            if let Some(reservation) = self.permit.principal().and_then(|principal| self.pool.reserve(principal)) {
+                self.wide.get_or_init(|| reservation);
                 self.check.widen(self.pool.receive_bytes);
                 self.connection.set_receive_window(VarInt::from_u32(self.pool.receive_bytes));
             }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_answer_after_many_short_ones_gets_the_whole_window_without_waiting() {
+    fn a_large_response_after_many_small_ones_gets_the_whole_window_without_waiting() {
         let lengths = std::iter::repeat_n(1, 1_000).chain(std::iter::repeat_n(usize::MAX, 10));
         assert_eq!(unacknowledged(lengths).1, WINDOW_BYTES_MAX as usize);
     }
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn one_principal_can_take_the_wide_windows_of_the_pool_and_another_still_gets_one() {
         let pool = WindowPool::new(128 << 20, WINDOW_BYTES_MAX);
-        let taken: Vec<Hold> = (0..10_000).filter_map(|_| pool.reserve("hog")).collect();
+        let taken: Vec<Reservation> = (0..10_000).filter_map(|_| pool.reserve("hog")).collect();
         assert_eq!(taken.len(), (128 << 20) / WINDOW_BYTES_MAX as usize);
         assert!(pool.reserve("bob").is_some());
     }

@@ -33,7 +33,7 @@ use crate::limits::connection_limit::{ConnectionLimit, ConnectionPermit};
 use crate::limits::slots::FairSlot;
 use crate::limits::time_shares::{Payer, step};
 use crate::quic::endpoint::{self, MEMBERS_CONNECTIONS_COUNT};
-use crate::quic::handshakes::HandshakeLine;
+use crate::quic::handshakes::HandshakeQueue;
 use crate::quic::packets::{Accepted, ConnectionTask, Handshake, contain};
 use crate::quic::windows::WindowPool;
 use crate::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
@@ -80,12 +80,12 @@ impl Acceptor {
 
 /// Accepts connections until the endpoint closes.
 async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
-    let (acceptor, line) = (Rc::new(acceptor), HandshakeLine::new());
+    let (acceptor, queue) = (Rc::new(acceptor), HandshakeQueue::new());
     while let Some(incoming) = endpoint.accept().await {
         step().await;
-        let Some(incoming) = endpoint::screen(&endpoint, incoming, line.is_long()) else { continue };
-        match line.enter(incoming.remote_address().ip()) {
-            Some(turn) => _ = spawn_local(admit(incoming, turn, Rc::clone(&acceptor))),
+        let Some(incoming) = endpoint::screen(&endpoint, incoming, queue.is_long()) else { continue };
+        match queue.enter(incoming.remote_address().ip()) {
+            Some(slot) => _ = spawn_local(admit(incoming, slot, Rc::clone(&acceptor))),
             // The sender repeats its first packet a little later.
             None => incoming.ignore(),
         }
@@ -93,8 +93,8 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
 }
 
 /// Begins the handshake when the round robin reaches the connection's address, and serves the connection.
-async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
-    let slot = turn.await;
+async fn admit(incoming: Incoming, slot: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
+    let slot = slot.await;
     let from = incoming.remote_address();
     let is_member = acceptor.limits.members().contains(&from.ip());
     let limit = if is_member { &acceptor.limits.for_members } else { &acceptor.limits.for_clients };

@@ -33,13 +33,13 @@ pub(crate) use self::orders::Control;
 use self::orders::next_control;
 pub(crate) use self::shutdown::StopStage;
 pub(crate) use self::token_checks::TokenChecks;
-use shoal_core::admission::Hold;
+use shoal_core::admission::Reservation;
 use shoal_core::node::{ConnectionId, Effect, Input, Parcel, WorkerId};
 use shoal_storage::{CellId, StoreDone};
 
 use super::loops::Common;
 use super::mail::{LoopOrder, Mail};
-use super::shared_node::{NextTurn, NodeAccess};
+use super::shared_node::{NextIteration, NodeAccess};
 use crate::connection::connections::Connections;
 use crate::connection::event::{Event, EventSender};
 use crate::connection::gossip::{self, GossipLinks, Sent};
@@ -111,14 +111,14 @@ impl EventLoop<'_> {
         let mut events = Vec::new();
         self.node.gather();
         self.perform();
-        let mut next_turn = self.node.end_turn();
+        let mut next_iteration = self.node.end_iteration();
 
         // Nearly every request changes the next deadline. A wake-up that is too early now and then costs less
         // than a new timer for each change.
         let mut alarm = pin!(sleep_until(Instant::now()));
         let mut alarm_at = None;
         while !self.is_abandoned {
-            if let Some(next) = self.next_timer(next_turn).filter(|next| alarm_at.is_none_or(|at| *next < at)) {
+            if let Some(next) = self.next_timer(next_iteration).filter(|next| alarm_at.is_none_or(|at| *next < at)) {
                 alarm.as_mut().reset(next);
                 alarm_at = Some(next);
             }
@@ -131,11 +131,11 @@ impl EventLoop<'_> {
                 count = self.stored.recv_many(&mut done, BATCH_COUNT_MAX), if !self.storage.is_empty() => Woken::Stored(count),
                 _ = self.events.recv_many(&mut events, BATCH_COUNT_MAX) => Woken::Events,
                 () = self.node.wait_for_mail() => Woken::Due,
-                () = yield_now(), if next_turn.is_behind => Woken::Due,
+                () = yield_now(), if next_iteration.is_behind => Woken::Due,
                 () = &mut alarm, if alarm_at.is_some() => Woken::Timer,
             };
 
-            self.node.begin_turn();
+            self.node.begin_iteration();
             let began = self.node.now().instant;
             self.cpu.refresh(began);
             self.take_mail();
@@ -161,13 +161,13 @@ impl EventLoop<'_> {
                 self.continue_stop();
                 self.perform();
             }
-            next_turn = self.node.end_turn();
+            next_iteration = self.node.end_iteration();
 
             if self.has_parted() {
                 return self.finish().await;
             }
             // While results of storage or mail keep coming, the loop never waits, and no socket would be read.
-            if self.common.node.clock.timer(began).elapsed() >= LONG_TURN {
+            if self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION {
                 yield_now().await;
             }
         }
@@ -175,8 +175,8 @@ impl EventLoop<'_> {
         LoopEnd::Abandoned
     }
 
-    fn next_timer(&self, next_turn: NextTurn) -> Option<Instant> {
-        let deadline = next_turn.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
+    fn next_timer(&self, next_iteration: NextIteration) -> Option<Instant> {
+        let deadline = next_iteration.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
         let node = deadline.map(|deadline| self.common.node.clock.timer(deadline));
         let stage = match self.stage {
             StopStage::Serving => None,
@@ -218,7 +218,7 @@ impl EventLoop<'_> {
         let now = self.node.now();
         match event {
             Event::Input(input) => self.input(now, input, None),
-            Event::Trace { link, request, parent } => self.tracer.peer_asked((link, request), parent, now.instant),
+            Event::Trace { link, request, parent } => self.tracer.on_peer_request((link, request), parent, now.instant),
             Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
                 let welcomed = self.welcome(now, &hello, &credentials);
                 if let Ok((_, principal)) = &welcomed {
@@ -233,26 +233,26 @@ impl EventLoop<'_> {
                 self.token_checks.remove(connection);
                 self.clients_gone([connection].into());
             }
-            Event::Ask { credentials, call, name, answer } => match self.caller(now, &credentials) {
+            Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
-                    let (connection, request) = self.connections.expect(answer);
+                    let (connection, request) = self.connections.expect(reply_to);
                     // Log lines that the node writes while it handles the request contain the request's id.
                     let _named = info_span!("request", id = &*name.id).entered();
                     self.input(now, Input::ClientCall { connection, request, caller, call }, Some(&name));
                 }
-                Err(error) => _ = answer.send((Err(error), None)),
+                Err(error) => _ = reply_to.send((Err(error), None)),
             },
-            Event::Grant { credentials, answer } => {
-                let _ = answer.send(self.grant(now, &credentials));
+            Event::Grant { credentials, reply_to } => {
+                let _ = reply_to.send(self.grant(now, &credentials));
             }
-            Event::Authorize { credentials, right, answer } => {
-                let _ = answer.send(self.authorize(now, &credentials, right));
+            Event::Authorize { credentials, right, reply_to } => {
+                let _ = reply_to.send(self.authorize(now, &credentials, right));
             }
-            Event::Status { answer } => {
-                let _ = answer.send(self.status());
+            Event::Status { reply_to } => {
+                let _ = reply_to.send(self.status());
             }
-            Event::Measures { answer } => {
-                let _ = answer.send(self.node.whole(|node, now, _| node.measures(now.instant)));
+            Event::Metrics { reply_to } => {
+                let _ = reply_to.send(self.node.whole(|node, now, _| node.metrics(now.instant)));
             }
             Event::PeerHello { link, hello, outbox, verdict } => {
                 let _ = verdict.send(self.greet(link, &hello, outbox));
@@ -267,8 +267,8 @@ impl EventLoop<'_> {
             Event::GossipOpened(incoming) => self.node.send(WorkerId::FIRST, Mail::Gossip(incoming)),
             Event::GossipGone { node, id } => self.gossip_links.remove(node, id),
             Event::GossipUnreachable { node } => self.gossip_links.give_up(node),
-            Event::OwnHello { answer } => {
-                let _ = answer.send(self.hello());
+            Event::OwnHello { reply_to } => {
+                let _ = reply_to.send(self.hello());
             }
             Event::Found { hello, seed, verdict } => {
                 let _ = verdict.send(self.found(&hello, seed));
@@ -329,7 +329,7 @@ impl EventLoop<'_> {
                 StopStage::Draining(_) | StopStage::Leaving(_) | StopStage::Parting(_) => Err(stopping()),
             };
             if let Err(error) = admitted {
-                return self.answer(*connection, *request, &Err(error), None);
+                return self.respond(*connection, *request, &Err(error), None);
             }
         }
         self.handle(input);
@@ -348,24 +348,24 @@ impl EventLoop<'_> {
         self.node.took(took);
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         connection: ConnectionId,
         request: RequestId,
         result: &Result<ClientResponse, RequestError>,
-        held: Option<Hold>,
+        reservation: Option<Reservation>,
     ) {
         // The token may have expired or been revoked while a watch was waiting.
         if let (Ok(ClientResponse::Changes(_)), Some(principal)) = (result, self.audit.principal((connection, request)))
             && let Err(error) = self.node.read().check_proof(self.node.now(), principal)
         {
-            return self.answer(connection, request, &Err(error), None);
+            return self.respond(connection, request, &Err(error), None);
         }
         let now = self.common.node.clock.now().instant;
-        self.tracer.answered((connection, request), result.as_ref().err().map(RequestError::code), now);
-        self.meter.answered((connection, request), result, now);
-        self.audit.answered((connection, request), result, now);
-        self.connections.answer_client(connection, request, result, held);
+        self.tracer.on_response((connection, request), result.as_ref().err().map(RequestError::code), now);
+        self.meter.on_response((connection, request), result, now);
+        self.audit.on_response((connection, request), result, now);
+        self.connections.respond_to_client(connection, request, result, reservation);
     }
 
     /// Sends gossip to a node. If there is no connection yet, one is opened.
@@ -401,17 +401,17 @@ impl EventLoop<'_> {
 
     fn perform_one(&mut self, effect: Effect) {
         match effect {
-            Effect::AnswerClient { connection, request, result, held } => {
-                self.answer(connection, request, &result, held);
+            Effect::RespondToClient { connection, request, result, reservation } => {
+                self.respond(connection, request, &result, reservation);
             }
             Effect::Call { to, request, call } => {
                 if let Err(refusal) = self.connections.call(to, request, &call, self.tracer.parent_of(request)) {
-                    self.handle(Input::PeerAnswer { from: to, request, response: PeerResponse::Refused(refusal) });
+                    self.handle(Input::PeerResponse { from: to, request, response: PeerResponse::Refused(refusal) });
                 }
             }
-            Effect::AnswerPeer { link, request, response } => {
-                self.tracer.peer_answered((link, request), &response, &self.common.node.clock);
-                self.connections.answer_peer(link, request, &response);
+            Effect::RespondToPeer { link, request, response } => {
+                self.tracer.on_peer_response((link, request), &response, &self.common.node.clock);
+                self.connections.respond_to_peer(link, request, &response);
             }
             Effect::DropPeerCall { link, request } => {
                 self.tracer.peer_dropped((link, request), &self.common.node.clock);
@@ -435,7 +435,7 @@ fn stopping() -> RequestError {
 /// An input that takes this long is measured again, in processor time.
 const MEASURED_MIN: Duration = Duration::from_millis(1);
 /// After an iteration of this length, the tasks of the connections run first.
-const LONG_TURN: Duration = Duration::from_millis(5);
+const LONG_ITERATION: Duration = Duration::from_millis(5);
 /// Most inputs handled before their effects are performed. Guess: about as many small writes as one sync of
 /// the WAL covers.
 const BATCH_COUNT_MAX: usize = 1_024;

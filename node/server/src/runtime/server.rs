@@ -186,9 +186,9 @@ impl RunningServer {
 
     /// Returns the node's status; `None` if the node has ended.
     pub async fn status(&self) -> Option<Status> {
-        let (answer, answered) = oneshot::channel();
-        self.control.send(Control::Status { answer }).await.ok()?;
-        answered.await.ok()
+        let (reply_to, receiver) = oneshot::channel();
+        self.control.send(Control::Status { reply_to }).await.ok()?;
+        receiver.await.ok()
     }
 
     /// Closes all connections to these nodes and refuses new ones until the next call, whose set replaces this one.
@@ -220,11 +220,11 @@ impl Stopper {
     pub async fn serves(&self) -> bool {
         let (serves, is_serving) = oneshot::channel();
         // The sender is not kept while this waits, because the node ends when all senders are dropped.
-        let is_asked = match self.control.upgrade() {
+        let is_requested = match self.control.upgrade() {
             Some(control) => control.send(Control::AwaitServing { serves }).await.is_ok(),
             None => false,
         };
-        is_asked && is_serving.await.is_ok()
+        is_requested && is_serving.await.is_ok()
     }
 }
 

@@ -57,9 +57,9 @@ pub(crate) struct NodeAccess<'n> {
     /// Mail for each loop that is not sent yet. An empty letter only wakes its loop.
     letters: Vec<Option<Vec<Mail>>>,
     /// The node's own deadline after this loop last gathered it. The loop that gathers it next takes over.
-    rooms_due: Option<Instant>,
+    modules_due: Option<Instant>,
     /// The needs of this loop's worker at the end of its last iteration.
-    next_turn: NextTurn,
+    next_iteration: NextIteration,
 }
 
 /// What a loop has of the node at present.
@@ -72,7 +72,7 @@ enum TakenPart<'n> {
 
 /// When a loop must run its next iteration, if nothing arrives.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct NextTurn {
+pub(crate) struct NextIteration {
     pub(crate) deadline: Option<Instant>,
     /// Whether requests wait for that loop iteration.
     pub(crate) is_behind: bool,
@@ -130,8 +130,8 @@ impl<'n> NodeAccess<'n> {
             effects: Vec::new(),
             received: VecDeque::new(),
             letters: shared.desks.iter().map(|_| None).collect(),
-            rooms_due: None,
-            next_turn: NextTurn::default(),
+            modules_due: None,
+            next_iteration: NextIteration::default(),
         }
     }
 
@@ -157,7 +157,7 @@ impl<'n> NodeAccess<'n> {
     }
 
     /// Takes this loop's worker.
-    pub(crate) fn begin_turn(&mut self) {
+    pub(crate) fn begin_iteration(&mut self) {
         if let TakenPart::Whole(node, _) = &mut self.taken {
             self.now = read_time(self.shared, node);
             return;
@@ -176,14 +176,17 @@ impl<'n> NodeAccess<'n> {
     }
 
     /// Releases the node, unless this is its only loop. Returns when the next iteration is due.
-    pub(crate) fn end_turn(&mut self) -> NextTurn {
+    pub(crate) fn end_iteration(&mut self) -> NextIteration {
         if let TakenPart::Whole(node, _) = &self.taken
             && self.shared.loops_count() == 1
         {
-            return NextTurn { deadline: node.next_deadline(), is_behind: node.is_behind() };
+            return NextIteration { deadline: node.next_deadline(), is_behind: node.is_behind() };
         }
         self.release();
-        NextTurn { deadline: self.next_turn.deadline.into_iter().chain(self.rooms_due).min(), ..self.next_turn }
+        NextIteration {
+            deadline: self.next_iteration.deadline.into_iter().chain(self.modules_due).min(),
+            ..self.next_iteration
+        }
     }
 
     /// Returns the node, for the functions that work while its workers are lent.
@@ -235,7 +238,7 @@ impl<'n> NodeAccess<'n> {
     pub(crate) fn is_tick_due(&mut self) -> bool {
         let now = self.now.instant;
         let is_due = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
-        if self.rooms_due.take_if(|at| *at <= now).is_some() && is_due(self.read().rooms_deadline()) {
+        if self.modules_due.take_if(|at| *at <= now).is_some() && is_due(self.read().modules_deadline()) {
             self.gather();
         }
         match &self.taken {
@@ -290,7 +293,7 @@ impl<'n> NodeAccess<'n> {
                 self.send_letters();
             }
             TakenPart::Whole(mut node, deadlines) => {
-                self.rooms_due = node.rooms_deadline();
+                self.modules_due = node.modules_deadline();
                 node.lend_workers().into_iter().zip(deadlines).for_each(|(worker, before)| self.put(worker, before));
                 self.send_letters();
             }
@@ -299,10 +302,12 @@ impl<'n> NodeAccess<'n> {
 
     /// Puts a worker on its desk. Its loop is woken if it needs an iteration sooner than `before`.
     fn put(&mut self, worker: Worker, before: Option<Instant>) {
-        let next_turn = NextTurn { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
+        let next_iteration = NextIteration { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
         if worker.id() == self.id {
-            self.next_turn = next_turn;
-        } else if next_turn.is_behind || next_turn.deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
+            self.next_iteration = next_iteration;
+        } else if next_iteration.is_behind
+            || next_iteration.deadline.is_some_and(|at| before.is_none_or(|before| at < before))
+        {
             self.letters[usize::from(worker.id().0)].get_or_insert_default();
         }
         self.shared.desk(worker.id()).put(worker);

@@ -32,7 +32,7 @@ use crate::limits::rates::{Limiter, ManualClock};
 #[derive(Debug)]
 pub(crate) struct Audit {
     auth: Auth,
-    under_way: Table<(ConnectionId, RequestId), AuditedRequest>,
+    in_flight: Table<(ConnectionId, RequestId), AuditedRequest>,
     refusals: RefusalCounts,
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
@@ -71,36 +71,36 @@ impl Audit {
 
     fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
         let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
-        Self { auth, under_way: Table::default(), refusals, lines, untold_counts: BTreeMap::new() }
+        Self { auth, in_flight: Table::default(), refusals, lines, untold_counts: BTreeMap::new() }
     }
 
     pub(crate) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
         // A change that will be refused is not described, because its client may disconnect before the refusal.
         let change = by.check_rights(request).ok().and_then(|()| change(request));
         if change.is_some() || self.auth == Auth::On {
-            self.under_way.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
+            self.in_flight.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
     }
 
     /// Returns the principal of a request in flight; without access control, only changes of the cluster have one.
     pub(crate) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
-        self.under_way.get(&of).map(|heard| &*heard.by)
+        self.in_flight.get(&of).map(|heard| &*heard.by)
     }
 
     /// Sets the id that the request has over HTTP.
     pub(crate) fn name(&mut self, of: (ConnectionId, RequestId), name: Arc<str>) {
-        if let Some(heard) = self.under_way.get_mut(&of) {
+        if let Some(heard) = self.in_flight.get_mut(&of) {
             heard.name = Some(name);
         }
     }
 
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         of: (ConnectionId, RequestId),
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(AuditedRequest { by: principal, change, name }) = self.under_way.remove(&of) else { return };
+        let Some(AuditedRequest { by: principal, change, name }) = self.in_flight.remove(&of) else { return };
         if change.is_none() && refusal(result).is_none() {
             return;
         }
@@ -125,7 +125,7 @@ impl Audit {
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
-        for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| connections.contains(of)) {
+        for (_, AuditedRequest { by, change, name }) in self.in_flight.extract(|(of, _), _| connections.contains(of)) {
             if let Some(change) = change {
                 let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
@@ -260,7 +260,7 @@ mod tests {
         let failures = vec![Err(RequestError::Overloaded { retry_after_ms: 1 }); 100];
         for result in failures.into_iter().chain([Ok(ClientResponse::Keyspaces(Vec::new()))]) {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
-            audit.answered(of, &result, Instant(0));
+            audit.on_response(of, &result, Instant(0));
         }
         assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S.get()));
     }
@@ -288,7 +288,7 @@ mod tests {
         let error = RequestError::Forbidden { grant: "write:app".into() };
         audit.began(of, &Arc::new(Principal::operator()), &ClientRequest::Batch(Vec::new()));
         let batch = vec![Err(RequestError::DiskFull), Err(error)];
-        audit.answered(of, &Ok(ClientResponse::Batch(batch)), Instant(0));
+        audit.on_response(of, &Ok(ClientResponse::Batch(batch)), Instant(0));
         assert_eq!(audit.refusals.get_or_create(&[("code", "forbidden")]).get(), 1);
     }
 
@@ -300,12 +300,12 @@ mod tests {
         for (grant, is_kept) in [("write:app", false), ("admin:app", true)] {
             let rights = Rights::of(&[grant.parse().unwrap()]);
             audit.began(of, &Arc::new(Principal { rights, ..Principal::operator() }), &drop);
-            assert_eq!(audit.under_way.remove(&of).unwrap().change.is_some(), is_kept, "{grant}");
+            assert_eq!(audit.in_flight.remove(&of).unwrap().change.is_some(), is_kept, "{grant}");
         }
     }
 
     #[test]
-    fn changes_are_named_and_questions_are_not() {
+    fn changes_are_named_and_queries_are_not() {
         let name = KeyspaceName::new("app").unwrap();
         let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: name.clone() });
         assert_eq!(change(&drop).as_deref(), Some("drop keyspace app"));

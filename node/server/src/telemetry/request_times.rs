@@ -53,7 +53,7 @@ pub(crate) struct Meter {
     times: RequestTimes,
     /// The histograms that were used so far, by operation and outcome. Finding one in `times` hashes both names.
     used: BTreeMap<(&'static str, &'static str), Histogram>,
-    under_way: Table<(ConnectionId, RequestId), Request>,
+    in_flight: Table<(ConnectionId, RequestId), Request>,
 }
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ struct Request {
 
 impl Meter {
     pub(crate) fn new(times: RequestTimes) -> Self {
-        Self { times, used: BTreeMap::new(), under_way: Table::default() }
+        Self { times, used: BTreeMap::new(), in_flight: Table::default() }
     }
 
     /// Notes that a request has arrived; `id` is its id over HTTP.
@@ -77,17 +77,17 @@ impl Meter {
         id: Option<Arc<str>>,
         now: Instant,
     ) {
-        self.under_way.insert(of, Request { operation: operation(request), began: now, id });
+        self.in_flight.insert(of, Request { operation: operation(request), began: now, id });
     }
 
     /// Measures a request that was served.
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         of: (ConnectionId, RequestId),
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        if let Some(Request { operation, began, id }) = self.under_way.remove(&of) {
+        if let Some(Request { operation, began, id }) = self.in_flight.remove(&of) {
             let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
             let took = now.since(began);
             let times = self.used.entry((operation, outcome)).or_insert_with(|| self.times.of(operation, outcome));
@@ -104,7 +104,7 @@ impl Meter {
 
     /// Drops the requests of a client that has disconnected.
     pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
-        self.under_way.extract(|(of, _), _| connections.contains(of));
+        self.in_flight.extract(|(of, _), _| connections.contains(of));
     }
 }
 
@@ -136,19 +136,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_operation_and_outcome_once_they_are_answered() {
+    fn requests_are_counted_by_operation_and_outcome_once_they_complete() {
         let times = RequestTimes::new();
         let mut meter = Meter::new(times.clone());
-        let [answered, failed, left] = [(1, 1), (1, 2), (2, 1)].map(|(c, r)| (ConnectionId(c), RequestId(r)));
-        for of in [answered, failed, left] {
+        let [responded, failed, left] = [(1, 1), (1, 2), (2, 1)].map(|(c, r)| (ConnectionId(c), RequestId(r)));
+        for of in [responded, failed, left] {
             meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), None, Instant(0));
         }
         let now = Instant(0) + Duration::from_millis(3);
-        meter.answered(answered, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
+        meter.on_response(responded, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
         let overloaded = RequestError::Overloaded { retry_after_ms: 1 };
-        meter.answered(failed, &Err(overloaded.clone()), now);
+        meter.on_response(failed, &Err(overloaded.clone()), now);
         meter.gone(&[left.0].into());
-        meter.answered(left, &Err(overloaded.clone()), now);
+        meter.on_response(left, &Err(overloaded.clone()), now);
         times.refused(&overloaded);
 
         let mut registry = Registry::default();
@@ -160,6 +160,6 @@ mod tests {
             assert!(text.contains(&format!("request_duration_seconds_count{labels} 1\n")), "{text}");
         }
         assert!(text.contains("sum{operation=\"keyspaces\",outcome=\"ok\"} 0.003\n"), "{text}");
-        assert!(meter.under_way.is_empty());
+        assert!(meter.in_flight.is_empty());
     }
 }

@@ -48,9 +48,9 @@ struct Recorder {
     ids: ChaCha8Rng,
     requests: BTreeMap<(ConnectionId, RequestId), Span>,
     /// Requests to replicas. Later ones have greater ids.
-    asks: BTreeMap<RequestId, Span>,
+    outgoing: BTreeMap<RequestId, Span>,
     /// Requests of other nodes.
-    answers: BTreeMap<(LinkId, RequestId), Span>,
+    incoming: BTreeMap<(LinkId, RequestId), Span>,
     finished: mpsc::Sender<Span>,
     export: JoinHandle<()>,
 }
@@ -82,9 +82,9 @@ impl Tracer {
     pub(crate) fn start(config: &TraceConfig, node: NodeId, name: &str, now: Now, ids: ChaCha8Rng) -> Self {
         let start = |collector| {
             let (finished, export) = export::start(collector, name, now);
-            let (requests, asks, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+            let (requests, outgoing, incoming) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
             let one_in = config.one_in;
-            Recorder { node, one_in, passed_over: one_in, ids, requests, asks, answers, finished, export }
+            Recorder { node, one_in, passed_over: one_in, ids, requests, outgoing, incoming, finished, export }
         };
         Self(config.collector.clone().map(start))
     }
@@ -108,7 +108,7 @@ impl Tracer {
     }
 
     /// Ends the span of a request that was served. `failure` is the code of an error.
-    pub(crate) fn answered(&mut self, of: (ConnectionId, RequestId), failure: Option<&'static str>, now: Instant) {
+    pub(crate) fn on_response(&mut self, of: (ConnectionId, RequestId), failure: Option<&'static str>, now: Instant) {
         let Some(recorder) = &mut self.0 else { return };
         if let Some(span) = recorder.requests.remove(&of) {
             recorder.finish(span, failure, now);
@@ -127,17 +127,17 @@ impl Tracer {
     pub(crate) fn traced(&mut self, traced: Traced, now: Instant) {
         let Some(recorder) = &mut self.0 else { return };
         match traced {
-            Traced::Asked { ask, to, what, caller } => {
+            Traced::RequestSent { request_id, to, what, caller } => {
                 let Some(request) = recorder.requests.get(&caller) else { return };
                 let parent = request.own;
                 let kind = if to == recorder.node { SpanKind::Internal } else { SpanKind::Client };
                 let mut span = recorder.span(Some(parent), kind, format!("replica {what}"), now);
                 span.attributes.push(("shoal.node", to.to_string()));
-                recorder.asks.insert(ask, span);
+                recorder.outgoing.insert(request_id, span);
                 recorder.give_up(now);
             }
-            Traced::Answered { ask, is_refused } => {
-                if let Some(span) = recorder.asks.remove(&ask) {
+            Traced::ResponseReceived { request_id, is_refused } => {
+                if let Some(span) = recorder.outgoing.remove(&request_id) {
                     recorder.finish(span, is_refused.then_some("refused"), now);
                 }
             }
@@ -145,29 +145,29 @@ impl Tracer {
     }
 
     /// Returns the span that another node gets with a request to it.
-    pub(crate) fn parent_of(&self, ask: RequestId) -> Option<TraceParent> {
-        self.0.as_ref()?.asks.get(&ask).map(|span| span.own)
+    pub(crate) fn parent_of(&self, request_id: RequestId) -> Option<TraceParent> {
+        self.0.as_ref()?.outgoing.get(&request_id).map(|span| span.own)
     }
 
     /// Begins the span of another node's request, which it has announced as part of a trace.
-    pub(crate) fn peer_asked(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
+    pub(crate) fn on_peer_request(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
         let Some(recorder) = &mut self.0 else { return };
-        if recorder.answers.len() >= ANSWERS_COUNT_MAX {
+        if recorder.incoming.len() >= RESPONSES_COUNT_MAX {
             // Requests that were refused before they were decoded remain in the list until now.
-            recorder.answers.retain(|_, span| now.since(span.began) <= ANSWER_WITHIN);
+            recorder.incoming.retain(|_, span| now.since(span.began) <= RESPONSE_TIMEOUT);
         }
-        if parent.is_sampled && recorder.answers.len() < ANSWERS_COUNT_MAX {
+        if parent.is_sampled && recorder.incoming.len() < RESPONSES_COUNT_MAX {
             let span = recorder.span(Some(parent), SpanKind::Server, "respond".to_owned(), now);
-            recorder.answers.insert(of, span);
+            recorder.incoming.insert(of, span);
         }
     }
 
-    /// Ends the span of another node's request when its last response is sent. `Admitted` is followed by
+    /// Ends the span of another node's request when its last response is sent. `Validated` is followed by
     /// another one.
-    pub(crate) fn peer_answered(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
+    pub(crate) fn on_peer_response(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
         let Some(recorder) = &mut self.0 else { return };
-        if !matches!(response, PeerResponse::Admitted)
-            && let Some(span) = recorder.answers.remove(&of)
+        if !matches!(response, PeerResponse::Validated)
+            && let Some(span) = recorder.incoming.remove(&of)
         {
             let is_refused = matches!(response, PeerResponse::Refused(_));
             recorder.finish(span, is_refused.then_some("refused"), clock.now().instant);
@@ -177,7 +177,7 @@ impl Tracer {
     /// Ends the span of another node's request that gets no response.
     pub(crate) fn peer_dropped(&mut self, of: (LinkId, RequestId), clock: &Clock) {
         let Some(recorder) = &mut self.0 else { return };
-        if let Some(span) = recorder.answers.remove(&of) {
+        if let Some(span) = recorder.incoming.remove(&of) {
             recorder.finish(span, Some("dropped"), clock.now().instant);
         }
     }
@@ -195,7 +195,7 @@ impl Tracer {
     pub(crate) fn link_gone(&mut self, link: LinkId) {
         let Some(recorder) = &mut self.0 else { return };
         let all = (link, RequestId(0))..=(link, RequestId(u64::MAX));
-        recorder.answers.extract_if(all, |_, _| true).for_each(drop);
+        recorder.incoming.extract_if(all, |_, _| true).for_each(drop);
     }
 }
 
@@ -227,8 +227,8 @@ impl Recorder {
 
     /// Ends the spans of old requests whose responses no longer matter.
     fn give_up(&mut self, now: Instant) {
-        while let Some(oldest) = self.asks.first_entry()
-            && now.since(oldest.get().began) > ANSWER_WITHIN
+        while let Some(oldest) = self.outgoing.first_entry()
+            && now.since(oldest.get().began) > RESPONSE_TIMEOUT
         {
             let span = oldest.remove();
             self.finish(span, Some("no_response"), now);
@@ -237,8 +237,8 @@ impl Recorder {
 }
 
 /// Longest time in which a response can arrive.
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most requests of other nodes that are recorded at a time. Guess: more than a node has open.
-const ANSWERS_COUNT_MAX: usize = 50_000;
+const RESPONSES_COUNT_MAX: usize = 50_000;
 /// How long a stopping node waits for the collector.
 const END_WITHIN: Duration = Duration::from_secs(1);

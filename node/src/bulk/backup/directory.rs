@@ -182,7 +182,7 @@ mod tests {
 
     use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_protocol::object::Conflict;
     use shoal_protocol::time::WallTime;
 
@@ -191,7 +191,7 @@ mod tests {
     /// Writes a complete backup of one keyspace with these records.
     fn backup(path: &Path, records: &[&str]) -> BackupDirectory {
         let spec = KeyspaceSpec {
-            class: Class { n: 3, r: 0, w: 0 },
+            class: ReplicationClass { n: 3, r: 0, w: 0 },
             layout: KeyspaceLayout::Key,
             conflict: Conflict::Lww,
             quorum: QuorumMode::Strict,
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_directory_admits_one_writer() {
+    fn a_locked_directory_allows_one_writer() {
         let dir = tempfile::tempdir().unwrap();
         let directory = BackupDirectory::new(dir.path().join("new"));
         assert_eq!(directory.whole().map(drop).unwrap_err().code(), "backup");

@@ -197,14 +197,14 @@ const VERSION: u32 = 1;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_protocol::object::Conflict;
 
     use super::*;
 
     fn info(name: &str) -> KeyspaceInfo {
         let spec = KeyspaceSpec {
-            class: Class { n: 3, r: 0, w: 2 },
+            class: ReplicationClass { n: 3, r: 0, w: 2 },
             layout: KeyspaceLayout::Key,
             conflict: Conflict::Lww,
             quorum: QuorumMode::Sloppy,

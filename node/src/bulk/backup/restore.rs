@@ -103,8 +103,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     let mut all = LineCounts::default();
     for RestoreTarget { saved, into, there, differing: _ } in targets {
-        let tally = restore.restore(saved, into, there).await?;
-        let LineCounts { imported, failed, .. } = tally;
+        let counts = restore.restore(saved, into, there).await?;
+        let LineCounts { imported, failed, .. } = counts;
         if out.is_json() {
             out.document(&json!({ "keyspace": saved.name, "into": into, "records": imported, "failed": failed }))?;
         } else {
@@ -116,7 +116,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
                  stop earlier holders and advance the sequences before clients use {into}"
             ));
         }
-        all = all.and(tally);
+        all = all.and(counts);
     }
 
     // The progress is deleted only at the end: until then the same command needs it to recognise its own

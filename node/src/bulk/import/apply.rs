@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
-use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
+use shoal_client::{Batch, BatchResponse, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
@@ -145,8 +145,8 @@ impl<'a> Applier<'a> {
         let mut count = (chunk.bad.len() + refused.len()) as u64;
         let mut batch = self.client.batch();
         open.iter().for_each(|open| batch.read(&open.key));
-        for (open, answer) in open.iter().zip(send(batch).await?) {
-            let BatchAnswer::Read(there) = answer? else { continue };
+        for (open, response) in open.iter().zip(send(batch).await?) {
+            let BatchResponse::Read(there) = response? else { continue };
             let steps = steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict, self.counters);
             count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
         }
@@ -207,8 +207,8 @@ impl<'a> Applier<'a> {
             for (at, step) in some {
                 add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
             }
-            for ((at, _), answer) in some.iter().zip(send(batch).await?) {
-                note_error(&mut tried[*at], answer.err())?;
+            for ((at, _), response) in some.iter().zip(send(batch).await?) {
+                note_error(&mut tried[*at], response.err())?;
             }
         }
         self.count(lines, counts, &mut tried).await?;
@@ -223,10 +223,10 @@ impl<'a> Applier<'a> {
         let to_read: Vec<usize> = to_read.map(|(at, _)| at).collect();
         let mut batch = self.client.batch();
         to_read.iter().for_each(|at| batch.read(&lines[*at].key));
-        for (at, answer) in to_read.into_iter().zip(send(batch).await?) {
-            match answer {
-                Ok(BatchAnswer::Read(snapshot)) => snapshots[at] = Some(*snapshot),
-                Ok(BatchAnswer::Written(_)) => {
+        for (at, response) in to_read.into_iter().zip(send(batch).await?) {
+            match response {
+                Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
+                Ok(BatchResponse::Written(_)) => {
                     note_error(
                         &mut tried[at],
                         Some(Error::Protocol { reason: "the response to a read describes a write".into() }),
@@ -267,16 +267,16 @@ impl<'a> Applier<'a> {
             }
             self.ledger().bind(fresh)?;
 
-            let answers = join_all(sending.iter().map(|(_, _, bound)| self.client.offer(bound))).await;
+            let responses = join_all(sending.iter().map(|(_, _, bound)| self.client.offer(bound))).await;
             let mut done = Vec::new();
-            for ((at, id, bound), answer) in sending.into_iter().zip(answers) {
-                let verdict = if answer.is_ok() { Verdict::Applied } else { Verdict::Unknown };
+            for ((at, id, bound), response) in sending.into_iter().zip(responses) {
+                let verdict = if response.is_ok() { Verdict::Applied } else { Verdict::Unknown };
                 if let Some(session) =
                     self.counting.borrow_mut().as_mut().filter(|session| session.grant() == bound.grant)
                 {
                     session.verdict(bound.dot, verdict);
                 }
-                match answer {
+                match response {
                     Ok(_) => done.push(id),
                     Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
                         return Err(foreign_session());
@@ -371,13 +371,13 @@ fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Ope
 }
 
 /// Sends a batch and returns the responses; an empty batch is not sent.
-async fn send(batch: Batch) -> Result<Vec<Result<BatchAnswer, Error>>, Failure> {
+async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure> {
     if batch.is_empty() {
         return Ok(Vec::new());
     }
     let count = batch.len();
     match batch.send().await {
-        Ok(answers) => Ok(answers),
+        Ok(responses) => Ok(responses),
         Err(error) if may_pass(&error) => Ok(vec![Err(error); count]),
         Err(error) => Err(error.into()),
     }

@@ -20,7 +20,7 @@ pub(super) struct ProcessFamily {
 /// SIGTERM or SIGKILL.
 #[derive(Clone, Copy)]
 pub(super) enum Force {
-    Ask,
+    Terminate,
     Kill,
 }
 
@@ -41,7 +41,7 @@ impl ProcessFamily {
     pub(super) fn stop(self, child: &mut Child, force: Option<Force>) -> bool {
         let pid = |id: u32| Pid::from_raw(id.cast_signed());
         let signal = force.map(|force| match force {
-            Force::Ask => Signal::TERM,
+            Force::Terminate => Signal::TERM,
             Force::Kill => Signal::KILL,
         });
         if let Some(group) = self.group.and_then(pid) {

@@ -45,7 +45,7 @@ pub fn prepare<D: Disk>(
     }
     if made.is_none() {
         check_none_in_use(home, options)?;
-        cells.iter().skip(1).try_for_each(|(disk, options)| make_anew(disk, options))?;
+        cells.iter().skip(1).try_for_each(|(disk, options)| recreate(disk, options))?;
     }
     Ok(cells)
 }
@@ -86,7 +86,7 @@ fn check_none_in_use<D: Disk>(home: &D, options: &OpenOptions) -> Result<(), Ope
 }
 
 /// Creates a store, replacing one that was never used.
-fn make_anew<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+fn recreate<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
     clear_temporary(disk)?;
     remove_if_there(disk, META_FILE)?;
     clear_unfinished(disk, options)?;

@@ -13,8 +13,8 @@ use crate::cell::CellId;
 pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     type File: StorageBackend;
 
-    /// A WAL file. It is read and written only in whole, aligned blocks from aligned memory (`log::Blocks`).
-    type LogFile: StorageBackend;
+    /// A WAL file. It is read and written only in whole, aligned blocks from aligned memory (`wal::Blocks`).
+    type WalFile: StorageBackend;
 
     /// Returns whether a file exists.
     ///
@@ -45,10 +45,10 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The disk failed.
-    fn open_log(&self, name: &str) -> io::Result<Self::LogFile>;
+    fn open_wal(&self, name: &str) -> io::Result<Self::WalFile>;
 
     /// Returns how WAL files are written.
-    fn log_mode(&self) -> LogMode;
+    fn wal_mode(&self) -> WalMode;
 
     /// Renames a synced file and replaces the file of that name, if any. Durable when this returns.
     ///
@@ -78,7 +78,7 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
 
 /// How WAL writes become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogMode {
+pub enum WalMode {
     /// Writes bypass the page cache and are durable when they return (O_DIRECT, O_DSYNC).
     Direct,
     /// Writes go to the page cache, and a sync afterwards makes them durable (fdatasync).

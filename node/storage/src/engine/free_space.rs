@@ -20,10 +20,10 @@ use crate::effect::DiskSpace;
 
 /// Watches the disk of one store.
 #[derive(Debug)]
-pub(super) struct RoomWatch {
+pub(super) struct FreeSpaceMonitor {
     reserve_bytes: u64,
     place: CellPlace,
-    room: DiskSpace,
+    free_space: DiskSpace,
     /// This store's part of the free space above the reserve, rounded down to a power of two; `None` until it is known.
     spare_bytes: Option<u64>,
     /// The last value that `take_spare` has returned.
@@ -32,13 +32,13 @@ pub(super) struct RoomWatch {
     unflushed: VecDeque<(Lsn, u64)>,
 }
 
-impl RoomWatch {
+impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
         let mut watch = Self {
             reserve_bytes,
             place,
-            room: DiskSpace::Enough,
+            free_space: DiskSpace::Enough,
             spare_bytes: None,
             reported_bytes: None,
             unflushed: VecDeque::new(),
@@ -47,8 +47,8 @@ impl RoomWatch {
         Ok(watch)
     }
 
-    pub(super) fn room(&self) -> DiskSpace {
-        self.room
+    pub(super) fn free_space(&self) -> DiskSpace {
+        self.free_space
     }
 
     /// Returns the spare bytes if they have changed since the last call.
@@ -58,7 +58,7 @@ impl RoomWatch {
     }
 
     /// Notes that the records up to `through` have brought `bytes` more.
-    pub(super) fn logged(&mut self, through: Lsn, bytes: u64) {
+    pub(super) fn appended(&mut self, through: Lsn, bytes: u64) {
         match self.unflushed.back_mut() {
             Some(step) if step.1 < UNFLUSHED_STEP_BYTES => *step = (through, step.1 + bytes),
             Some(_) | None => self.unflushed.push_back((through, bytes)),
@@ -78,11 +78,11 @@ impl RoomWatch {
             free => free?,
         };
 
-        let before = self.room;
+        let before = self.free_space;
         // The rows round the space for a large value up to a power of two.
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
-        self.room = if free < self.reserve_bytes / 8 {
+        self.free_space = if free < self.reserve_bytes / 8 {
             DiskSpace::None
         } else if free < above(self.reserve_bytes, before < DiskSpace::Low) {
             DiskSpace::Low
@@ -98,12 +98,12 @@ impl RoomWatch {
         if self.place.cell.is_home() {
             self.keep_ballast(disk, free)?;
         }
-        Ok((self.room != before).then_some(self.room))
+        Ok((self.free_space != before).then_some(self.free_space))
     }
 
     fn keep_ballast<D: Disk>(&self, disk: &D, free: u64) -> io::Result<()> {
         let is_there = disk.exists(BALLAST_FILE)?;
-        match self.room {
+        match self.free_space {
             DiskSpace::None if is_there => disk.remove(BALLAST_FILE),
             DiskSpace::Enough | DiskSpace::Scarce
                 if !is_there && free >= self.reserve_bytes + 2 * self.ballast_bytes() =>

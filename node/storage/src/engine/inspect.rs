@@ -10,9 +10,9 @@ use bytes::Bytes;
 use shoal_protocol::id::{ClusterId, Lsn, NodeId, Partition};
 use shoal_protocol::object::{DigestKey, Object};
 
-use super::disk::{Disk, LogMode};
+use super::disk::{Disk, WalMode};
 use super::meta::Meta;
-use super::open::{LOG_FILES, META_FILE, OpenError, ROWS_FILE, damaged, exists, in_file, open_database};
+use super::open::{META_FILE, OpenError, ROWS_FILE, WAL_FILES, damaged, exists, in_file, open_database};
 use super::rows::RowsWriter;
 use super::wal::{self, Damage, SegmentInfo};
 use crate::cell::CellPlace;
@@ -52,10 +52,10 @@ pub struct Inspection {
     /// Names and lengths of all files.
     pub files: Vec<(String, u64)>,
     /// How the WAL would be written on this system.
-    pub log_mode: LogMode,
+    pub wal_mode: WalMode,
     pub segments: Vec<SegmentInfo>,
     /// WAL records that are not in the rows.
-    pub log_records_count: u64,
+    pub wal_records_count: u64,
     pub at: RowsAt,
     /// Partitions that have rows.
     pub partitions_count: u64,
@@ -73,23 +73,23 @@ pub struct Verification {
     /// Result for rows, digests and change feeds.
     pub rows: VerifyReport,
     /// WAL records read.
-    pub log_records_count: u64,
-    pub log_damage: Vec<Damage>,
+    pub wal_records_count: u64,
+    pub wal_damage: Vec<Damage>,
     /// WAL records that do not contain a valid object.
-    pub log_records_wrong: u64,
+    pub wal_records_wrong: u64,
 }
 
 impl Verification {
     /// Returns a description of the first damage; `None` if there is none.
     #[must_use]
     pub fn first_damage(&self) -> Option<String> {
-        let log = self
-            .log_damage
+        let wal = self
+            .wal_damage
             .first()
             .map(|damage| format!("{} is damaged at byte {}: {:?}", damage.segment, damage.offset, damage.what));
         let record =
-            (self.log_records_wrong > 0).then(|| "a write-ahead log record does not contain a valid object".to_owned());
-        log.or(record).or_else(|| self.rows.first_damage.clone())
+            (self.wal_records_wrong > 0).then(|| "a write-ahead log record does not contain a valid object".to_owned());
+        wal.or(record).or_else(|| self.rows.first_damage.clone())
     }
 }
 
@@ -134,14 +134,14 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         }
 
         let snapshot = self.rows.reader().snapshot();
-        let (segments, replayed) = in_file(LOG_FILES, || {
+        let (segments, replayed) = in_file(WAL_FILES, || {
             wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |_| {})
         })?;
         let mut inspection = Inspection {
             files: files.map_err(|error| OpenError::Disk(error.into()))?,
-            log_mode: self.disk.log_mode(),
+            wal_mode: self.disk.wal_mode(),
             segments,
-            log_records_count: replayed.records_count,
+            wal_records_count: replayed.records_count,
             at: snapshot.at,
             partitions_count: 0,
             rows_count: 0,
@@ -174,13 +174,13 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     ) -> Result<Verification, OpenError> {
         let snapshot = self.rows.reader().snapshot();
         let mut found = Verification::default();
-        let (_, replayed) = in_file(LOG_FILES, || {
+        let (_, replayed) = in_file(WAL_FILES, || {
             wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |record| {
-                found.log_records_wrong += u64::from(Object::decode(&record.delta).is_err());
+                found.wal_records_wrong += u64::from(Object::decode(&record.delta).is_err());
             })
         })?;
-        found.log_records_count = replayed.records_count;
-        found.log_damage = replayed.damage;
+        found.wal_records_count = replayed.records_count;
+        found.wal_damage = replayed.damage;
         let partitions = in_file(ROWS_FILE, || snapshot.partitions())?;
         for partition in &partitions {
             in_file(ROWS_FILE, || snapshot.verify(*partition, digest_key, &mut found.rows))?;

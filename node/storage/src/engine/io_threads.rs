@@ -1,21 +1,21 @@
 //! The I/O threads of an engine: three workers that can run in parallel, each on its own part of the files.
 //!
-//! Shape: `LogLane` (WAL and meta file), `RowsLane` (everything that writes rows), `ReadLane`.
+//! Shape: `WalThread` (WAL and meta file), `RowsThread` (everything that writes rows), `ReadThread`.
 //! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed` last and does
 //! nothing more; everything reported as done stays done.
 
-use super::free_space::RoomWatch;
+use super::free_space::FreeSpaceMonitor;
 use super::meta::Meta;
 use super::rows::{RowRules, RowsReader, RowsWriter};
-use super::wal::Log;
+use super::wal::Wal;
 use super::{Disk, guarded};
 use crate::effect::{
-    FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure,
+    FeedRequest, Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord,
 };
 use crate::rowset::{CommittedChunk, IngestRow};
 
 /// One worker of an engine.
-pub trait Lane {
+pub trait IoThread {
     /// The effects that it performs.
     type Effect;
 
@@ -63,14 +63,14 @@ impl<T> Drop for Mortal<T> {
 
 /// Appends to the WAL, makes leases and blobs durable, and watches the free space.
 #[derive(Debug)]
-pub struct LogLane<D: Disk>(Mortal<LogWork<D>>);
+pub struct WalThread<D: Disk>(Mortal<WalWork<D>>);
 
 #[derive(Debug)]
-pub(super) struct LogWork<D: Disk> {
+pub(super) struct WalWork<D: Disk> {
     pub(super) disk: D,
-    pub(super) log: Log<D::LogFile>,
+    pub(super) wal: Wal<D::WalFile>,
     pub(super) meta: Meta,
-    pub(super) room: RoomWatch,
+    pub(super) free_space: FreeSpaceMonitor,
     /// Length of the WAL when the last burst of writes was noticed.
     pub(super) burst_at: u64,
     /// How often the I/O thread was idle since then.
@@ -80,28 +80,28 @@ pub(super) struct LogWork<D: Disk> {
     pub(super) is_shrunk: bool,
 }
 
-impl<D: Disk> LogLane<D> {
-    pub(super) fn new(work: LogWork<D>) -> Self {
+impl<D: Disk> WalThread<D> {
+    pub(super) fn new(work: WalWork<D>) -> Self {
         Self(Mortal(Some(work)))
     }
 
     /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it after all
     /// completions were delivered.
     pub fn keep_ahead(&mut self) -> Vec<StoreDone> {
-        self.0.work(|work, _| work.log.keep_ahead(&work.disk))
+        self.0.work(|work, _| work.wal.keep_ahead(&work.disk))
     }
 
     /// Checks the free space. Call it regularly while there is work: other programs fill and free the disk, too.
     pub fn look_at_space(&mut self) -> Vec<StoreDone> {
-        self.0.work(LogWork::look)
+        self.0.work(WalWork::look)
     }
 }
 
-impl<D: Disk> Lane for LogLane<D> {
-    type Effect = LogEffect;
+impl<D: Disk> IoThread for WalThread<D> {
+    type Effect = WalEffect;
 
     /// Writes all `Append`s first, as one group.
-    fn perform(&mut self, effects: Vec<LogEffect>) -> Vec<StoreDone> {
+    fn perform(&mut self, effects: Vec<WalEffect>) -> Vec<StoreDone> {
         self.0.work(|work, done| work.perform(effects, done))
     }
 
@@ -109,71 +109,71 @@ impl<D: Disk> Lane for LogLane<D> {
     /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the WAL.
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
-            work.burst_at = work.log.position();
-            work.log.seal(&work.disk)?;
+            work.burst_at = work.wal.position();
+            work.wal.seal(&work.disk)?;
             work.idle_count = work.idle_count.saturating_add(1);
             if !work.is_shrunk {
-                work.log.prepare(&work.disk)?;
-                work.is_shrunk = work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.log.shrink(&work.disk)?;
+                work.wal.prepare(&work.disk)?;
+                work.is_shrunk = work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.wal.shrink(&work.disk)?;
             }
             work.look(done)
         })
     }
 }
 
-impl<D: Disk> LogWork<D> {
-    fn perform(&mut self, effects: Vec<LogEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
-        let mut records: Vec<LogRecord> = Vec::with_capacity(effects.len());
+impl<D: Disk> WalWork<D> {
+    fn perform(&mut self, effects: Vec<WalEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        let mut records: Vec<WalRecord> = Vec::with_capacity(effects.len());
         let mut others = Vec::new();
         for effect in effects {
             match effect {
-                LogEffect::Append(record) => records.push(record),
-                LogEffect::Trim { .. } | LogEffect::Lease(_) | LogEffect::Persist { .. } => others.push(effect),
+                WalEffect::Append(record) => records.push(record),
+                WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => others.push(effect),
             }
         }
 
         if let Some(through) = records.last().map(|record| record.lsn) {
-            self.log.append(&self.disk, &records)?;
+            self.wal.append(&self.disk, &records)?;
             // The key is in the row and in the feed.
             let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
-            self.room.logged(through, bytes.sum());
-            done.push(StoreDone::Synced { through, log_end: self.log.position() });
+            self.free_space.appended(through, bytes.sum());
+            done.push(StoreDone::Synced { through, wal_end: self.wal.position() });
         }
 
         for effect in others {
             match effect {
-                LogEffect::Append(_) => {}
-                LogEffect::Trim { replay_from } => {
-                    self.log.release(&self.disk, replay_from)?;
-                    self.room.flushed(replay_from);
+                WalEffect::Append(_) => {}
+                WalEffect::Trim { replay_from } => {
+                    self.wal.release(&self.disk, replay_from)?;
+                    self.free_space.flushed(replay_from);
                 }
-                LogEffect::Lease(leases) => {
+                WalEffect::Lease(leases) => {
                     self.meta.put_leases(leases)?;
                     done.push(StoreDone::Leased(leases));
                 }
-                LogEffect::Persist { ticket, name, bytes } => {
+                WalEffect::Persist { persist_id, name, bytes } => {
                     self.meta.put_blob(&name, &bytes)?;
-                    done.push(StoreDone::Persisted { ticket });
+                    done.push(StoreDone::Persisted { persist_id });
                 }
             }
         }
 
-        if self.log.position() - self.burst_at >= BURST_BYTES {
-            (self.burst_at, self.idle_count, self.is_shrunk) = (self.log.position(), 0, false);
+        if self.wal.position() - self.burst_at >= BURST_BYTES {
+            (self.burst_at, self.idle_count, self.is_shrunk) = (self.wal.position(), 0, false);
             self.look(done)?;
         }
         Ok(())
     }
 
     fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
-        done.extend(self.room.look(&self.disk)?.map(StoreDone::Space));
-        done.extend(self.room.take_spare().map(|bytes| StoreDone::Spare { bytes }));
+        done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
+        done.extend(self.free_space.take_spare().map(|bytes| StoreDone::Spare { bytes }));
         Ok(())
     }
 }
 
 /// Flushes, ingests, drops, sweeps and verifies rows.
-pub struct RowsLane {
+pub struct RowsThread {
     rows: Mortal<RowsWriter>,
     rest: Rest,
 }
@@ -181,7 +181,7 @@ pub struct RowsLane {
 /// Called after every written chunk of rows. It may sleep to leave time for the other I/O threads.
 pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
-impl RowsLane {
+impl RowsThread {
     pub(super) fn new(rows: RowsWriter) -> Self {
         Self { rows: Mortal(Some(rows)), rest: Box::new(|_| {}) }
     }
@@ -193,13 +193,13 @@ impl RowsLane {
     }
 }
 
-impl std::fmt::Debug for RowsLane {
+impl std::fmt::Debug for RowsThread {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RowsThread").field("rows", &self.rows).finish_non_exhaustive()
     }
 }
 
-impl Lane for RowsLane {
+impl IoThread for RowsThread {
     type Effect = RowsEffect;
 
     fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
@@ -248,12 +248,12 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     let mut written = Vec::new();
     match loads.last() {
         // No key is in two of the loads.
-        Some(Ingest { lww, digest_key, room, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
-            written.push(rows.ingest(&all, RowRules { lww, digest_key, room: *room }, rest)?);
+        Some(Ingest { lww, digest_key, free_space, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
+            written.push(rows.ingest(&all, RowRules { lww, digest_key, free_space: *free_space }, rest)?);
         }
         Some(_) | None => {
-            for Ingest { rows: load, lww, digest_key, room, .. } in &loads {
-                written.push(rows.ingest(load, RowRules { lww, digest_key, room: *room }, rest)?);
+            for Ingest { rows: load, lww, digest_key, free_space, .. } in &loads {
+                written.push(rows.ingest(load, RowRules { lww, digest_key, free_space: *free_space }, rest)?);
             }
         }
     }
@@ -268,15 +268,15 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
 
 /// Reads rows, without waiting for the other I/O threads. Clones can work in parallel.
 #[derive(Clone, Debug)]
-pub struct ReadLane(Mortal<RowsReader>);
+pub struct ReadThread(Mortal<RowsReader>);
 
-impl ReadLane {
+impl ReadThread {
     pub(super) fn new(rows: RowsReader) -> Self {
         Self(Mortal(Some(rows)))
     }
 }
 
-impl Lane for ReadLane {
+impl IoThread for ReadThread {
     type Effect = ReadEffect;
 
     fn perform(&mut self, effects: Vec<ReadEffect>) -> Vec<StoreDone> {
@@ -303,7 +303,7 @@ impl Lane for ReadLane {
                     }
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
                     ReadEffect::Weigh { key, bytes, rows_count } => {
-                        StoreDone::Weighed { weight: rows.flush_work(&key, bytes)? * rows_count }
+                        StoreDone::Weighed { weight: rows.flush_debt(&key, bytes)? * rows_count }
                     }
                     ReadEffect::Keys(request) => {
                         StoreDone::Repair(RepairEvent::Keys { id: request.id, keys: rows.bucket_keys(&request)? })

@@ -15,18 +15,18 @@ use shoal_protocol::id::{Actor, ClusterId, Lsn, NodeId};
 use shoal_protocol::object::Object;
 
 use crate::cell::CellPlace;
-use crate::effect::{LogRecord, Recovered, StoreFailure};
+use crate::effect::{Recovered, StoreFailure, WalRecord};
 use crate::lease::StoreLeases;
 use crate::memtable::{Delta, Memtable};
 
 use super::disk::Disk;
-use super::free_space::RoomWatch;
-use super::io_threads::{LogLane, LogWork, ReadLane, RowsLane};
+use super::free_space::FreeSpaceMonitor;
+use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, StoreIdentity};
 use super::metered::MeteredFile;
 use super::rows::{self, Marks, RowsWriter};
 use super::rows_files::DiskRowsFiles;
-use super::wal::{Damage, Damaged, Log, LogOptions};
+use super::wal::{Damage, Damaged, Wal, WalOptions};
 use super::{Engine, guarded};
 
 /// Format version of the data directory that this version reads and writes.
@@ -43,7 +43,7 @@ pub struct OpenOptions {
     pub incarnation: Actor,
     /// Size of redb's page cache.
     pub cache_bytes: usize,
-    pub log: LogOptions,
+    pub wal: WalOptions,
     /// Free space in bytes below which client writes are refused.
     pub reserve_bytes: u64,
     /// The least number of bytes by which the rows must have shrunk before their file is compacted.
@@ -129,8 +129,8 @@ impl<D: Disk> Engine<D> {
     /// # Errors
     /// See `OpenError`.
     pub fn open(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
-        let room = RoomWatch::begin(disk, options.reserve_bytes, options.place);
-        let room = room.map_err(|error| OpenError::Disk(error.into()))?;
+        let free_space = FreeSpaceMonitor::begin(disk, options.reserve_bytes, options.place);
+        let free_space = free_space.map_err(|error| OpenError::Disk(error.into()))?;
         clear_temporary(disk)?;
 
         let created = !exists(disk, META_FILE)?;
@@ -164,18 +164,26 @@ impl<D: Disk> Engine<D> {
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
 
-        let (log, ReplayedLog { memtable, damaged_records }) =
-            in_file(LOG_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
-        let recovered =
-            Recovered { created, cluster, leases, memtable, rows: at, room: room.room(), blobs, damaged_records };
+        let (wal, ReplayedWal { memtable, damaged_records }) =
+            in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
+        let recovered = Recovered {
+            created,
+            cluster,
+            leases,
+            memtable,
+            rows: at,
+            free_space: free_space.free_space(),
+            blobs,
+            damaged_records,
+        };
         let engine = Self {
-            reads: ReadLane::new(rows.reader()),
-            rows: RowsLane::new(rows),
-            log: LogLane::new(LogWork {
+            reads: ReadThread::new(rows.reader()),
+            rows: RowsThread::new(rows),
+            wal: WalThread::new(WalWork {
                 disk: disk.clone(),
-                log,
+                wal,
                 meta,
-                room,
+                free_space,
                 burst_at: 0,
                 idle_count: 0,
                 is_shrunk: false,
@@ -228,7 +236,7 @@ pub(super) fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(
         let rows = open_file(disk, options, ROWS_FILE)?;
         let is_unused = in_file(ROWS_FILE, || rows::is_unused(&rows))?;
         let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
-        if !is_unused || names.iter().any(|name| name.starts_with(LOG_FILES)) {
+        if !is_unused || names.iter().any(|name| name.starts_with(WAL_FILES)) {
             return Err(damaged(
                 META_FILE,
                 "the file is missing, but the rows or the write-ahead log beside it are in use",
@@ -304,7 +312,7 @@ fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -
     }
 }
 
-struct ReplayedLog {
+struct ReplayedWal {
     memtable: Memtable,
     damaged_records: usize,
 }
@@ -317,9 +325,9 @@ fn replay<D: Disk>(
     replay_from: Lsn,
     marks: &Marks,
     options: &OpenOptions,
-) -> Result<(Log<D::LogFile>, ReplayedLog), StoreFailure> {
-    let mut replayed = ReplayedLog { memtable: Memtable::default(), damaged_records: 0 };
-    let (log, found) = Log::open(disk, store_id, replay_from, options.log, &mut |record| {
+) -> Result<(Wal<D::WalFile>, ReplayedWal), StoreFailure> {
+    let mut replayed = ReplayedWal { memtable: Memtable::default(), damaged_records: 0 };
+    let (wal, found) = Wal::open(disk, store_id, replay_from, options.wal, &mut |record| {
         replayed.memtable.pass(record.lsn);
         if marks.is_dropped(&record.key, record.lsn) {
             return;
@@ -327,7 +335,7 @@ fn replay<D: Disk>(
         // The checksum was right, so these bytes should decode. If they do not, the record counts as damaged.
         match Object::decode_shared(&record.delta) {
             Ok(delta) => {
-                let LogRecord { key, delta: bytes, lsn, heals } = &record;
+                let WalRecord { key, delta: bytes, lsn, heals } = &record;
                 let heals = *heals && marks.is_whole(key, *lsn);
                 replayed.memtable.join(key, Delta { object: &delta, bytes, lsn: *lsn, heals });
             }
@@ -342,7 +350,7 @@ fn replay<D: Disk>(
     let is_loss = |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);
     let lost = found.damage.iter().filter(is_loss);
     replayed.damaged_records += lost.count();
-    Ok((log, replayed))
+    Ok((wal, replayed))
 }
 
 pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
@@ -401,7 +409,7 @@ const META_NEW_FILE: &str = "meta.redb.new";
 const COPY_FILE: &str = "copy.redb.new";
 pub(super) const ROWS_FILE: &str = "rows.redb";
 /// Common prefix of the WAL files' names.
-pub(super) const LOG_FILES: &str = "log-";
+pub(super) const WAL_FILES: &str = "log-";
 pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
 
 #[cfg(test)]
@@ -422,7 +430,7 @@ mod tests {
             place,
             incarnation: Actor(1),
             cache_bytes: 0,
-            log: LogOptions::default(),
+            wal: WalOptions::default(),
             reserve_bytes: 0,
             compaction_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,

@@ -83,7 +83,7 @@ pub(super) struct RowRules<'a> {
     /// Key of the rows' digests.
     pub(super) digest_key: &'a DigestKey,
     /// If space is scarce, changed rows do not make the feed larger.
-    pub(super) room: DiskSpace,
+    pub(super) free_space: DiskSpace,
 }
 
 /// The snapshot for readers.
@@ -214,7 +214,7 @@ const FEED: Pairs = TableDefinition::new("feed");
 /// Partition -> counts.
 const COUNTS: Pairs = TableDefinition::new("counts");
 /// Partition, keyspace -> rows by kind.
-const TALLIES: Pairs = TableDefinition::new("tallies");
+const ROW_COUNTS: Pairs = TableDefinition::new("tallies");
 /// Time, row key -> nothing.
 const EXPIRIES: Pairs = TableDefinition::new("expiries");
 /// Name -> number.

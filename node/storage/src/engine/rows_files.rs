@@ -16,7 +16,7 @@ pub(super) struct DiskRowsFiles<D> {
 }
 
 impl<D: Disk> RowsFiles for DiskRowsFiles<D> {
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_free_space(&self, bytes: u64) -> bool {
         // Without a measurement, only a failing write shows that the disk is full.
         !self.disk.free_bytes().is_ok_and(|free| free < bytes.saturating_add(self.options.reserve_bytes))
     }

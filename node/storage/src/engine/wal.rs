@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use crate::effect::{LogRecord, StoreFailure};
+use crate::effect::{StoreFailure, WalRecord};
 
 use super::disk::Disk;
 use group::{GROUP_BYTES_MAX, Place, fitting, group_bytes};
@@ -38,7 +38,7 @@ pub use block::{BLOCK_BYTES, Blocks};
 pub use replay::{Damage, Damaged, Replayed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogOptions {
+pub struct WalOptions {
     /// Length of a segment in bytes: whole blocks, at least two.
     pub segment_bytes: u64,
     /// A random number that no client learns. Epochs continue above it, so that a client cannot store a value that will pass
@@ -47,7 +47,7 @@ pub struct LogOptions {
 }
 
 /// Options for a WAL that no client writes to, as in a benchmark.
-impl Default for LogOptions {
+impl Default for WalOptions {
     fn default() -> Self {
         Self { segment_bytes: 64 << 20, secret: 0 }
     }
@@ -75,11 +75,11 @@ pub struct SegmentInfo {
     pub state: SegmentState,
 }
 
-/// The WAL of one store, open for appending. `F` is the disk's `LogFile`.
+/// The WAL of one store, open for appending. `F` is the disk's `WalFile`.
 #[derive(Debug)]
-pub struct Log<F> {
+pub struct Wal<F> {
     store_id: u64,
-    options: LogOptions,
+    options: WalOptions,
     /// Higher than every epoch in any file.
     next_epoch: u64,
     /// Higher than every number in a file name.
@@ -111,7 +111,7 @@ struct Active<F> {
     offset: u64,
 }
 
-impl<F: StorageBackend> Log<F> {
+impl<F: StorageBackend> Wal<F> {
     /// Opens the WAL of a store and calls `visit` for every record above `replay_from`, in order. Records at
     /// or below it are durable in the rows. If there is no WAL yet, the first append creates it. If this
     /// returns an error, the visited records must be discarded.
@@ -122,26 +122,26 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Panics
     /// Panics if `options` are invalid.
-    pub fn open<D: Disk<LogFile = F>>(
+    pub fn open<D: Disk<WalFile = F>>(
         disk: &D,
         store_id: u64,
         replay_from: Lsn,
-        options: LogOptions,
-        visit: &mut dyn FnMut(LogRecord),
+        options: WalOptions,
+        visit: &mut dyn FnMut(WalRecord),
     ) -> Result<(Self, Replayed), StoreFailure> {
         let block = BLOCK_BYTES as u64;
-        let LogOptions { segment_bytes, secret } = options;
+        let WalOptions { segment_bytes, secret } = options;
         assert!(segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block, "segments of {segment_bytes} bytes");
 
         segment::clear_unfinished(disk)?;
         let found = replay::read(disk, store_id, replay_from, visit)?;
         if let Some(tail) = &found.tail {
-            let file = disk.open_log(&tail.segment)?;
+            let file = disk.open_wal(&tail.segment)?;
             file.write(tail.offset, &tail.group)?;
             file.sync_data()?;
         }
 
-        let log = Self {
+        let wal = Self {
             store_id,
             options,
             // Half of all numbers are left for later epochs.
@@ -158,7 +158,7 @@ impl<F: StorageBackend> Log<F> {
             buffer: Blocks::default(),
             has_failed: false,
         };
-        Ok((log, found.replayed))
+        Ok((wal, found.replayed))
     }
 
     /// Writes and syncs `records` with ascending lsns, in one group or as few as possible.
@@ -168,17 +168,17 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Panics
     /// Panics if an lsn is not higher than all previous ones.
-    pub fn append<D: Disk<LogFile = F>>(&mut self, disk: &D, records: &[LogRecord]) -> Result<(), StoreFailure> {
-        self.stopping(|log| {
+    pub fn append<D: Disk<WalFile = F>>(&mut self, disk: &D, records: &[WalRecord]) -> Result<(), StoreFailure> {
+        self.stopping(|wal| {
             let grow = records.is_sorted_by(|before, after| before.lsn < after.lsn);
-            assert!(grow && records.first().is_none_or(|first| first.lsn > log.last), "lsns grow");
+            assert!(grow && records.first().is_none_or(|first| first.lsn > wal.last), "lsns grow");
             let mut rest = records;
             while let Some(first) = rest.first() {
-                let room = log.active.as_ref().map_or(0, Active::room);
-                match fitting(rest, room) {
-                    0 => log.activate(disk, first.lsn, group_bytes(&rest[..1]) as u64)?,
+                let capacity = wal.active.as_ref().map_or(0, Active::capacity);
+                match fitting(rest, capacity) {
+                    0 => wal.activate(disk, first.lsn, group_bytes(&rest[..1]) as u64)?,
                     count => {
-                        log.write(&rest[..count])?;
+                        wal.write(&rest[..count])?;
                         rest = &rest[count..];
                     }
                 }
@@ -192,13 +192,13 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn seal<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
-        self.stopping(|log| {
-            if log.is_unsealed {
-                if log.active.as_ref().is_some_and(|active| active.room() > 0) {
-                    log.write(&[])?;
+    pub fn seal<D: Disk<WalFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
+        self.stopping(|wal| {
+            if wal.is_unsealed {
+                if wal.active.as_ref().is_some_and(|active| active.capacity() > 0) {
+                    wal.write(&[])?;
                 } else {
-                    log.activate(disk, Lsn(log.last.0 + 1), BLOCK_BYTES as u64)?;
+                    wal.activate(disk, Lsn(wal.last.0 + 1), BLOCK_BYTES as u64)?;
                 }
             }
             Ok(())
@@ -210,8 +210,8 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn prepare<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
-        self.stopping(|log| log.make_free(disk, log.options.segment_bytes))
+    pub fn prepare<D: Disk<WalFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
+        self.stopping(|wal| wal.make_free(disk, wal.options.segment_bytes))
     }
 
     /// Does the same work in small pieces, after appends, so that the next segment is ready when the active
@@ -219,10 +219,10 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn keep_ahead<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
+    pub fn keep_ahead<D: Disk<WalFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
         let used = self.active.as_ref().map_or(0, |active| active.offset);
         let piece = self.piece_bytes();
-        self.stopping(|log| log.make_free(disk, (2 * used).next_multiple_of(piece)))
+        self.stopping(|wal| wal.make_free(disk, (2 * used).next_multiple_of(piece)))
     }
 
     /// Frees the segments without records above `replay_from`, as all others are durable in the rows. Removes
@@ -230,25 +230,25 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn release<D: Disk<LogFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), StoreFailure> {
-        self.stopping(|log| {
-            log.released = log.released.max(replay_from);
+    pub fn release<D: Disk<WalFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), StoreFailure> {
+        self.stopping(|wal| {
+            wal.released = wal.released.max(replay_from);
             let is_done = |segment: &mut Segment| segment.records.is_none_or(|(_, last)| last <= replay_from);
-            while let Some(mut segment) = log.full.pop_front_if(is_done) {
+            while let Some(mut segment) = wal.full.pop_front_if(is_done) {
                 segment.records = None;
-                log.free.push_back(segment);
+                wal.free.push_back(segment);
             }
-            let free_max = usize::try_from(FREE_BYTES_MAX / log.options.segment_bytes).unwrap_or(usize::MAX);
+            let free_max = usize::try_from(FREE_BYTES_MAX / wal.options.segment_bytes).unwrap_or(usize::MAX);
             let free_max = free_max.min(FREE_SEGMENTS_MAX);
             let mut kept = VecDeque::new();
-            for segment in std::mem::take(&mut log.free) {
-                if segment.bytes == log.options.segment_bytes && kept.len() < free_max {
+            for segment in std::mem::take(&mut wal.free) {
+                if segment.bytes == wal.options.segment_bytes && kept.len() < free_max {
                     kept.push_back(segment);
                 } else {
                     disk.remove(&segment.name)?;
                 }
             }
-            log.free = kept;
+            wal.free = kept;
             Ok(())
         })
     }
@@ -258,20 +258,20 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn shrink<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<bool, StoreFailure> {
+    pub fn shrink<D: Disk<WalFile = F>>(&mut self, disk: &D) -> Result<bool, StoreFailure> {
         let is_flushed = self.last <= self.released;
         let has_records = self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
         // Without a free segment, the disk is almost full.
         if is_flushed && has_records && !self.free.is_empty() {
             // The WAL continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
-            self.stopping(|log| log.activate(disk, Lsn(log.last.0 + 1), BLOCK_BYTES as u64))?;
+            self.stopping(|wal| wal.activate(disk, Lsn(wal.last.0 + 1), BLOCK_BYTES as u64))?;
             self.release(disk, self.released)?;
         }
-        self.stopping(|log| {
-            let kept_count = usize::from(!is_flushed || log.active.is_none());
-            let spare = log.free.split_off(log.free.len().min(kept_count));
+        self.stopping(|wal| {
+            let kept_count = usize::from(!is_flushed || wal.active.is_none());
+            let spare = wal.free.split_off(wal.free.len().min(kept_count));
             spare.into_iter().try_for_each(|segment| disk.remove(&segment.name))?;
-            if is_flushed && log.unfinished.take().is_some() {
+            if is_flushed && wal.unfinished.take().is_some() {
                 segment::clear_unfinished(disk)?;
             }
             Ok(is_flushed)
@@ -307,7 +307,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Starts a segment with space for a group of `bytes` bytes. Its header names the last record before it.
-    fn activate<D: Disk<LogFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), StoreFailure> {
+    fn activate<D: Disk<WalFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), StoreFailure> {
         if let Some(Active { segment, .. }) = self.active.take() {
             if segment.records.is_some() { self.full.push_back(segment) } else { self.free.push_back(segment) }
         }
@@ -325,7 +325,7 @@ impl<F: StorageBackend> Log<F> {
         let segment = Segment { epoch: self.next_epoch, ..segment };
         self.next_epoch += 1;
         let header = SegmentHeader { store_id: self.store_id, epoch: segment.epoch, bytes, first, previous: self.last };
-        let file = disk.open_log(&segment.name)?;
+        let file = disk.open_wal(&segment.name)?;
         file.write(0, &header.encode())?;
         file.sync_data()?;
         self.is_unsealed = false;
@@ -333,7 +333,7 @@ impl<F: StorageBackend> Log<F> {
         Ok(())
     }
 
-    fn create<D: Disk<LogFile = F>>(&mut self, disk: &D, bytes: u64) -> Result<Segment, StoreFailure> {
+    fn create<D: Disk<WalFile = F>>(&mut self, disk: &D, bytes: u64) -> Result<Segment, StoreFailure> {
         let unfinished = match self.unfinished.take().filter(|unfinished| unfinished.bytes == bytes) {
             Some(unfinished) => unfinished,
             None => Unfinished::begin(disk, bytes)?,
@@ -344,7 +344,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Prepares the next segment up to the offset `through`, if no segment is free.
-    fn make_free<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
+    fn make_free<D: Disk<WalFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
         let bytes = self.options.segment_bytes;
         if self.free.iter().any(|segment| segment.bytes == bytes) {
             return Ok(());
@@ -359,7 +359,7 @@ impl<F: StorageBackend> Log<F> {
         }
     }
 
-    fn make<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
+    fn make<D: Disk<WalFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
         let bytes = self.options.segment_bytes;
         let mut unfinished = match self.unfinished.take() {
             Some(unfinished) => unfinished,
@@ -375,7 +375,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Writes and syncs a group of records that fit into the active segment.
-    fn write(&mut self, records: &[LogRecord]) -> Result<(), StoreFailure> {
+    fn write(&mut self, records: &[WalRecord]) -> Result<(), StoreFailure> {
         let Some(active) = &mut self.active else { return Ok(()) };
 
         let bytes = group_bytes(records);
@@ -405,7 +405,7 @@ impl<F: StorageBackend> Log<F> {
 }
 
 impl<F> Active<F> {
-    fn room(&self) -> u64 {
+    fn capacity(&self) -> u64 {
         self.segment.bytes - self.offset
     }
 }
@@ -414,12 +414,12 @@ impl<F> Active<F> {
 /// `replay_from`.
 ///
 /// # Errors
-/// See `Log::open`.
+/// See `Wal::open`.
 pub fn inspect<D: Disk>(
     disk: &D,
     store_id: u64,
     replay_from: Lsn,
-    visit: &mut dyn FnMut(LogRecord),
+    visit: &mut dyn FnMut(WalRecord),
 ) -> Result<(Vec<SegmentInfo>, Replayed), StoreFailure> {
     let found = replay::read(disk, store_id, replay_from, visit)?;
     Ok((describe(found.free.iter(), found.full.iter(), std::iter::empty()), found.replayed))

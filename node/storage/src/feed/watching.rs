@@ -28,7 +28,7 @@ pub struct WatchId {
 
 /// A watch for a change after the lsn `after`.
 #[derive(Clone, Copy, Debug)]
-pub struct WatchRequest<'a> {
+pub struct NewWatch<'a> {
     pub partition: Partition,
     /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
     pub place: &'a Place,
@@ -84,7 +84,7 @@ struct ReadyWatches {
     queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
     /// The partition whose queue had the last quantum.
     last_queue: Option<Partition>,
-    is_turn_of_queues: bool,
+    are_queues_next: bool,
 }
 
 #[derive(Debug)]
@@ -158,8 +158,8 @@ impl FeedWatches {
     }
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`.
-    fn add(&mut self, asked: WatchRequest<'_>, joined: Lsn, is_expiring: bool) -> WatchId {
-        let WatchRequest { partition, place, after, principal } = asked;
+    fn add(&mut self, request: NewWatch<'_>, joined: Lsn, is_expiring: bool) -> WatchId {
+        let NewWatch { partition, place, after, principal } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
@@ -252,8 +252,8 @@ impl ReadyWatches {
     /// Removes and returns the watch that reads next. The watch with the latest cursor has least to read, so it gets every
     /// second quantum. The other quanta go from partition to partition, so that no watch starves.
     fn take_next(&mut self) -> Option<WatchId> {
-        self.is_turn_of_queues = !self.is_turn_of_queues;
-        let next = if self.is_turn_of_queues { self.take_queued() } else { self.by_cursor.pop_last() };
+        self.are_queues_next = !self.are_queues_next;
+        let next = if self.are_queues_next { self.take_queued() } else { self.by_cursor.pop_last() };
         next.map(|(_, id)| id)
     }
 
@@ -278,12 +278,12 @@ impl ReadyWatches {
 
 impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
-    pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
-        let is_expiring = self.rules.lww.ttl_max_s(asked.place.keyspace).is_some();
+    pub fn watch(&mut self, request: NewWatch<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
+        let is_expiring = self.rules.lww.ttl_max_s(request.place.keyspace).is_some();
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let is_ingesting = self.watches.first_ingesting(&scope_of(asked.partition, asked.place)).is_some();
+        let is_ingesting = self.watches.first_ingesting(&scope_of(request.partition, request.place)).is_some();
         let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
-        let id = self.watches.add(asked, joined, is_expiring);
+        let id = self.watches.add(request, joined, is_expiring);
         self.read_for_watches(out);
         id
     }
@@ -359,16 +359,16 @@ const PAGE_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 
     use super::*;
 
     /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one principal.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
         let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
         watches.next = number;
-        watches.add(WatchRequest { partition, place, after: Lsn(through), principal }, Lsn(9), false);
+        watches.add(NewWatch { partition, place, after: Lsn(through), principal }, Lsn(9), false);
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -382,13 +382,13 @@ mod tests {
 
     #[test]
     fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
         let mut watches = FeedWatches::default();
         let places =
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places
             .each_ref()
-            .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
+            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
 
         while let Some(id) = watches.take_next(Lsn(1)) {
             assert_eq!(watches.read(id, &empty_page(1), Lsn(0)), None);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watches_of_one_principal_hold_up_that_of_another_for_one_turn_only() {
+    fn the_watches_of_one_principal_hold_up_that_of_another_for_one_iteration_only() {
         let mut watches = FeedWatches::default();
         (0..999).for_each(|number| add(&mut watches, 1, number, 8 * (number % 2)));
         add(&mut watches, 1, 1_000, 4);

@@ -37,7 +37,7 @@ pub struct Passed {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Forgetter {
+pub(crate) struct Purger {
     /// The last logged and the last ingested change that must be in the rows.
     barrier: Option<(Lsn, Lsn)>,
     pass: Option<Pass>,
@@ -46,7 +46,7 @@ pub(crate) struct Forgetter {
     freed: Amount,
 }
 
-impl Forgetter {
+impl Purger {
     pub(crate) fn passed(&mut self, Passed { pass, next, freed }: Passed) {
         self.freed.keys += freed.keys;
         self.freed.bytes += freed.bytes;
@@ -61,44 +61,44 @@ impl Store {
     /// Ends a running pass, and writes everything that the store holds now to the rows; see `is_past_barrier`.
     pub fn set_barrier(&mut self, out: &mut Vec<StoreEffect>) {
         let barrier = (self.flush_all(out), self.last());
-        self.sweeper.forgetter = Forgetter { barrier: Some(barrier), freed: self.freed(), ..Forgetter::default() };
+        self.sweeper.purger = Purger { barrier: Some(barrier), freed: self.freed(), ..Purger::default() };
     }
 
-    /// Returns whether everything from before the last `set_barrier` or `forget` is in the rows.
+    /// Returns whether everything from before the last `set_barrier` or `purge` is in the rows.
     #[must_use]
     pub fn is_past_barrier(&self) -> bool {
-        let is_past = |(logged, last)| self.flushed_through() >= logged && self.progress.has_ingested(last);
-        self.progress.serving && self.sweeper.forgetter.barrier.is_none_or(is_past)
+        let is_past = |(appended, last)| self.flushed_through() >= appended && self.progress.has_ingested(last);
+        self.progress.serving && self.sweeper.purger.barrier.is_none_or(is_past)
     }
 
     /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A failure of the store
     /// ends the pass, because the WAL may have lost some of these writes.
-    pub fn forget(&mut self, horizon: Day, partitions: Arc<BTreeSet<Partition>>, out: &mut Vec<StoreEffect>) {
+    pub fn purge(&mut self, horizon: Day, partitions: Arc<BTreeSet<Partition>>, out: &mut Vec<StoreEffect>) {
         self.set_barrier(out);
-        self.sweeper.forgetter.pass = Some(Pass { horizon, partitions, from: Vec::new() });
+        self.sweeper.purger.pass = Some(Pass { horizon, partitions, from: Vec::new() });
         self.sweeper.hurry();
     }
 
     /// Returns the horizon of the last pass, once that is finished.
     #[must_use]
-    pub const fn forgotten(&self) -> Day {
-        self.sweeper.forgetter.finished
+    pub const fn purged(&self) -> Day {
+        self.sweeper.purger.finished
     }
 
     /// Returns the rows that passes have removed since the process began, and the bytes that they have freed.
     #[must_use]
     pub const fn freed(&self) -> Amount {
-        self.sweeper.forgetter.freed
+        self.sweeper.purger.freed
     }
 
     /// Sets the barrier again after the store was reopened, if there was one.
     pub(crate) fn renew_barrier(&mut self, out: &mut Vec<StoreEffect>) {
-        if self.sweeper.forgetter.barrier.is_some() {
+        if self.sweeper.purger.barrier.is_some() {
             self.set_barrier(out);
         }
     }
 
     pub(crate) fn next_pass(&self) -> Option<&Pass> {
-        self.sweeper.forgetter.pass.as_ref().filter(|_| self.is_past_barrier())
+        self.sweeper.purger.pass.as_ref().filter(|_| self.is_past_barrier())
     }
 }

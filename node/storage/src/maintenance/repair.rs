@@ -98,7 +98,13 @@ impl Store {
         self.watches.ingest(&rows);
         self.renew_leases(out);
         let lww = Arc::clone(&self.rules.lww);
-        out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest { id, rows, lww, digest_key, room: self.room })));
+        out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest {
+            id,
+            rows,
+            lww,
+            digest_key,
+            free_space: self.free_space,
+        })));
         Some(id)
     }
 
@@ -140,7 +146,7 @@ impl Store {
     /// Returns the bytes written to the rows so far, and to the WAL since it was last opened.
     #[must_use]
     pub fn written(&self) -> (WriteVolume, u64) {
-        (self.written, self.memtables.log_end())
+        (self.written, self.memtables.wal_end())
     }
 
     /// Returns the highest lsn in use.

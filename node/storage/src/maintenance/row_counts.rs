@@ -9,13 +9,13 @@ use shoal_protocol::time::WallTime;
 
 /// The content of a store's rows, as the last sweep found it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stock {
+pub struct RowStats {
     /// The keyspaces that have rows or hints.
-    pub keyspaces: BTreeMap<KeyspaceId, RowTally>,
+    pub keyspaces: BTreeMap<KeyspaceId, RowCounts>,
     /// When the next row is due to lose expired values, or to be removed.
     pub next_expiry: Option<WallTime>,
     /// Number of stored row counts, which a sweep has to read.
-    pub tallies_count: usize,
+    pub entries_count: usize,
     /// By how many bytes the rows have shrunk since their peak in this file. A compaction gives that space back.
     pub reclaimable_bytes: u64,
     pub compaction: Compaction,
@@ -34,7 +34,7 @@ pub enum Compaction {
 
 /// The rows of one keyspace. Each row is in exactly one of the four counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RowTally {
+pub struct RowCounts {
     /// Rows with content, and unreadable rows.
     pub live: u64,
     /// Rows without content: it was deleted, or has expired in a `siblings` keyspace.
@@ -46,7 +46,7 @@ pub struct RowTally {
     pub bytes: u64,
 }
 
-impl RowTally {
+impl RowCounts {
     /// Returns the number of rows of all kinds.
     #[must_use]
     pub const fn rows(&self) -> u64 {

@@ -1,5 +1,5 @@
 //! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is purged
-//! (`forgetting`). They also count what is left.
+//! (`gc`). They also count what is left.
 //!
 //! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed
 //! or a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
@@ -17,8 +17,8 @@ use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::time::{Instant, WallTime};
 
-use super::gc::{Forgetter, Pass, Passed};
-use super::row_counts::{Compaction, Stock};
+use super::gc::{Pass, Passed, Purger};
+use super::row_counts::{Compaction, RowStats};
 use crate::Store;
 use crate::effect::{DiskSpace, RepairEvent, RowsEffect, StoreEffect, StoreEvent};
 use crate::key::RowKey;
@@ -39,7 +39,7 @@ pub struct Sweep {
     /// The next part of a pass that purges.
     pub pass: Option<Pass>,
     /// If space is scarce, a row keeps expired values whose removal could take more space than it frees.
-    pub room: DiskSpace,
+    pub free_space: DiskSpace,
 }
 
 /// The result of a sweep.
@@ -53,7 +53,7 @@ pub struct Swept {
     pub passed: Option<Passed>,
     /// Objects without their expired values or purged actors, in row order. The store must still ingest them.
     pub expired: Vec<(RowKey, Bytes)>,
-    pub stock: Stock,
+    pub row_stats: RowStats,
     /// Whether the sweep has left work for another one.
     pub is_unfinished: bool,
     pub written: WriteVolume,
@@ -63,8 +63,8 @@ pub struct Swept {
 #[derive(Debug, Default)]
 pub(crate) struct Sweeper {
     dropped: Arc<BTreeSet<KeyspaceId>>,
-    stock: Stock,
-    /// The bytes of all keyspaces in `stock`.
+    row_stats: RowStats,
+    /// The bytes of all keyspaces in `row_stats`.
     pub(crate) rows_bytes: u64,
     /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
     is_outdated: bool,
@@ -74,14 +74,14 @@ pub(crate) struct Sweeper {
     /// While a sweep runs: the store's count of drops when it began.
     running: Option<u64>,
     next_at: Instant,
-    pub(crate) forgetter: Forgetter,
+    pub(crate) purger: Purger,
 }
 
 impl Sweeper {
     /// Starts again after the store was opened.
     pub(crate) fn opened(&mut self, has_replayed: bool) {
         self.running = None;
-        self.stock.compaction = Compaction::Needless;
+        self.row_stats.compaction = Compaction::Needless;
         self.is_outdated = true;
         self.is_flush_wanted = has_replayed;
     }
@@ -118,36 +118,46 @@ impl Store {
 
     /// Returns the content of the rows at the last sweep.
     #[must_use]
-    pub const fn stock(&self) -> &Stock {
-        &self.sweeper.stock
+    pub const fn row_stats(&self) -> &RowStats {
+        &self.sweeper.row_stats
     }
 
     /// Returns when `sweep` must be called next.
     #[must_use]
     pub fn next_sweep(&self) -> Option<Instant> {
-        let Sweeper { stock, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
-        let waits = stock.next_expiry.is_some() || stock.compaction == Compaction::Wanted || self.next_pass().is_some();
+        let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
+        let waits =
+            row_stats.next_expiry.is_some() || row_stats.compaction == Compaction::Wanted || self.next_pass().is_some();
         let may_have_work = running.is_none() && (*is_outdated || waits);
         let is_ready = self.progress.serving && self.rules.digest_key.is_some();
         (is_ready && (may_have_work || *is_flush_wanted)).then_some(*next_at)
     }
 
     /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
-    /// replicas. So pass only a time that has certainly passed. `has_turn` says that no other store of the node compacts
-    /// its file.
-    pub fn sweep(&mut self, now: Instant, expired_by: Option<WallTime>, has_turn: bool, out: &mut Vec<StoreEffect>) {
+    /// replicas. So pass only a time that has certainly passed. `is_scheduled` says that no other store of the node
+    /// compacts its file.
+    pub fn sweep(
+        &mut self,
+        now: Instant,
+        expired_by: Option<WallTime>,
+        is_scheduled: bool,
+        out: &mut Vec<StoreEffect>,
+    ) {
         if self.next_sweep().is_none_or(|at| now < at) {
             return;
         }
-        let tallies_count = u32::try_from(self.sweeper.stock.tallies_count).unwrap_or(u32::MAX);
+        let entries_count = u32::try_from(self.sweeper.row_stats.entries_count).unwrap_or(u32::MAX);
         // Writing rows takes free space before it frees any. Without free space the store would fail, and stop its
         // reads, too.
-        let has_room = self.room < DiskSpace::None;
-        let pass = self.next_pass().filter(|_| has_room).cloned();
+        let has_free_space = self.free_space < DiskSpace::None;
+        let pass = self.next_pass().filter(|_| has_free_space).cloned();
         let period = if pass.is_some() { PASS_PERIOD } else { PERIOD_MIN };
-        self.sweeper.next_at = now + period.max(PERIOD_PER_TALLY * tallies_count);
+        self.sweeper.next_at = now + period.max(PERIOD_PER_ENTRY * entries_count);
 
-        if self.sweeper.is_flush_wanted && *self.sweeper.flush_at.get_or_insert(now + FLUSH_DELAY) <= now && has_room {
+        if self.sweeper.is_flush_wanted
+            && *self.sweeper.flush_at.get_or_insert(now + FLUSH_DELAY) <= now
+            && has_free_space
+        {
             self.sweeper.is_flush_wanted = false;
             self.sweeper.flush_at = None;
             self.flush_all(out);
@@ -159,32 +169,33 @@ impl Store {
         }
 
         let sweeper = &mut self.sweeper;
-        let expired_by = expired_by.filter(|_| has_room);
-        let is_expiry_due = sweeper.stock.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
-        let may_compact = has_turn && sweeper.stock.compaction != Compaction::Needless && self.room < DiskSpace::Low;
+        let expired_by = expired_by.filter(|_| has_free_space);
+        let is_expiry_due = sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
+        let may_compact =
+            is_scheduled && sweeper.row_stats.compaction != Compaction::Needless && self.free_space < DiskSpace::Low;
         if sweeper.running.is_none() && (sweeper.is_outdated || is_expiry_due || may_compact || pass.is_some()) {
             sweeper.is_outdated = false;
             sweeper.running = Some(self.drops_count);
             if may_compact {
-                sweeper.stock.compaction = Compaction::Running;
+                sweeper.row_stats.compaction = Compaction::Running;
             }
             let (dropped, lww) = (Arc::clone(&sweeper.dropped), Arc::clone(&self.rules.lww));
-            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass, room: self.room };
+            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass, free_space: self.free_space };
             out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
         }
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Swept { purged, ended, passed, expired, stock, is_unfinished, written } = swept;
-        passed.into_iter().for_each(|passed| self.sweeper.forgetter.passed(passed));
+        let Swept { purged, ended, passed, expired, row_stats, is_unfinished, written } = swept;
+        passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
         if !ended.is_empty() {
             self.progress.dropped();
             self.committed(ended.iter());
             self.cache.forget(ended.iter());
         }
         self.written.add(&written);
-        self.sweeper.rows_bytes = stock.keyspaces.values().map(|tally| tally.bytes).sum();
-        self.sweeper.stock = stock;
+        self.sweeper.rows_bytes = row_stats.keyspaces.values().map(|counts| counts.bytes).sum();
+        self.sweeper.row_stats = row_stats;
         if is_unfinished {
             self.sweeper.is_outdated = true;
             self.sweeper.next_at = Instant(0);
@@ -205,7 +216,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a chunk of rows.
 const PASS_PERIOD: Duration = Duration::from_millis(50);
 /// Time between two sweeps for each stored row count. Guess: a hundred times as long as it takes to read one.
-const PERIOD_PER_TALLY: Duration = Duration::from_micros(20);
+const PERIOD_PER_ENTRY: Duration = Duration::from_micros(20);
 /// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
 /// this time anyway, and an operator can wait this long for the counts.
 pub const FLUSH_DELAY: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use super::pair::Piece;
 use crate::Store;
-use crate::effect::{Flush, LogEffect, RowsEffect, StoreEffect};
+use crate::effect::{Flush, RowsEffect, StoreEffect, WalEffect};
 use crate::key::RowKey;
 
 impl Store {
@@ -61,7 +61,7 @@ impl Store {
             self.committed(piece.iter().map(|(key, _)| key));
         }
         self.progress.flushed(replay_from);
-        out.extend(replay_from.map(|replay_from| StoreEffect::Log(LogEffect::Trim { replay_from })));
+        out.extend(replay_from.map(|replay_from| StoreEffect::Wal(WalEffect::Trim { replay_from })));
         self.flush_frozen(out);
         self.flush_when_due(out);
     }
@@ -75,7 +75,7 @@ impl Store {
     }
 
     pub(crate) fn flush_when_big(&mut self, out: &mut Vec<StoreEffect>) {
-        if self.memtables.is_big(self.room) {
+        if self.memtables.is_big(self.free_space) {
             self.flush(out);
         }
     }
@@ -84,8 +84,8 @@ impl Store {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
         if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
             let lww = Arc::clone(&self.rules.lww);
-            let (is_urgent, room) = (self.memtables.is_urgent(), self.room);
-            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, digest_key, room };
+            let (is_urgent, free_space) = (self.memtables.is_urgent(), self.free_space);
+            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, digest_key, free_space };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
     }

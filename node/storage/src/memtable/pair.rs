@@ -18,7 +18,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use super::{Delta, Memtable, MemtableEntry};
 use crate::budget::StoreBudget;
-use crate::effect::{DiskSpace, LogRecord};
+use crate::effect::{DiskSpace, WalRecord};
 use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey, RowRange};
 
@@ -27,7 +27,7 @@ pub(crate) struct Memtables {
     active: Memtable,
     frozen: Option<FrozenMemtable>,
     /// Length of the WAL.
-    log_end: u64,
+    wal_end: u64,
     /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
     unsynced: VecDeque<(Lsn, usize)>,
     unsynced_bytes: usize,
@@ -52,7 +52,7 @@ struct FrozenMemtable {
     pieces_count: u64,
     /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
     is_ending: bool,
-    log_from: u64,
+    wal_from: u64,
     work_before: u64,
 }
 
@@ -74,7 +74,7 @@ impl Memtables {
         Self {
             active: replayed,
             frozen: None,
-            log_end: 0,
+            wal_end: 0,
             unsynced,
             unsynced_bytes,
             active_from: 0,
@@ -151,12 +151,12 @@ impl Memtables {
         self.tables().iter().flatten().map(|memtable| memtable.bytes()).sum()
     }
 
-    pub(crate) fn log_end(&self) -> u64 {
-        self.log_end
+    pub(crate) fn wal_end(&self) -> u64 {
+        self.wal_end
     }
 
     /// Counts a record until it is synced.
-    pub(crate) fn appended(&mut self, record: &LogRecord) {
+    pub(crate) fn appended(&mut self, record: &WalRecord) {
         let bytes = RECORD_BYTES + record.key.as_bytes().len() + record.delta.len();
         self.unsynced.push_back((record.lsn, bytes));
         self.unsynced_bytes += bytes;
@@ -173,11 +173,11 @@ impl Memtables {
         self.unsynced_bytes
     }
 
-    pub(crate) fn log_ends(&mut self, log_end: u64) {
-        self.log_end = self.log_end.max(log_end);
+    pub(crate) fn wal_ends(&mut self, wal_end: u64) {
+        self.wal_end = self.wal_end.max(wal_end);
         // Records can be synced after their memtable was frozen. An unused memtable is never flushed, so they must not count for it.
         if self.active.last() == Lsn::default() {
-            self.active_from = self.log_end;
+            self.active_from = self.wal_end;
         }
     }
 
@@ -197,26 +197,26 @@ impl Memtables {
 
     /// Returns whether the active memtable has reached its limit of flush debt.
     pub(crate) fn has_most_work(&self) -> bool {
-        self.work - self.work_before >= self.budget.flush_work_max() as u64 && !self.active.is_empty()
+        self.work - self.work_before >= self.budget.flush_debt_max() as u64 && !self.active.is_empty()
     }
 
     /// Returns whether both memtables together have so much flush debt that the flush must not rest.
     pub(crate) fn is_urgent(&self) -> bool {
         let before = self.frozen.as_ref().map_or(self.work_before, |frozen| frozen.work_before);
-        self.work - before >= self.budget.flush_work_max() as u64 / 4
+        self.work - before >= self.budget.flush_debt_max() as u64 / 4
     }
 
     /// Returns whether the active memtable should be frozen. While space is scarce, the WAL must not grow into the
     /// reserve. Without any free space, a flush could fail.
-    pub(crate) fn is_big(&self, room: DiskSpace) -> bool {
-        let log_bytes_max = match room {
-            DiskSpace::Enough | DiskSpace::None => self.budget.log_bytes / 2,
-            DiskSpace::Scarce | DiskSpace::Low => self.budget.log_bytes / 64,
+    pub(crate) fn is_big(&self, free_space: DiskSpace) -> bool {
+        let wal_bytes_max = match free_space {
+            DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
+            DiskSpace::Scarce | DiskSpace::Low => self.budget.wal_bytes / 64,
         };
         self.active.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
             || self.active.has_swollen_entry()
-            || (self.log_end - self.active_from >= log_bytes_max as u64 && !self.active.is_empty())
+            || (self.wal_end - self.active_from >= wal_bytes_max as u64 && !self.active.is_empty())
     }
 
     /// Returns whether the active memtable's entry of `key` is swollen.
@@ -236,10 +236,10 @@ impl Memtables {
                 drops: Vec::new(),
                 pieces_count: 0,
                 is_ending: false,
-                log_from: self.active_from,
+                wal_from: self.active_from,
                 work_before: std::mem::replace(&mut self.work_before, self.work),
             });
-            self.active_from = self.log_end;
+            self.active_from = self.wal_end;
         }
     }
 
@@ -284,25 +284,27 @@ impl Memtables {
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
     /// of the WAL is used, 1 when memtables or WAL are full, and more beyond that. Unsynced records count like
     /// memtables. While space is scarce, a far smaller WAL counts as full, but only for large writers.
-    pub(crate) fn pressure(&self, room: DiskSpace) -> f32 {
-        let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
-        let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
+    pub(crate) fn pressure(&self, free_space: DiskSpace) -> f32 {
+        let wal_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.wal_from);
+        let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
         let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
         let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
-        let short_log = match room {
+        let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
-            DiskSpace::Scarce | DiskSpace::Low => (2.0 * log * SHORT_LOG_PART - 1.0).min(SHORT_LOG_PRESSURE_MAX),
+            DiskSpace::Scarce | DiskSpace::Low => {
+                (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(LOW_SPACE_WAL_PRESSURE_MAX)
+            }
         };
-        (2.0 * log - 1.0).max(short_log).max(memory).max(0.0)
+        (2.0 * wal - 1.0).max(low_space_wal).max(memory).max(0.0)
     }
 
     pub(crate) fn check_invariants(&self, synced: Lsn) -> Result<(), Violation> {
         self.tables().into_iter().flatten().try_for_each(Memtable::check_invariants)?;
         ensure_count("unsynced bytes", self.unsynced_bytes, self.unsynced.iter().map(|(_, bytes)| bytes).sum())?;
-        let frozen_from = self.frozen.as_ref().map_or(0, |frozen| frozen.log_from);
-        ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.log_end].is_sorted())?;
+        let frozen_from = self.frozen.as_ref().map_or(0, |frozen| frozen.wal_from);
+        ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.wal_end].is_sorted())?;
 
         let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = &self.frozen else { return Ok(()) };
         ensure("no key is flushed twice", piece.iter().all(|(key, _)| rest.get(key).is_none()))?;
@@ -311,31 +313,31 @@ impl Memtables {
 }
 
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
-const SHORT_LOG_PART: f32 = 8.0;
+const LOW_SPACE_WAL_PART: f32 = 8.0;
 /// The WAL can be large already when space becomes scarce. This pressure stops all large writers, and no others.
-const SHORT_LOG_PRESSURE_MAX: f32 = 1.75;
+const LOW_SPACE_WAL_PRESSURE_MAX: f32 = 1.75;
 /// Memory of a record beside its key and its delta.
-const RECORD_BYTES: usize = size_of::<LogRecord>();
+const RECORD_BYTES: usize = size_of::<WalRecord>();
 /// Rows of a piece: one chunk of the rows file. Source: docs/design/storage.md#rows.
 const PIECE_ROWS_MAX: usize = 8_000;
 
 #[cfg(test)]
 mod tests {
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
     use shoal_protocol::object::Object;
 
     use super::*;
     use crate::invariants::tests::broken;
 
-    const BUDGET: StoreBudget = StoreBudget { bytes: 64 << 10, log_bytes: 1 << 20 };
+    const BUDGET: StoreBudget = StoreBudget { bytes: 64 << 10, wal_bytes: 1 << 20 };
 
     /// Joins deltas under new keys until `memtables` hold this many bytes.
     fn fill(memtables: &mut Memtables, lsns: &mut std::ops::RangeFrom<u64>, bytes: usize) {
         while memtables.bytes() < bytes {
             let lsn = lsns.next().unwrap();
             let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: lsn.to_string().into() };
-            let key = RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place);
+            let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place);
             let object = Object::default();
             memtables.join(&key, Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false }, None);
         }
@@ -346,7 +348,7 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), 1);
         memtables.freeze(Lsn(0));
-        memtables.log_ends(2 * BUDGET.log_bytes as u64);
+        memtables.wal_ends(2 * BUDGET.wal_bytes as u64);
         assert!(
             memtables.pressure(DiskSpace::Enough) > 1.0
                 && memtables.next_piece(Lsn(1)).is_some()
@@ -359,10 +361,10 @@ mod tests {
     fn records_that_wait_for_the_disk_raise_the_pressure() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
-        let key = RowKey::new(place.partition(Class { n: 3, r: 2, w: 2 }), &place);
+        let key = RowKey::new(place.partition(ReplicationClass { n: 3, r: 2, w: 2 }), &place);
         let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
         (1..=8).for_each(|lsn| {
-            memtables.appended(&LogRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
+            memtables.appended(&WalRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
         });
         assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
         memtables.synced(Lsn(4));
@@ -374,24 +376,24 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
         let (bytes, pressure) = (memtables.bytes(), memtables.pressure(DiskSpace::Enough));
-        memtables.put_in_order(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 });
+        memtables.put_in_order(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 });
         assert!(memtables.bytes() > bytes && memtables.pressure(DiskSpace::Enough) <= pressure);
     }
 
     #[test]
-    fn the_log_stays_short_while_disk_space_is_short() {
+    fn the_wal_stays_small_while_disk_space_is_scarce() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), 1);
-        memtables.log_ends(BUDGET.log_bytes as u64 / 32);
+        memtables.wal_ends(BUDGET.wal_bytes as u64 / 32);
         assert!(memtables.is_big(DiskSpace::Low) && !memtables.is_big(DiskSpace::Enough));
     }
 
     #[test]
-    fn while_disk_space_is_short_a_short_log_stops_large_writers_only() {
+    fn while_disk_space_is_scarce_a_small_wal_stops_large_writers_only() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), 1);
         for part in [4, 2] {
-            memtables.log_ends(BUDGET.log_bytes as u64 / part);
+            memtables.wal_ends(BUDGET.wal_bytes as u64 / part);
             assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);
             assert!((1.6..2.0).contains(&memtables.pressure(DiskSpace::Scarce)));
         }
@@ -399,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_flush_reaches_the_last_lsn_even_if_a_drop_has_removed_its_deltas() {
-        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
         for dropped_at in 0..3 {
             let mut memtables = Memtables::new(BUDGET, Memtable::default());
             fill(&mut memtables, &mut (1..), BUDGET.memtable_bytes_max());

@@ -238,7 +238,7 @@ const HASHED_COUNT_MAX: usize = 7_168;
 mod tests {
     use proptest::prelude::*;
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 
     use super::*;
     use crate::invariants::tests::row_key;
@@ -246,7 +246,10 @@ mod tests {
 
     /// The last two partitions have upper bounds that are shorter than a partition.
     fn partition(number: u8) -> Partition {
-        Partition { class: Class { n: 3, r: 2, w: 2 }, index: [0, 1, 255, u16::MAX][usize::from(number % 4)] }
+        Partition {
+            class: ReplicationClass { n: 3, r: 2, w: 2 },
+            index: [0, 1, 255, u16::MAX][usize::from(number % 4)],
+        }
     }
 
     fn key(number: usize) -> RowKey {

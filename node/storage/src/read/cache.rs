@@ -385,7 +385,7 @@ const ENCODED_WEIGHT_MAX: usize = 4 << 10;
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::{Actor, Class, Partition};
+    use shoal_protocol::id::{Actor, Partition, ReplicationClass};
     use shoal_protocol::object::{Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn an_object_that_is_decoded_without_a_change_counts_at_once() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let key = RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place);
+        let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place);
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let object = bind(&Operation::Enable, &mint, &Object::default()).unwrap();
         let visible = VisibleObject { held: CachedForms::encoded(object.encode()), lsn: Lsn(1), digest: None };
@@ -432,7 +432,7 @@ mod tests {
     fn the_drop_of_a_keyspace_leaves_the_objects_of_others_in_the_cache() {
         let keys = [1, 2].map(|id| {
             let place = Place { keyspace: KeyspaceId(id), collection: Bytes::new(), key: "k".into() };
-            RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place)
+            RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place)
         });
         let mut cache = Cache::default();
         keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
@@ -445,7 +445,7 @@ mod tests {
         let mut cache = Cache::default();
         for number in 0..10 * CHANCES_MAX {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-            cache.insert(RowKey::new(place.partition(Class { n: 3, r: 0, w: 0 }), &place), Cached::Damaged);
+            cache.insert(RowKey::new(place.partition(ReplicationClass { n: 3, r: 0, w: 0 }), &place), Cached::Damaged);
         }
         cache.shrink_to(cache.bytes() - 1);
         let is_touched = |(key, _): &&(RowKey, u64)| cache.slots.get(key).unwrap().touched;
@@ -456,7 +456,7 @@ mod tests {
     fn a_cache_whose_rows_have_ended_frees_its_clock() {
         let key = |number: usize| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-            RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place)
+            RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place)
         };
         let keys: Vec<_> = (0..20 * SWEPT_MIN).map(key).collect();
         let mut cache = Cache::default();

@@ -10,7 +10,7 @@ use super::cache::{Cached, CachedForms, VisibleObject};
 use super::scan::JOINED_BYTES_MAX;
 use crate::Store;
 use crate::effect::{StoreEffect, StoreEvent, push_load};
-use crate::joining::Logged;
+use crate::joining::WalPayload;
 use crate::key::RowKey;
 use crate::progress::RowsAt;
 use crate::rowset::{LoadedRow, RowRead, StoredRow};
@@ -45,7 +45,7 @@ impl Store {
             self.cache.insert(key.clone(), cached);
             if !lost.is_empty() {
                 let removal = Object::of_context(lost);
-                self.join(&key, &removal, Logged { bytes: removal.encode(), heals: false }, out);
+                self.join(&key, &removal, WalPayload { bytes: removal.encode(), heals: false }, out);
             }
             keys.push(key);
         }

@@ -92,7 +92,7 @@ const OBJECT_BYTES: usize = 4 << 20;
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;
     use crate::effect::ReadEffect;
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn no_more_rows_are_read_at_once_than_fit_into_memory() {
-        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
         let key = |number: u8| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![number].into() };
             RowKey::new(partition, &place)
@@ -110,7 +110,7 @@ mod tests {
             _ => Vec::new(),
         };
 
-        let mut loads = Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 });
+        let mut loads = Loads::new(StoreBudget { bytes: OBJECT_BYTES, wal_bytes: 1 });
         let mut out = Vec::new();
         (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));

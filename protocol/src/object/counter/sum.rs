@@ -45,7 +45,7 @@ impl Counter {
     }
 
     /// Returns the counter of a replica that has all additions of the actors that ended by `day`, once it has summed them.
-    pub(crate) fn forgotten(&self, day: Day) -> Self {
+    pub(crate) fn purged(&self, day: Day) -> Self {
         let mut sums = self.ended_by(day).runs();
         // Another replica may add the next day to a sum that ends on `day`.
         sums.retain(|sum| sum.cell.is_live() || sum.through == day);
@@ -103,9 +103,9 @@ impl Spans {
 
     /// Returns whether one of these cells shares a day with the cell of `actor`.
     pub(crate) fn overlap(&self, actor: Actor) -> bool {
-        let asked = Span::of(actor, Cell::default());
-        let next = self.0.get(self.0.partition_point(|span| span.through < asked.since));
-        next.is_some_and(|span| span.since <= asked.through)
+        let requested = Span::of(actor, Cell::default());
+        let next = self.0.get(self.0.partition_point(|span| span.through < requested.since));
+        next.is_some_and(|span| span.since <= requested.through)
     }
 
     /// Returns the cells whose last day is one of the days of `sum`.
@@ -220,8 +220,8 @@ mod tests {
     #[test]
     fn huge_totals_that_cancel_each_other_swallow_no_later_addition() {
         let counter = Counter::from_cells([cell(2, u64::MAX, u64::MAX, 0), cell(3, 100, 0, 0)].into_iter());
-        assert_eq!([2, 3].map(|day| counter.forgotten(Day(day)).value()), [100, 100]);
-        assert_eq!(counter.forgotten(Day(2)).forgotten(Day(3)), counter.forgotten(Day(3)));
+        assert_eq!([2, 3].map(|day| counter.purged(Day(day)).value()), [100, 100]);
+        assert_eq!(counter.purged(Day(2)).purged(Day(3)), counter.purged(Day(3)));
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
         for total in [0, u64::MAX] {
             let counter =
                 Counter::from_cells([cell(2, 5, 0, 0), cell(3, total, 0, u64::MAX), cell(4, 7, 0, 0)].into_iter());
-            assert_eq!([3, 4].map(|day| counter.forgotten(Day(day)).value()), [12, 12]);
+            assert_eq!([3, 4].map(|day| counter.purged(Day(day)).value()), [12, 12]);
         }
     }
 
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn a_late_reset_does_not_let_an_old_sum_reset_newer_additions() {
         let old = Counter::from_cells([cell(2, 50, 0, 50)].into_iter()).summed(Day(2));
-        let new = Counter::from_cells([cell(2, 0, 0, 50), cell(9, 7, 0, 0)].into_iter()).forgotten(Day(9));
+        let new = Counter::from_cells([cell(2, 0, 0, 50), cell(9, 7, 0, 0)].into_iter()).purged(Day(9));
         let reset_more = Counter::from_cells([cell(2, 50, 0, 50), cell(3, 6, 0, 6)].into_iter()).summed(Day(3));
         assert_eq!([old, reset_more].map(|old| new.merged_around_sums(&old).value()), [7, 7]);
     }
@@ -256,8 +256,8 @@ mod tests {
     fn a_reset_is_exact_if_its_replica_has_dropped_cells_that_another_one_has_summed() {
         for gap in [1, 2] {
             let (read, later) = (cell(2 + gap, 7, 0, 0), cell(3 + gap, 100, 0, 0));
-            let reset = Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).forgotten(Day(2)).floors();
-            let other = Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).forgotten(Day(9));
+            let reset = Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).purged(Day(2)).floors();
+            let other = Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).purged(Day(9));
             assert_eq!(other.merged_around_sums(&reset).value(), 100);
         }
     }
@@ -265,16 +265,16 @@ mod tests {
     #[test]
     fn a_repeated_write_does_not_replace_cells_by_the_reset_part_of_a_sum() {
         let cells = Counter::from_cells([cell(2, 5, 0, 5), cell(3, 7, 0, 0)].into_iter());
-        let repeated = cells.forgotten(Day(3)).retold(cell(9, 0, 0, 0).0);
+        let repeated = cells.purged(Day(3)).retold(cell(9, 0, 0, 0).0);
         assert_eq!(repeated.sums().0.len(), 0);
     }
 
     #[test]
     fn a_counter_that_is_used_now_and_then_does_not_grow() {
         let all = Counter::from_cells((1..=100).map(|week| cell(7 * week, 3, 0, 0)));
-        let (early, late) = (all.forgotten(Day(350)), all.forgotten(Day(700)));
+        let (early, late) = (all.purged(Day(350)), all.purged(Day(700)));
         assert_eq!((late.len(), late.value()), (SUMS_MAX, 300));
-        assert_eq!(early.forgotten(Day(700)), late);
+        assert_eq!(early.purged(Day(700)), late);
         assert_eq!([early.merged_around_sums(&late), late.merged_around_sums(&early)], [late.clone(), late]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use shoal_client::{Client, Error, Keyspace};
 use shoal_sim::cluster::dice::Dice;
-use shoal_sim::conditional::history::{Answer, Call, CallNumber, Calls, number_in};
+use shoal_sim::conditional::history::{Call, CallNumber, Calls, Response, number_in};
 
 use super::workers::Work;
 
@@ -50,22 +50,22 @@ impl SharedCalls {
         let key = keyspace.versioned(format!("key-{}", number.key))?;
         let key = call.fence.map_or_else(|| key.clone(), |fence| key.fenced(fence));
         let result = match call.change {
-            Some(change) => key.apply(change).await.map(|done| Answer::Decided(Ok(done))),
+            Some(change) => key.apply(change).await.map(|done| Response::Decided(Ok(done))),
             None => key.read().await.map(|current| {
-                Answer::Shown(
+                Response::Shown(
                     current.stored().map(number_in).zip(current.version()),
                     current.lease().map(|lease| lease.fence),
                 )
             }),
         };
 
-        let (answer, result) = match result {
-            Ok(answer) => (answer, Ok(())),
-            Err(Error::Unmet(unmet)) => (Answer::Decided(Err(unmet)), Ok(())),
+        let (response, result) = match result {
+            Ok(response) => (response, Ok(())),
+            Err(Error::Unmet(unmet)) => (Response::Decided(Err(unmet)), Ok(())),
             Err(error) if error.may_have_happened() => return Err(error),
-            Err(error) => (Answer::Refused, Err(error)),
+            Err(error) => (Response::Refused, Err(error)),
         };
-        self.calls.lock().unwrap().end(number, self.now(), answer);
+        self.calls.lock().unwrap().end(number, self.now(), response);
         result
     }
 

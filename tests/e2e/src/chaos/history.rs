@@ -132,15 +132,15 @@ impl History {
 
     /// Counts the writes by outcome, and the completed reads.
     #[must_use]
-    pub fn figures(&self) -> BTreeMap<String, usize> {
-        let mut figures = BTreeMap::new();
+    pub fn metrics(&self) -> BTreeMap<String, usize> {
+        let mut metrics = BTreeMap::new();
         for (place, told) in &self.places {
             for write in &told.writes {
-                *figures.entry(format!("{:?} writes {:?}", place.kind, write.fate).to_lowercase()).or_default() += 1;
+                *metrics.entry(format!("{:?} writes {:?}", place.kind, write.fate).to_lowercase()).or_default() += 1;
             }
-            *figures.entry(format!("{:?} reads", place.kind).to_lowercase()).or_default() += told.reads.len();
+            *metrics.entry(format!("{:?} reads", place.kind).to_lowercase()).or_default() += told.reads.len();
         }
-        figures
+        metrics
     }
 
     /// Compares every read with the writes to its place. If several reads show the same error, only the first one

@@ -47,7 +47,7 @@ impl Links {
     }
 
     /// Ends all cuts.
-    pub(super) fn mend(&self) {
+    pub(super) fn heal(&self) {
         self.wires.cut.lock().unwrap().clear();
     }
 }

@@ -75,7 +75,7 @@ impl Round {
     }
 
     pub(super) fn end(&self, servers: &mut Servers) {
-        servers.links.mend();
+        servers.links.heal();
         for &(node, fault) in &self.faults {
             match fault {
                 Fault::Killed | Fault::Stopped => servers.start_again(node),

@@ -9,11 +9,11 @@ async fn real_nodes_keep_their_promises_during_each_kind_of_fault() {
     println!("{report}");
     assert_eq!(report.findings, Vec::<String>::new());
     for ending in ["conditional writes made", "locks acquired", "linearizable reads"] {
-        assert!(report.figures.contains_key(ending), "no {ending}: {report}");
+        assert!(report.metrics.contains_key(ending), "no {ending}: {report}");
     }
     for what in ["register", "set", "collection", "counter"] {
-        for figure in ["writes acknowledged", "reads"] {
-            assert!(report.figures.contains_key(&format!("{what} {figure}")), "no {what} {figure}: {report}");
+        for metric in ["writes acknowledged", "reads"] {
+            assert!(report.metrics.contains_key(&format!("{what} {metric}")), "no {what} {metric}: {report}");
         }
     }
 }

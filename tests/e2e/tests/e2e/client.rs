@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use shoal_client::{
-    BatchAnswer, Class, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation,
-    QuorumMode, View, Watch, WatchEvent, WatchFrom,
+    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
+    ReplicationClass, View, Watch, WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
-    let class = Class { n: 3, r: 0, w: 0 };
+    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None }
 }
 
@@ -158,11 +158,11 @@ async fn a_batch_returns_one_result_per_operation() {
     batch.read(&name);
     let verdicts = batch.send().await.unwrap();
 
-    assert!(matches!(&verdicts[..2], [Ok(BatchAnswer::Written(_)), Ok(BatchAnswer::Written(_))]), "{verdicts:?}");
+    assert!(matches!(&verdicts[..2], [Ok(BatchResponse::Written(_)), Ok(BatchResponse::Written(_))]), "{verdicts:?}");
     assert_eq!(verdicts[2].as_ref().unwrap_err().code(), "wrong_type");
-    assert!(matches!(&verdicts[3], Ok(BatchAnswer::Written(_))));
+    assert!(matches!(&verdicts[3], Ok(BatchResponse::Written(_))));
     assert!(
-        matches!(&verdicts[4], Ok(BatchAnswer::Read(read)) if !read.is_absent()),
+        matches!(&verdicts[4], Ok(BatchResponse::Read(read)) if !read.is_absent()),
         "the batch reads before the deletion"
     );
     assert_eq!(hits.counter().read().await.unwrap(), 3);

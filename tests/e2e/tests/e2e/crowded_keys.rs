@@ -1,6 +1,6 @@
 //! The native client with crowded keys, against real nodes.
 
-use shoal_client::{BatchAnswer, Class, Conflict, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode};
+use shoal_client::{BatchResponse, Conflict, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode, ReplicationClass};
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
 
@@ -12,7 +12,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     limits.disk.reserve_bytes = 1 << 20;
     let cluster = Cluster::start_with(3, limits).await.unwrap();
     let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
-    let (class, layout, conflict) = (Class { n: 3, r: 0, w: 3 }, KeyspaceLayout::Key, Conflict::Siblings);
+    let (class, layout, conflict) = (ReplicationClass { n: 3, r: 0, w: 3 }, KeyspaceLayout::Key, Conflict::Siblings);
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
     first.create_keyspace("app", spec).await.unwrap();
     let early = first.keyspace("app").await.unwrap().key("likes").unwrap();
@@ -27,8 +27,8 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     for key in [&late, &app.key("other").unwrap(), &late] {
         batch.operate(key, Operation::CounterAdd { by: 1_000 });
     }
-    let answers = batch.send().await.unwrap().into_iter().map(Result::unwrap);
-    let said = answers.map(|answer| matches!(answer, BatchAnswer::Written(written) if written.at_least_once));
+    let responses = batch.send().await.unwrap().into_iter().map(Result::unwrap);
+    let said = responses.map(|response| matches!(response, BatchResponse::Written(written) if written.at_least_once));
     assert_eq!(said.collect::<Vec<_>>(), [true, false, true]);
     assert_eq!(early.counter().read().await.unwrap(), 2_111);
 
@@ -40,7 +40,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
 async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
     let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let (class, layout, conflict) = (Class { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
+    let (class, layout, conflict) = (ReplicationClass { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
     client.create_keyspace("app", spec).await.unwrap();
     let app = client.keyspace("app").await.unwrap();

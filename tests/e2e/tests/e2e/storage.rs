@@ -36,7 +36,7 @@ impl Running {
     }
 
     /// Submits the requested effects and handles one batch of responses.
-    fn turn(&mut self) {
+    fn step(&mut self) {
         self.out.drain(..).for_each(|effect| self.threads.add(effect));
         self.threads.submit(self.store.pressure());
         for done in self.done.blocking_recv().expect("the threads are running").1 {
@@ -46,7 +46,7 @@ impl Running {
 }
 
 #[test]
-fn a_directory_keeps_synced_data_and_admits_one_process() {
+fn a_directory_keeps_synced_data_and_accepts_one_process() {
     let directory = tempfile::tempdir().unwrap();
     let mut history = History::default();
     let mut running = Running::start(DirectoryDisk::open(directory.path()).unwrap()).unwrap();
@@ -57,7 +57,7 @@ fn a_directory_keeps_synced_data_and_admits_one_process() {
         history.note_applied(key, delta, lsn);
         if history.applied.len().is_multiple_of(10) {
             while running.store.synced() < lsn {
-                running.turn();
+                running.step();
             }
         }
     }
@@ -72,7 +72,7 @@ fn a_directory_keeps_synced_data_and_admits_one_process() {
                     assert_eq!(*visible.object(), object);
                     break;
                 }
-                Visible::Loading => running.turn(),
+                Visible::Loading => running.step(),
                 other @ (Visible::Damaged | Visible::Failed) => panic!("{key:?}: {other:?}"),
             }
         }
@@ -95,14 +95,14 @@ fn a_failed_store_reopens_and_continues() {
             let lsn = running.store.apply(&key, &delta, delta.encode(), &mut running.out);
             history.note_applied(key, delta, lsn);
             history.note_synced(running.store.synced());
-            running.turn();
+            running.step();
         }
         // The records in the WAL are synced again once the first lease after the reopening is durable.
         while !(running.store.is_serving() && running.has_seen(|event| matches!(event, StoreEvent::Leased))) {
             if running.has_seen(|event| matches!(event, StoreEvent::Failed(_))) {
                 running.events.clear();
             }
-            running.turn();
+            running.step();
         }
 
         let synced = running.store.synced();
@@ -118,21 +118,21 @@ fn a_failed_store_reopens_and_continues() {
 }
 
 #[test]
-fn a_log_in_a_real_directory_can_be_reopened() {
+fn a_wal_in_a_real_directory_can_be_reopened() {
     let directory = tempfile::tempdir().unwrap();
     let disk = DirectoryDisk::open(directory.path()).unwrap();
-    let (mut log, _) = open_whole(&disk, 0, "new");
+    let (mut wal, _) = open_whole(&disk, 0, "new");
     let written: Vec<_> = (1..=40).map(|lsn| record(lsn, 7_000)).collect();
     for few in written.chunks(3) {
-        log.append(&disk, few).unwrap();
+        wal.append(&disk, few).unwrap();
     }
-    log.seal(&disk).unwrap();
-    log.release(&disk, Lsn(20)).unwrap();
+    wal.seal(&disk).unwrap();
+    wal.release(&disk, Lsn(20)).unwrap();
     let names = files(&disk).unwrap();
     assert!(names.iter().all(|name| disk.exists(name).unwrap()) && disk.free_bytes().unwrap() > 0);
-    drop(log);
-    let (mut log, visited) = open_whole(&disk, 20, "again");
+    drop(wal);
+    let (mut wal, visited) = open_whole(&disk, 20, "again");
     assert_eq!(visited, written[20..]);
-    log.append(&disk, &[record(50, 10)]).unwrap();
+    wal.append(&disk, &[record(50, 10)]).unwrap();
     assert_eq!(open_whole(&disk, 40, "again").1, [record(50, 10)]);
 }

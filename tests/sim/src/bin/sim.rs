@@ -91,14 +91,14 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
             let next = &next;
             let sender = sender.clone();
             scope.spawn(move || {
-                let turns = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|turn| *turn < count);
+                let indices = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < count);
                 // Sending fails when the output was closed. Then the thread ends.
-                std::iter::from_fn(turns).try_for_each(|turn| sender.send(run(seed + turn, options)).ok())
+                std::iter::from_fn(indices).try_for_each(|index| sender.send(run(seed + index, options)).ok())
             });
         }
         drop(sender);
         for report in reports {
-            for (what, times) in &report.figures {
+            for (what, times) in &report.metrics {
                 *sum.entry(what).or_default() += times;
             }
             if !report.findings.is_empty() {
@@ -113,7 +113,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     })?;
 
     if count > 1 {
-        print_figures(&sum, out)?;
+        print_metrics(&sum, out)?;
     }
     if broken.is_empty() {
         writeln!(out, "no rule was broken in {count} histories")?;
@@ -129,7 +129,7 @@ fn print(report: &Report, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "{line}")?;
     }
     write!(out, "{}", report.scenario)?;
-    print_figures(&report.figures, out)?;
+    print_metrics(&report.metrics, out)?;
     writeln!(out, "  {} events in {:?}, trace {:016x}", report.events, report.lasted, report.hash)?;
     for finding in &report.findings {
         writeln!(out, "BROKEN {finding}")?;
@@ -137,8 +137,8 @@ fn print(report: &Report, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-fn print_figures(figures: &BTreeMap<&str, u64>, out: &mut impl Write) -> io::Result<()> {
-    for (what, times) in figures {
+fn print_metrics(metrics: &BTreeMap<&str, u64>, out: &mut impl Write) -> io::Result<()> {
+    for (what, times) in metrics {
         writeln!(out, "  {times:>7} {what}")?;
     }
     Ok(())

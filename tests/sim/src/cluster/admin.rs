@@ -21,7 +21,7 @@ use shoal_protocol::object::{Object, Operation, Value};
 
 use super::Sim;
 use super::scenario::COLLECTION;
-use super::world::{ClientAsk, Outcome};
+use super::world::{ClientMessage, Outcome};
 
 /// The administrator's session, responses and knowledge.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl Admin {
         Self { index, grant: None, next: 0, inbox, leaving, dropped, expiring }
     }
 
-    pub(super) fn answered(&mut self, attempt: u64, outcome: Outcome) {
+    pub(super) fn on_response(&mut self, attempt: u64, outcome: Outcome) {
         self.inbox.insert(attempt, outcome);
     }
 
@@ -77,7 +77,7 @@ impl Sim {
     pub(super) fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
         let node = self.world.dice.index(self.world.nodes());
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
-        match self.ask(node, create, Duration::from_secs(3)) {
+        match self.request(node, create, Duration::from_secs(3)) {
             Some(Ok(ClientResponse::Keyspace(info))) => {
                 self.use_elsewhere(&info);
                 Some(info)
@@ -87,7 +87,7 @@ impl Sim {
                 None
             }
             Some(Err(RequestError::KeyspaceExists { .. } | RequestError::Unknown { .. })) | None => {
-                match self.ask(
+                match self.request(
                     node,
                     ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }),
                     Duration::from_secs(1),
@@ -114,9 +114,9 @@ impl Sim {
         let place = Place { keyspace: info.id, collection, key: Bytes::from_static(b"nothing") };
         let by_id = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
         for request in [by_name, by_id] {
-            let answer = self.ask(node, request, Duration::from_secs(1));
+            let response = self.request(node, request, Duration::from_secs(1));
             if let Some(Err(error @ (RequestError::UnknownKeyspace { .. } | RequestError::KeyspaceGone { .. }))) =
-                answer
+                response
             {
                 self.world.find("keyspaces", format!("`{}` was made and node {node} says: {error}", info.name));
             }
@@ -124,7 +124,7 @@ impl Sim {
     }
 
     /// Sends a request to one node once. `None`: no response.
-    pub(super) fn ask(
+    pub(super) fn request(
         &mut self,
         node: usize,
         request: ClientRequest,
@@ -135,8 +135,8 @@ impl Sim {
             Err(error) => return Some(Err(error)),
         };
         let deadline_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        match self.attempt(node, ClientAsk::Call(grant, Box::new(ClientCall { deadline_ms, request })), wait)? {
-            Outcome::Answer(answer) => Some(answer),
+        match self.attempt(node, ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request })), wait)? {
+            Outcome::Response(response) => Some(response),
             Outcome::Welcome(_) | Outcome::NotSent | Outcome::Lost => None,
         }
     }
@@ -151,36 +151,36 @@ impl Sim {
         if let Some(grant) = self.admin.grant {
             return Some(Ok(grant));
         }
-        match self.attempt(node, ClientAsk::Hello, wait)? {
+        match self.attempt(node, ClientMessage::Hello, wait)? {
             Outcome::Welcome(welcome) => Some(Ok(*self.admin.grant.insert(welcome.session))),
-            Outcome::Answer(Err(error)) => Some(Err(error)),
-            Outcome::Answer(Ok(_)) | Outcome::NotSent | Outcome::Lost => None,
+            Outcome::Response(Err(error)) => Some(Err(error)),
+            Outcome::Response(Ok(_)) | Outcome::NotSent | Outcome::Lost => None,
         }
     }
 
-    pub(super) fn attempt(&mut self, node: usize, ask: ClientAsk, wait: Duration) -> Option<Outcome> {
-        let attempt = self.send(node, ask);
+    pub(super) fn attempt(&mut self, node: usize, message: ClientMessage, wait: Duration) -> Option<Outcome> {
+        let attempt = self.send(node, message);
         let until = self.world.now + wait + Duration::from_millis(100);
         self.run_until(until, |sim| sim.admin.inbox.contains_key(&attempt));
         self.admin.inbox.remove(&attempt)
     }
 
-    pub(super) fn send(&mut self, node: usize, ask: ClientAsk) -> u64 {
+    pub(super) fn send(&mut self, node: usize, message: ClientMessage) -> u64 {
         self.admin.next += 1;
         let attempt = (self.admin.index as u64) << 32 | self.admin.next;
-        self.world.ask(self.admin.index, node, attempt, ask);
+        self.world.send_request(self.admin.index, node, attempt, message);
         attempt
     }
 
-    /// Tells the node `asked` that another one should give up its data and leave. Returns whether that was
+    /// Tells the node `via` that another one should give up its data and leave. Returns whether that was
     /// acknowledged.
-    pub(super) fn let_leave(&mut self, asked: usize, node: usize) -> bool {
+    pub(super) fn let_leave(&mut self, via: usize, node: usize) -> bool {
         let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
         let change = LayoutChange::Set { node: self.world.id(node), role, staged: false };
 
         // Clients need three replicas, so at least three nodes must stay.
         let Some(Ok(ClientResponse::Layouts(now))) =
-            self.ask(asked, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(2))
+            self.request(via, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(2))
         else {
             return false;
         };
@@ -193,7 +193,7 @@ impl Sim {
         }
 
         self.admin.leaving.insert(node);
-        match self.ask(asked, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(2)) {
+        match self.request(via, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(2)) {
             Some(Ok(ClientResponse::Layouts(_))) => {
                 self.world.count("leaves");
                 true
@@ -227,12 +227,12 @@ impl Sim {
         };
 
         let nodes = self.world.nodes();
-        let attempts = [0, 1].map(|node| self.send(node % nodes, ClientAsk::Call(grant, Box::new(call(&name)))));
+        let attempts = [0, 1].map(|node| self.send(node % nodes, ClientMessage::Call(grant, Box::new(call(&name)))));
         self.run_for(Duration::from_millis(3_200));
 
         let mut made = Vec::new();
         for attempt in attempts {
-            if let Some(Outcome::Answer(Ok(ClientResponse::Keyspace(info)))) = self.admin.inbox.remove(&attempt) {
+            if let Some(Outcome::Response(Ok(ClientResponse::Keyspace(info)))) = self.admin.inbox.remove(&attempt) {
                 made.push(info.id);
             }
         }
@@ -255,13 +255,13 @@ impl Sim {
         for _ in 0..3 {
             let other = self.world.dice.index(self.world.nodes());
             let done =
-                self.ask(other, ClientRequest::Data(DataRequest::Operate(operate.clone())), Duration::from_secs(1));
+                self.request(other, ClientRequest::Data(DataRequest::Operate(operate.clone())), Duration::from_secs(1));
             if let Some(Err(error @ RequestError::KeyspaceGone { .. })) = done {
                 self.world.find("honest responses", format!("node {other} of a keyspace just made: {error}"));
             }
         }
 
-        let dropped = self.ask(
+        let dropped = self.request(
             node,
             ClientRequest::Keyspace(KeyspaceRequest::Drop { name: name.clone() }),
             Duration::from_secs(2),
@@ -273,7 +273,7 @@ impl Sim {
         let Some(second) = self.make(&name, spec).filter(|second| second.id != first.id) else { return };
         let get = Get { place: place(second.id), r: None, min_ctx: None };
         if let Some(Ok(ClientResponse::Got(got))) =
-            self.ask(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1))
+            self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1))
         {
             let object = Object::decode(&got.object).expect("nodes send canonical objects");
             if object != Object::default() {
@@ -286,7 +286,7 @@ impl Sim {
     pub(super) fn check_keyspaces(&mut self) {
         let mut lists = Vec::new();
         for node in 0..self.world.nodes() {
-            match self.ask(node, ClientRequest::Keyspace(KeyspaceRequest::List), Duration::from_secs(2)) {
+            match self.request(node, ClientRequest::Keyspace(KeyspaceRequest::List), Duration::from_secs(2)) {
                 Some(Ok(ClientResponse::Keyspaces(list))) => lists.push(list),
                 other => self.world.find("progress", format!("node {node} does not list keyspaces: {other:?}")),
             }

@@ -23,7 +23,7 @@ use self::page::Floors;
 use self::verdict::judge;
 use super::history::{Fate, History, Write};
 use super::mutant::Mutant;
-use super::world::{ClientAsk, Outcome, Wake, World, client_clock};
+use super::world::{ClientMessage, Outcome, Wake, World, client_clock};
 
 /// One client.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ struct Running {
     session: Actor,
     attempts: Attempts,
     deadline: shoal_protocol::time::Instant,
-    turn: usize,
+    rotation: usize,
     /// Attempts without a response, and whether each was sent.
     open: BTreeMap<u64, bool>,
 }
@@ -148,7 +148,7 @@ impl Client {
         let after = if self.current.is_none() {
             let node = world.dice.index(world.nodes());
             let attempt = self.fresh();
-            world.ask(self.index, node, attempt, ClientAsk::Hello);
+            world.send_request(self.index, node, attempt, ClientMessage::Hello);
             world.dice.millis((50, 400))
         } else {
             if self.running.len() < RUNNING_MAX {
@@ -167,23 +167,23 @@ impl Client {
     }
 
     /// Handles the end of an attempt.
-    pub(super) fn answered(&mut self, world: &mut World, history: &mut History, attempt: u64, outcome: Outcome) {
+    pub(super) fn on_response(&mut self, world: &mut World, history: &mut History, attempt: u64, outcome: Outcome) {
         let end = match outcome {
             Outcome::Welcome(welcome) => {
                 self.sessions.insert(welcome.session.actor, Session::new(welcome.session));
                 self.current = Some(welcome.session.actor);
                 return;
             }
-            Outcome::Answer(Ok(response)) => {
+            Outcome::Response(Ok(response)) => {
                 if let Some(running) = self.attempts.remove(&attempt).and_then(|op| self.running.remove(&op)) {
                     self.complete(world, history, running.task, response);
                 }
                 return;
             }
-            Outcome::Answer(Err(error)) => {
+            Outcome::Response(Err(error)) => {
                 world.count(error.code());
                 judge(world, &error);
-                End::Answered(error)
+                End::Responded(error)
             }
             Outcome::NotSent => End::NotSent,
             Outcome::Lost => End::Lost,
@@ -205,8 +205,8 @@ impl Client {
 
             match running.attempts.step(world.now, &mut self.budget) {
                 Step::Start => {
-                    running.turn += 1;
-                    let node = running.turn % world.nodes();
+                    running.rotation += 1;
+                    let node = running.rotation % world.nodes();
                     let left = running.deadline.since(world.now);
                     let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
                     let call = ClientCall { deadline_ms, request: running.request.clone() };
@@ -216,7 +216,8 @@ impl Client {
                     self.attempts.insert(attempt, op);
                     let text = || format!("{attempt} to {node}: {:?}", running.request);
                     world.trace_event(CLIENTS + self.index, "sends", &attempt.to_le_bytes(), text);
-                    let left = world.ask(self.index, node, attempt, ClientAsk::Call(grant, Box::new(call)));
+                    let left =
+                        world.send_request(self.index, node, attempt, ClientMessage::Call(grant, Box::new(call)));
                     running.open.insert(attempt, left);
                 }
                 Step::Wait(until) => {
@@ -327,9 +328,9 @@ impl Client {
         };
         let nodes = u32::try_from(world.nodes()).unwrap_or(1);
         let attempts = Attempts::new(repeat, world.now, deadline, nodes);
-        let turn = world.dice.index(world.nodes());
+        let rotation = world.dice.index(world.nodes());
         let running =
-            Running { request: request(&task), task, session, attempts, deadline, turn, open: BTreeMap::new() };
+            Running { request: request(&task), task, session, attempts, deadline, rotation, open: BTreeMap::new() };
         (self.fresh(), running)
     }
 

@@ -13,9 +13,9 @@ use shoal_protocol::time::Instant;
 use super::Sim;
 use super::scenario::Scenario;
 use super::stage::CONSISTENT;
-use super::world::{ClientAsk, Outcome, client_clock};
+use super::world::{ClientMessage, Outcome, client_clock};
 use crate::conditional::callers::Callers;
-use crate::conditional::history::Answer;
+use crate::conditional::history::Response;
 
 impl Scenario {
     /// Replaces the keyspaces by one that is consistent.
@@ -67,31 +67,31 @@ impl Sim {
                     request: ClientRequest::Data(DataRequest::Propose(proposal)),
                 };
                 let node = self.world.dice.index(self.world.nodes());
-                sent.push((attempt, self.send(node, ClientAsk::Call(grant, Box::new(call)))));
+                sent.push((attempt, self.send(node, ClientMessage::Call(grant, Box::new(call)))));
             }
 
-            let has_answer = |sim: &Self| sent.iter().any(|(_, id)| sim.admin.inbox.contains_key(id));
-            self.run_until(wake.max(self.world.now + Duration::from_micros(1)), has_answer);
+            let has_response = |sim: &Self| sent.iter().any(|(_, id)| sim.admin.inbox.contains_key(id));
+            self.run_until(wake.max(self.world.now + Duration::from_micros(1)), has_response);
             sent.retain(|(attempt, id)| {
                 let Some(outcome) = self.admin.inbox.remove(id) else { return true };
-                callers.answered(&mut self.world.dice, self.world.now, *attempt, answer(outcome));
+                callers.on_response(&mut self.world.dice, self.world.now, *attempt, to_response(outcome));
                 false
             });
         }
     }
 }
 
-fn answer(outcome: Outcome) -> Result<Answer, RequestError> {
+fn to_response(outcome: Outcome) -> Result<Response, RequestError> {
     match outcome {
-        Outcome::Answer(Ok(ClientResponse::Decided(outcome))) => Ok(Answer::Decided(outcome)),
-        Outcome::Answer(Ok(ClientResponse::Got(got))) => {
+        Outcome::Response(Ok(ClientResponse::Decided(outcome))) => Ok(Response::Decided(outcome)),
+        Outcome::Response(Ok(ClientResponse::Got(got))) => {
             let state = Object::decode(&got.object).ok().as_ref().and_then(Versioned::of);
-            Ok(Answer::of(&state.expect("nodes send canonical objects")))
+            Ok(Response::of(&state.expect("nodes send canonical objects")))
         }
-        Outcome::Answer(Err(error)) => Err(error),
+        Outcome::Response(Err(error)) => Err(error),
         Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1 }),
         Outcome::Lost => Err(RequestError::Unknown { acked: 0, needed: 1 }),
-        Outcome::Answer(Ok(_)) | Outcome::Welcome(_) => panic!("{outcome:?} to a proposal"),
+        Outcome::Response(Ok(_)) | Outcome::Welcome(_) => panic!("{outcome:?} to a proposal"),
     }
 }
 

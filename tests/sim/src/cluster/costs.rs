@@ -14,7 +14,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
     QuorumMode,
 };
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
 use super::Sim;
@@ -75,8 +75,8 @@ impl Bench {
             name: KeyspaceName::new("cache").expect("a name"),
             spec: SPEC,
         });
-        let answer = sim.insist(0, &create);
-        let Some(Ok(ClientResponse::Keyspace(keyspace))) = answer else { panic!("no keyspace: {answer:?}") };
+        let response = sim.insist(0, &create);
+        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
         sim.run_for(Duration::from_secs(5));
         let grant = sim.grant(0, MOMENT).expect("a response").expect("a session");
         Self { sim, keyspace, session: Session::new(grant) }
@@ -93,17 +93,17 @@ impl Bench {
         let operation = &operation;
         let intent = Intent { place: &place, spec, operation, observed: &observed, w: None, quorum: None };
         let bound = self.session.bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
-        self.ask(ClientRequest::Data(DataRequest::Write(bound.request())));
+        self.request(ClientRequest::Data(DataRequest::Write(bound.request())));
         self.session.verdict(bound.dot, Verdict::Applied);
     }
 
     fn read(&mut self, kind: &str, n: u64) {
-        self.ask(ClientRequest::Data(DataRequest::Get(Get { place: self.place(kind, n), r: None, min_ctx: None })));
+        self.request(ClientRequest::Data(DataRequest::Get(Get { place: self.place(kind, n), r: None, min_ctx: None })));
     }
 
-    fn ask(&mut self, request: ClientRequest) {
-        let answer = self.sim.ask(0, request, Duration::from_secs(1));
-        assert!(matches!(answer, Some(Ok(_))), "not done: {answer:?}");
+    fn request(&mut self, request: ClientRequest) {
+        let response = self.sim.request(0, request, Duration::from_secs(1));
+        assert!(matches!(response, Some(Ok(_))), "not done: {response:?}");
         // Wait until all consequences of the request have happened.
         self.sim.run_for(MOMENT);
     }
@@ -119,7 +119,7 @@ impl Bench {
 
 const HEAD: [&str; 5] = ["messages", "message bytes", "syncs", "disk bytes", "allocations"];
 const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Lww,
     quorum: QuorumMode::Strict,

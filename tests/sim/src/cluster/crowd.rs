@@ -13,7 +13,7 @@ use shoal_protocol::client::{
     QuorumMode,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
@@ -52,8 +52,8 @@ impl Crowd {
         assert!(sim.run_until(sim.world.now + PATIENCE, is_ready), "the cluster does not come to rest");
 
         let name = KeyspaceName::new("pages").expect("a name");
-        let answer = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC }));
-        let Some(Ok(ClientResponse::Keyspace(keyspace))) = answer else { panic!("no keyspace: {answer:?}") };
+        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC }));
+        let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
         sim.run_for(Duration::from_secs(5));
         let place = Place { keyspace: keyspace.id, collection: "".into(), key: "likes".into() };
         Self { sim, place, visitors_count: 0, exact_count: 0 }
@@ -74,13 +74,13 @@ impl Crowd {
         let place = self.place.clone();
         let intent = Intent { place: &place, spec: &SPEC, operation, observed: &observed, w: None, quorum: None };
         let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
-        match self.ask(DataRequest::Write(bound.request_with_fallback())) {
+        match self.request(DataRequest::Write(bound.request_with_fallback())) {
             Ok(_) => self.exact_count += 1,
             Err(error) => {
                 assert_eq!(error, RequestError::Crowded);
                 let context = observed.contexts.pop();
                 let operate = Operate { place, operation: operation.clone(), context, w: None, quorum: None };
-                self.ask(DataRequest::Operate(operate)).expect("a crowded key takes writes without a session");
+                self.request(DataRequest::Operate(operate)).expect("a crowded key takes writes without a session");
             }
         }
     }
@@ -97,20 +97,20 @@ impl Crowd {
     }
 
     fn read(&mut self) -> Got {
-        let answer = self.ask(DataRequest::Get(Get { place: self.place.clone(), r: None, min_ctx: None }));
-        let Ok(ClientResponse::Got(got)) = answer else { panic!("{answer:?} to a read") };
+        let response = self.request(DataRequest::Get(Get { place: self.place.clone(), r: None, min_ctx: None }));
+        let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?} to a read") };
         got
     }
 
-    fn ask(&mut self, request: DataRequest) -> Result<ClientResponse, RequestError> {
+    fn request(&mut self, request: DataRequest) -> Result<ClientResponse, RequestError> {
         let node = self.visitors_count % NODES_COUNT;
-        self.sim.ask(node, ClientRequest::Data(request), Duration::from_secs(1)).expect("a response")
+        self.sim.request(node, ClientRequest::Data(request), Duration::from_secs(1)).expect("a response")
     }
 }
 
 const NODES_COUNT: usize = 5;
 const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

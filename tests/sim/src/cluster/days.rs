@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use shoal_client::session::{BoundOperation, Observed};
-use shoal_core::gc::ForgettingConfig;
+use shoal_core::gc::GcConfig;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate, SessionGrant,
@@ -22,13 +22,13 @@ use super::Sim;
 use super::dice::Dice;
 use super::faults::Act;
 use super::scenario::{COLLECTION, Scenario};
-use super::world::{ClientAsk, Outcome as Ending, client_clock};
+use super::world::{ClientMessage, Outcome as Ending, client_clock};
 use crate::days::{Cluster, Key, Kind, Outcome, Users};
 
 impl Scenario {
     /// Makes days short, spreads the faults of the mix over them, and lets nodes stay away.
     pub fn shorten_days(&mut self, dice: &mut Dice) {
-        self.forgetting = ForgettingConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]), away_days: dice.pick(&[1, 2]) };
+        self.tombstone_gc = GcConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]), away_days: dice.pick(&[1, 2]) };
         self.limits = Limits::default();
         self.rots = false;
         self.keyspaces.truncate(2);
@@ -36,8 +36,8 @@ impl Scenario {
         self.faults.pause_ms = dice.pick(&[(200, 2_000), (2_000, 10_000), (5_000, 20_000)]);
 
         // A second process would take the place of an original that is away.
-        let day_ms = self.forgetting.day_ms as u64;
-        for _ in 0..if self.doubles.is_empty() { dice.between(1, 3) } else { 0 } {
+        let day_ms = self.tombstone_gc.day_ms as u64;
+        for _ in 0..if self.duplicates.is_empty() { dice.between(1, 3) } else { 0 } {
             let node = dice.index(self.nodes);
             let from = dice.millis((2 * day_ms, (WORK_DAYS - 6) * day_ms));
             let until = from + dice.millis((2 * day_ms, 14 * day_ms));
@@ -62,7 +62,7 @@ impl Sim {
     /// Lets users work for some weeks, and checks the result.
     pub(super) fn live_days(&mut self) {
         let mut users = Users::new(self.draw_keys());
-        let day = Duration::from_millis(self.scenario.forgetting.day_ms as u64);
+        let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
         let until = self.world.now + day * WORK_DAYS as u32;
         let mut leavers = self.scenario.leavers.clone();
         while self.world.now < until {
@@ -90,10 +90,10 @@ impl Sim {
     pub(super) fn await_horizon(&mut self, days: u16) -> bool {
         let reports = |sim: &Self| {
             let members = (0..sim.world.nodes()).filter(|node| !sim.scenario.leavers.contains(node));
-            members.filter_map(|node| sim.world.status(node)).map(|status| status.forgetting).collect::<Vec<_>>()
+            members.filter_map(|node| sim.world.status(node)).map(|status| status.tombstone_gc).collect::<Vec<_>>()
         };
         let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
-        let day = Duration::from_millis(self.scenario.forgetting.day_ms as u64);
+        let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
         let doubted = if goal.is_none() { FIRST_DAY_MAX } else { Duration::ZERO };
         let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX + doubted;
         while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
@@ -134,10 +134,10 @@ impl Sim {
     fn unsettled(&mut self, keys: &[Key]) -> Option<String> {
         let nodes = 0..self.world.nodes();
         let probes = |key: &Key| nodes.clone().map(|node| self.world.probe(node, &key.place)).collect::<Vec<_>>();
-        let asked: Vec<_> = keys.iter().map(probes).collect();
+        let requests: Vec<_> = keys.iter().map(probes).collect();
         self.run_for(Duration::from_secs(1));
-        keys.iter().zip(asked).find_map(|(key, asked)| {
-            let rows = asked.into_iter().filter_map(|probe| match self.world.probed(probe)? {
+        keys.iter().zip(requests).find_map(|(key, requests)| {
+            let rows = requests.into_iter().filter_map(|probe| match self.world.probed(probe)? {
                 PeerResponse::State { object, .. } => Object::decode(&object).ok(),
                 _ => None,
             });
@@ -166,14 +166,14 @@ impl Sim {
     fn send_as(&mut self, grant: SessionGrant, request: DataRequest) -> Option<Result<ClientResponse, RequestError>> {
         let node = self.running_node()?;
         let call = ClientCall { deadline_ms: WAIT.as_millis() as u32, request: ClientRequest::Data(request) };
-        let Ending::Answer(answer) = self.attempt(node, ClientAsk::Call(grant, Box::new(call)), WAIT)? else {
+        let Ending::Response(response) = self.attempt(node, ClientMessage::Call(grant, Box::new(call)), WAIT)? else {
             return None;
         };
-        if answer == Err(RequestError::SessionExpired) {
+        if response == Err(RequestError::SessionExpired) {
             self.world.count("sessions expired");
             self.admin.forget_session();
         }
-        Some(answer)
+        Some(response)
     }
 
     /// Sends a request in the administrator's session.
@@ -188,8 +188,8 @@ impl Sim {
         (!running.is_empty()).then(|| self.world.dice.pick(&running))
     }
 
-    fn outcome(&mut self, answer: Option<Result<ClientResponse, RequestError>>) -> Outcome {
-        let (name, outcome) = match answer {
+    fn outcome(&mut self, response: Option<Result<ClientResponse, RequestError>>) -> Outcome {
+        let (name, outcome) = match response {
             Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => ("acks", Outcome::Acked),
             Some(Ok(_)) => ("acks of fallbacks", Outcome::Hinted),
             Some(Err(RequestError::SessionExpired)) => ("writes refused", Outcome::Expired),
@@ -225,15 +225,15 @@ impl Cluster for Sim {
     }
 
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome {
-        let answer = self.send_as(bound.grant, DataRequest::Write(bound.request()));
-        self.outcome(answer)
+        let response = self.send_as(bound.grant, DataRequest::Write(bound.request()));
+        self.outcome(response)
     }
 
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
         let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
-        let answer = self.send_any(DataRequest::Operate(operate));
-        self.outcome(answer)
+        let response = self.send_any(DataRequest::Operate(operate));
+        self.outcome(response)
     }
 }
 

@@ -13,7 +13,7 @@
 //! files of a disk.
 
 mod file;
-mod log_file;
+mod wal_file;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,10 +23,10 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_storage::CellId;
 use shoal_storage::engine::cells::directory_name;
-use shoal_storage::engine::{Disk, LogMode};
+use shoal_storage::engine::{Disk, WalMode};
 
 pub use self::file::SimFile;
-pub use self::log_file::SimLogFile;
+pub use self::wal_file::SimWalFile;
 
 /// A directory on the disk of a simulated machine. Clones share their content.
 #[derive(Clone, Debug, Default)]
@@ -336,7 +336,7 @@ impl Change {
 
 impl Disk for SimDisk {
     type File = SimFile;
-    type LogFile = SimLogFile;
+    type WalFile = SimWalFile;
 
     fn len(&self, name: &str) -> io::Result<u64> {
         let mut state = self.state();
@@ -357,12 +357,12 @@ impl Disk for SimDisk {
         Ok(names.filter(|name| !name.contains('/')).map(str::to_owned).collect())
     }
 
-    fn open_log(&self, name: &str) -> io::Result<SimLogFile> {
-        Ok(SimLogFile(self.open(name)?))
+    fn open_wal(&self, name: &str) -> io::Result<SimWalFile> {
+        Ok(SimWalFile(self.open(name)?))
     }
 
-    fn log_mode(&self) -> LogMode {
-        LogMode::Synced
+    fn wal_mode(&self) -> WalMode {
+        WalMode::Synced
     }
 
     fn cell(&self, cell: CellId) -> io::Result<Self> {

@@ -20,7 +20,7 @@ use super::client::Client;
 use super::faults::Act;
 use super::history::BegunRead;
 use super::mutant::Mutant;
-use super::world::EXCHANGE_PERIOD;
+use super::world::ANTI_ENTROPY_PERIOD;
 use super::{Sim, oracle};
 
 impl Sim {
@@ -28,7 +28,7 @@ impl Sim {
     pub(super) fn end(&mut self) {
         self.clients.iter_mut().for_each(Client::stop);
         let all = (0..self.world.nodes()).filter_map(|node| self.world.status(node));
-        if all.map(|status| figure(&status, "hints_refused")).sum::<u64>() > 0 {
+        if all.map(|status| metric(&status, "hints_refused")).sum::<u64>() > 0 {
             self.world.count("hints refused");
         }
 
@@ -53,7 +53,7 @@ impl Sim {
         if !self.await_handoff() {
             return;
         }
-        self.become_equal_unasked();
+        self.converge_without_reads();
 
         let Some(objects) = self.read_everything() else { return };
         self.run_for(Duration::from_secs(3));
@@ -80,14 +80,14 @@ impl Sim {
     }
 
     /// Checks that all replicas become equal although no client reads.
-    fn become_equal_unasked(&mut self) {
+    fn converge_without_reads(&mut self) {
         // In these mutants there is no anti-entropy, so only reads repair them.
         if matches!(self.world.mutant, Some(Mutant::NoRepair | Mutant::LimitInMerge)) {
             return;
         }
-        let until = self.world.now + 2 * EXCHANGE_PERIOD;
+        let until = self.world.now + 2 * ANTI_ENTROPY_PERIOD;
         while self.world.now < until {
-            if self.probe_replicas().iter().all(|answers| Self::is_one(answers)) && self.is_refilled() {
+            if self.probe_replicas().iter().all(|responses| Self::is_one(responses)) && self.is_refilled() {
                 self.world.count("equal without reads");
                 return;
             }
@@ -104,13 +104,13 @@ impl Sim {
     fn is_refilled(&self) -> bool {
         let status = self.scenario.loser.and_then(|node| self.world.status(node));
         status.is_none_or(|status| {
-            figure(&status, "repair_partitions_never_clean") == 0 && !status.members[0].catching_up
+            metric(&status, "repair_partitions_never_clean") == 0 && !status.members[0].catching_up
         })
     }
 
     /// Returns whether all replicas that hold an object hold the same one.
-    fn is_one(answers: &[Option<PeerResponse>]) -> bool {
-        let mut states = answers.iter().flatten().filter(|answer| matches!(answer, PeerResponse::State { .. }));
+    fn is_one(responses: &[Option<PeerResponse>]) -> bool {
+        let mut states = responses.iter().flatten().filter(|response| matches!(response, PeerResponse::State { .. }));
         let first = states.next();
         states.all(|state| Some(state) == first)
     }
@@ -132,8 +132,8 @@ impl Sim {
     }
 
     pub(super) fn let_any_leave(&mut self, node: usize) -> bool {
-        let asked = self.world.dice.index(self.world.nodes());
-        self.let_leave(asked, node)
+        let via = self.world.dice.index(self.world.nodes());
+        self.let_leave(via, node)
     }
 
     /// Adds every node's state to the findings.
@@ -153,7 +153,7 @@ impl Sim {
                 && status.members.iter().all(MemberStatus::is_reachable)
                 && status.members.iter().all(|member| !member.catching_up)
                 && status.members.iter().all(|member| member.in_layout != leavers.contains(&member.endpoint.node))
-                && status.figures.iter().any(|figure| *figure == ("layouts".to_owned(), 1))
+                && status.metrics.iter().any(|metric| *metric == ("layouts".to_owned(), 1))
         };
         let all_serve = |sim: &Self| {
             let nodes = sim.world.nodes();
@@ -210,7 +210,7 @@ impl Sim {
         let mut last: Option<Result<ClientResponse, RequestError>> = None;
         for _ in 0..5 {
             let node = self.world.dice.index(self.world.nodes());
-            last = self.ask(node, ClientRequest::Data(DataRequest::Get(get.clone())), Duration::from_secs(3));
+            last = self.request(node, ClientRequest::Data(DataRequest::Get(get.clone())), Duration::from_secs(3));
             if let Some(Ok(ClientResponse::Got(got))) = last {
                 return Some((get, got));
             }
@@ -222,27 +222,27 @@ impl Sim {
     /// Returns the object of every key; `None` if its replicas differ, which is also reported.
     pub(super) fn compare_replicas(&mut self) -> Vec<Option<Object>> {
         let probed = self.probe_replicas();
-        probed.iter().enumerate().map(|(key, answers)| self.compare(key, answers)).collect()
+        probed.iter().enumerate().map(|(key, responses)| self.compare(key, responses)).collect()
     }
 
     /// Asks every node's replica for every key, without a coordinator.
     fn probe_replicas(&mut self) -> Vec<Vec<Option<PeerResponse>>> {
         let nodes = self.world.nodes();
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for key in 0..self.history.keys.len() {
             let place = self.history.keys[key].place.clone();
-            asked.push((0..nodes).map(|node| self.world.probe(node, &place)).collect::<Vec<_>>());
+            requests.push((0..nodes).map(|node| self.world.probe(node, &place)).collect::<Vec<_>>());
         }
         self.run_for(Duration::from_secs(2));
-        let answers = |requests: Vec<_>| requests.into_iter().map(|request| self.world.probed(request)).collect();
-        asked.into_iter().map(answers).collect()
+        let responses = |requests: Vec<_>| requests.into_iter().map(|request| self.world.probed(request)).collect();
+        requests.into_iter().map(responses).collect()
     }
 
-    fn compare(&mut self, key: usize, answers: &[Option<PeerResponse>]) -> Option<Object> {
+    fn compare(&mut self, key: usize, responses: &[Option<PeerResponse>]) -> Option<Object> {
         let place = self.history.keys[key].place.clone();
         let mut states = Vec::new();
-        for answer in answers {
-            match answer {
+        for response in responses {
+            match response {
                 Some(PeerResponse::Refused(Refusal::NotReplica)) => {}
                 Some(PeerResponse::State { object, digest }) => states.push((object.clone(), *digest)),
                 other => self.world.find("progress", format!("a replica does not show {place:?}: {other:?}")),
@@ -316,8 +316,9 @@ impl Sim {
         let mut rows = Vec::new();
         for _ in 0..30 {
             let node = self.world.dice.index(self.world.nodes());
-            let answer = self.ask(node, ClientRequest::Data(DataRequest::Scan(scan.clone())), Duration::from_secs(3));
-            if let Some(Ok(ClientResponse::Page(page))) = answer
+            let response =
+                self.request(node, ClientRequest::Data(DataRequest::Scan(scan.clone())), Duration::from_secs(3));
+            if let Some(Ok(ClientResponse::Page(page))) = response
                 && page.complete
             {
                 rows.extend(page.rows);
@@ -354,8 +355,8 @@ impl Sim {
 }
 
 /// Returns a metric of a node's status.
-pub(super) fn figure(status: &Status, name: &str) -> u64 {
-    status.figures.iter().find(|(found, _)| found == name).map_or(0, |(_, value)| *value)
+pub(super) fn metric(status: &Status, name: &str) -> u64 {
+    status.metrics.iter().find(|(found, _)| found == name).map_or(0, |(_, value)| *value)
 }
 
 /// Time after the last fault in which all nodes must serve again.

@@ -51,8 +51,8 @@ impl Sim {
             Some(Ok(ClientResponse::Written(written))) if (written.acks, written.fallbacks) == (2, 1) => {
                 self.world.count("stood in");
             }
-            answer => {
-                let text = format!("with one primary of three a sloppy write returns {answer:?}");
+            response => {
+                let text = format!("with one primary of three a sloppy write returns {response:?}");
                 self.world.find("handoff", text);
             }
         }
@@ -66,8 +66,8 @@ impl Sim {
     /// Waits until no node has hints or pending handoffs left for another one.
     pub(super) fn await_handoff(&mut self) -> bool {
         let is_through = |status: Status| {
-            let of_others = status.figures.iter().filter(|(name, _)| OF_OTHERS.contains(&name.as_str()));
-            of_others.map(|(_, figure)| figure).sum::<u64>() == 0
+            let of_others = status.metrics.iter().filter(|(name, _)| OF_OTHERS.contains(&name.as_str()));
+            of_others.map(|(_, metric)| metric).sum::<u64>() == 0
         };
         let until = self.world.now + HANDOFF_MAX;
         while !(0..self.world.nodes()).all(|node| self.world.status(node).is_some_and(is_through)) {
@@ -89,10 +89,10 @@ impl Sim {
 
     /// Returns the primaries of a place, with the digest of the object that each holds.
     pub(super) fn held(&mut self, place: &Place) -> Vec<(usize, Digest)> {
-        let asked: Vec<_> = (0..self.world.nodes()).map(|node| (node, self.world.probe(node, place))).collect();
+        let requests: Vec<_> = (0..self.world.nodes()).map(|node| (node, self.world.probe(node, place))).collect();
         self.run_for(Duration::from_secs(2));
-        let answers = asked.into_iter().filter_map(|(node, request)| Some((node, self.world.probed(request)?)));
-        let states = answers.filter_map(|(node, answer)| match answer {
+        let responses = requests.into_iter().filter_map(|(node, request)| Some((node, self.world.probed(request)?)));
+        let states = responses.filter_map(|(node, response)| match response {
             PeerResponse::State { digest, .. } => Some((node, digest)),
             _ => None,
         });

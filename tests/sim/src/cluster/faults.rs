@@ -31,7 +31,7 @@ pub enum Act {
     /// Another machine starts as the same node, with a copy of this one's disk.
     Copy(usize),
     /// Another machine starts as the same node, with an empty disk.
-    Double(usize),
+    Duplicate(usize),
     /// A machine loses power and stays off.
     Lose(usize),
     /// Ends `Lose`: the machine starts again.
@@ -56,7 +56,7 @@ pub enum Act {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Talk {
     /// The cluster metadata, with the layouts.
-    System,
+    Metadata,
     /// The content of partitions. Without it, no partition can be pulled.
     Repair,
     /// The delivery of hints and pending handoffs.
@@ -176,10 +176,10 @@ fn flap(dice: &mut Dice, scenario: &Scenario, lasts: Duration) -> Vec<(Duration,
 fn swizzle(dice: &mut Dice, scenario: &Scenario, lasts: Duration) -> Vec<(Duration, Act)> {
     let links = dice.some(node_pairs(scenario));
     let each = lasts / 2 / u32::try_from(links.len().max(1)).unwrap_or(1);
-    let stop = links.iter().zip(0..).map(|(link, turn)| (each * turn, Act::Stop(vec![*link])));
+    let stop = links.iter().zip(0..).map(|(link, index)| (each * index, Act::Stop(vec![*link])));
     let mut steps: Vec<_> = stop.collect();
     let freed = dice.shuffled(links);
-    steps.extend(freed.into_iter().zip(0..).map(|(link, turn)| (lasts / 2 + each * turn, Act::Free(vec![link]))));
+    steps.extend(freed.into_iter().zip(0..).map(|(link, index)| (lasts / 2 + each * index, Act::Free(vec![link]))));
     steps
 }
 

@@ -125,7 +125,7 @@ impl History {
     pub(super) fn add_space(&mut self, scenario: &Scenario, name: KeyspaceName, id: KeyspaceId, spec: KeyspaceSpec) {
         let n =
             spec.class.n.min(u8::try_from(scenario.machines() - scenario.leavers.len()).expect("clusters are small"));
-        let quorum = |asked: u8| if asked == 0 { n / 2 + 1 } else { asked.min(n) };
+        let quorum = |requested: u8| if requested == 0 { n / 2 + 1 } else { requested.min(n) };
         let space = self.spaces.len();
         self.spaces.push(Space { name, id, spec, n, r: quorum(spec.class.r), w: quorum(spec.class.w) });
         for &kind in &scenario.kinds {

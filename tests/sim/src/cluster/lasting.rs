@@ -12,7 +12,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec, Operate,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Operation;
 
 use super::Sim;
@@ -97,10 +97,10 @@ impl Sim {
 
     /// Creates a keyspace, once for both nodes.
     pub(super) fn demand_keyspace(&mut self, node: usize) -> Option<KeyspaceInfo> {
-        self.demand_keyspace_of(node, Class { n: 3, r: 0, w: 0 })
+        self.demand_keyspace_of(node, ReplicationClass { n: 3, r: 0, w: 0 })
     }
 
-    pub(super) fn demand_keyspace_of(&mut self, node: usize, class: Class) -> Option<KeyspaceInfo> {
+    pub(super) fn demand_keyspace_of(&mut self, node: usize, class: ReplicationClass) -> Option<KeyspaceInfo> {
         let name = KeyspaceName::new("lasting").expect("a name");
         let spec = KeyspaceSpec { class, ..self.scenario.keyspaces[0].1 };
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
@@ -111,7 +111,7 @@ impl Sim {
                 let show = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
                 self.insist(node, &show).and_then(Result::ok).or_else(|| self.demand(node, &show))
             }
-            answer => self.judge_demand(node, &create, answer),
+            response => self.judge_demand(node, &create, response),
         };
         match made {
             Some(ClientResponse::Keyspace(info)) => Some(info),
@@ -121,15 +121,15 @@ impl Sim {
 
     /// Repeats a request until it succeeds. Reports a finding if it does not.
     fn demand(&mut self, node: usize, request: &ClientRequest) -> Option<ClientResponse> {
-        let answer = self.insist(node, request);
-        self.judge_demand(node, request, answer)
+        let response = self.insist(node, request);
+        self.judge_demand(node, request, response)
     }
 
-    fn judge_demand(&mut self, node: usize, request: &ClientRequest, answer: Answer) -> Option<ClientResponse> {
-        match answer {
+    fn judge_demand(&mut self, node: usize, request: &ClientRequest, response: Response) -> Option<ClientResponse> {
+        match response {
             Some(Ok(response)) => Some(response),
             Some(Err(_)) | None => {
-                let text = format!("two nodes of three do not suffice for {request:?} at node {node}: {answer:?}");
+                let text = format!("two nodes of three do not suffice for {request:?} at node {node}: {response:?}");
                 self.world.find("progress", text);
                 None
             }
@@ -137,10 +137,10 @@ impl Sim {
     }
 
     /// Repeats a request until another attempt would not change the response. Returns the last response.
-    pub(super) fn insist(&mut self, node: usize, request: &ClientRequest) -> Answer {
+    pub(super) fn insist(&mut self, node: usize, request: &ClientRequest) -> Response {
         let mut last = None;
         for _ in 0..TRIES_MAX {
-            last = self.ask(node, request.clone(), Duration::from_secs(2));
+            last = self.request(node, request.clone(), Duration::from_secs(2));
             match &last {
                 Some(Err(error)) if error.is_retryable() => self.run_for(RETRY_PAUSE),
                 None => {}
@@ -152,7 +152,7 @@ impl Sim {
 
     /// Checks that a request that needs the third node does not succeed.
     fn demand_honesty(&mut self, node: usize, request: &ClientRequest) {
-        if let Some(Ok(response)) = self.ask(node, request.clone(), Duration::from_secs(1)) {
+        if let Some(Ok(response)) = self.request(node, request.clone(), Duration::from_secs(1)) {
             let text = format!("node {node} responds with {response:?} to {request:?} without the third");
             self.world.find("honest responses", text);
         }
@@ -160,7 +160,7 @@ impl Sim {
 }
 
 /// The response of a node; `None` if there was none.
-type Answer = Option<Result<ClientResponse, RequestError>>;
+type Response = Option<Result<ClientResponse, RequestError>>;
 
 /// Time after which two nodes must serve. Messages, disks and repeated openings from earlier faults may take three
 /// seconds each. Then each node waits two seconds for the third one, which might know more of its lease.

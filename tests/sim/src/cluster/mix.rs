@@ -7,7 +7,7 @@
 //! data, and every write is on two others or is repeated.
 
 use shoal_core::repair::HandoffLimits;
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 
 use super::dice::Dice;
 use super::faults::Act;
@@ -23,7 +23,7 @@ impl Scenario {
         // Use one replication class for all keyspaces, because repairing and moving the partitions of several classes
         // would take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
-        self.keyspaces.iter_mut().for_each(|(_, spec)| spec.class = Class { n, r, w });
+        self.keyspaces.iter_mut().for_each(|(_, spec)| spec.class = ReplicationClass { n, r, w });
 
         if grows {
             self.grow(dice);
@@ -74,7 +74,7 @@ impl Scenario {
             let at = dice.millis((0, 4_000));
             let act = dice.pick(&[Act::Wipe, Act::Restore, Act::Copy])(node);
             if matches!(act, Act::Copy(_)) {
-                self.doubles = vec![node];
+                self.duplicates = vec![node];
             }
             self.script.push((at, act));
             self.script.push((at + dice.millis((0, 2_000)), Act::Boot(node)));
@@ -87,7 +87,7 @@ impl Scenario {
             if let Act::Copy(node) = *act
                 && dice.percent(40)
             {
-                *act = Act::Double(node);
+                *act = Act::Duplicate(node);
             }
         }
     }
@@ -99,21 +99,21 @@ impl Scenario {
         self.network = NetworkProfile::CALM;
         self.faults.kinds.retain(|kind| matches!(kind, FaultKind::SlowDisk | FaultKind::ClockJump));
         let count = dice.pick(&[1, 2, self.nodes, self.nodes]);
-        self.doubles = dice.shuffled((0..self.nodes).collect());
-        self.doubles.truncate(count);
+        self.duplicates = dice.shuffled((0..self.nodes).collect());
+        self.duplicates.truncate(count);
         let empty = dice.pick(&[0, 50, 100]);
-        for (double, node) in (self.machines()..).zip(self.doubles.clone()) {
+        for (duplicate, node) in (self.machines()..).zip(self.duplicates.clone()) {
             for _ in 0..dice.between(1, 2) {
                 let at = dice.millis((0, 4_000));
-                let act = if dice.percent(empty) { Act::Double(node) } else { Act::Copy(node) };
+                let act = if dice.percent(empty) { Act::Duplicate(node) } else { Act::Copy(node) };
                 self.script.push((at, act));
                 if dice.percent(50) {
                     let again = at + dice.millis((200, 8_000));
-                    self.script.push((again, Act::Crash(double)));
-                    self.script.push((again + dice.millis((0, 500)), Act::Boot(double)));
+                    self.script.push((again, Act::Crash(duplicate)));
+                    self.script.push((again + dice.millis((0, 500)), Act::Boot(duplicate)));
                 }
                 if dice.percent(50) {
-                    self.script.push((at + dice.millis((1_000, 15_000)), Act::Lose(double)));
+                    self.script.push((at + dice.millis((1_000, 15_000)), Act::Lose(duplicate)));
                 }
             }
         }

@@ -18,7 +18,7 @@ pub enum Mutant {
     /// Nodes acknowledge read repairs without applying them, and run no anti-entropy.
     NoRepair,
     /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too early.
-    HintForgotten,
+    HintDropped,
     /// A Merkle diff skips a level.
     SkipLevel,
     /// An anti-entropy exchange treats the second half of the partitions as equal.
@@ -26,11 +26,11 @@ pub enum Mutant {
     /// A replica refuses to merge an object that would exceed a limit.
     LimitInMerge,
     /// A coordinator counts the validation of a write as an ack.
-    AdmittedIsAck,
+    ValidatedIsAck,
     /// A node responds to a request twice.
-    AnswerTwice,
+    RespondTwice,
     /// A node never responds to some requests.
-    NeverAnswer,
+    NeverRespond,
     /// No node acknowledges a write while another node is away.
     WaitForAll,
     /// A replica responds to reads although their sender lacks a layout that the replica knows.
@@ -52,7 +52,7 @@ impl Mutant {
 
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
-        let rules = Rule::LAYOUTS.into_iter().chain(Rule::FORGETTING).chain(Rule::CONDITIONAL);
+        let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL);
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
@@ -62,13 +62,13 @@ impl Mutant {
         Self::SkipCovered,
         Self::FreshDot,
         Self::NoRepair,
-        Self::HintForgotten,
+        Self::HintDropped,
         Self::SkipLevel,
         Self::TruncatedRanges,
         Self::LimitInMerge,
-        Self::AdmittedIsAck,
-        Self::AnswerTwice,
-        Self::NeverAnswer,
+        Self::ValidatedIsAck,
+        Self::RespondTwice,
+        Self::NeverRespond,
         Self::WaitForAll,
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,

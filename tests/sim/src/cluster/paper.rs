@@ -15,21 +15,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_core::gc::ForgettingConfig;
+use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate,
     QuorumMode, Status, Written,
 };
-use shoal_protocol::id::{Actor, Class, KeyspaceId, NodeId, Partition};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::object::{Conflict, Limits, Operation, Value};
 use shoal_protocol::peer::PeerResponse;
 
 use super::Sim;
 use super::admin::Admin;
 use super::dice::Dice;
-use super::ending::figure;
+use super::ending::metric;
 use super::faults::Act;
 use super::history::History;
 use super::scenario::{FaultProfile, NetworkProfile, Scenario, StorageProfile};
@@ -67,8 +67,8 @@ impl Tale {
             name: KeyspaceName::new("app").expect("a name"),
             spec: SPEC,
         });
-        let answer = story.sim.insist(0, &create);
-        let Some(Ok(ClientResponse::Keyspace(made))) = answer else { panic!("no keyspace: {answer:?}") };
+        let response = story.sim.insist(0, &create);
+        let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
         story.key.keyspace = made.id;
         let world = &story.sim.world;
         let key = story.keys("k").take(KEYS_MAX).find(|key| suits(world, key.partition(CLASS)));
@@ -108,8 +108,10 @@ impl Tale {
     }
 
     fn write(&mut self, through: &str, operate: Operate) -> Written {
-        let answer = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Operate(operate)));
-        let Some(Ok(ClientResponse::Written(written))) = answer else { panic!("{through} does not write: {answer:?}") };
+        let response = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Operate(operate)));
+        let Some(Ok(ClientResponse::Written(written))) = response else {
+            panic!("{through} does not write: {response:?}")
+        };
         self.sim.run_for(MOMENT);
         written
     }
@@ -118,8 +120,8 @@ impl Tale {
     fn get(&mut self, through: &str) -> EncodedContext {
         let begin = self.talk_len();
         let get = Get { place: self.key.clone(), r: None, min_ctx: None };
-        let answer = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Get(get)));
-        let Some(Ok(ClientResponse::Got(got))) = answer else { panic!("{through} does not read: {answer:?}") };
+        let response = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Get(get)));
+        let Some(Ok(ClientResponse::Got(got))) = response else { panic!("{through} does not read: {response:?}") };
         self.sim.run_for(MOMENT);
         self.tell_requests(begin);
         let object = self.object(&got.object);
@@ -161,12 +163,12 @@ impl Tale {
     /// Adds to the text what every node holds of the key, for itself or as a hint.
     fn tell_held(&mut self) {
         let nodes = 0..self.cast.len();
-        let asked: Vec<_> = nodes.map(|node| (node, self.sim.world.probe(node, &self.key))).collect();
+        let requests: Vec<_> = nodes.map(|node| (node, self.sim.world.probe(node, &self.key))).collect();
         self.sim.run_for(MOMENT);
 
         let mut held: Vec<(Vec<&str>, String)> = Vec::new();
-        for (node, request) in asked {
-            let hints = self.sim.world.status(node).map_or(0, |status| figure(&status, "hints_pending"));
+        for (node, request) in requests {
+            let hints = self.sim.world.status(node).map_or(0, |status| metric(&status, "hints_pending"));
             let what = match self.sim.world.probed(request) {
                 Some(PeerResponse::State { object, .. }) => self.object(&object),
                 Some(_) if hints > 0 => format!("{hints} write, for another node"),
@@ -204,16 +206,16 @@ fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> O
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.
 pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
     let well = status.members.iter().filter(|member| member.is_reachable() && !member.catching_up && member.in_layout);
-    let open = ["repair_partitions_never_clean", "hints_pending", "pending_handoffs"].map(|name| figure(status, name));
-    status.serving.is_ok() && well.count() == running_count && open == [0; 3] && figure(status, "layouts") == 1
+    let open = ["repair_partitions_never_clean", "hints_pending", "pending_handoffs"].map(|name| metric(status, name));
+    status.serving.is_ok() && well.count() == running_count && open == [0; 3] && metric(status, "layouts") == 1
 }
 
 /// Creates a cluster without clients and faults, in which all messages and all disks take equally long.
 pub(super) fn quiet(nodes: usize, newcomers: usize) -> Sim {
-    quiet_with(nodes, newcomers, ForgettingConfig::default())
+    quiet_with(nodes, newcomers, GcConfig::default())
 }
 
-pub(super) fn quiet_with(nodes: usize, newcomers: usize, forgetting: ForgettingConfig) -> Sim {
+pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig) -> Sim {
     let drawn = Scenario::draw(SEED, &mut Dice::new(SEED), None);
     let scenario = Scenario {
         nodes,
@@ -231,7 +233,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, forgetting: ForgettingC
         faults: FaultProfile { kinds: Vec::new(), ..drawn.faults },
         limits: Limits::default(),
         skew_ms: 0,
-        forgetting,
+        tombstone_gc,
         ..drawn
     };
 
@@ -246,7 +248,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, forgetting: ForgettingC
 
 /// The year of the Dynamo paper.
 const SEED: u64 = 2007;
-const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
 const SPEC: KeyspaceSpec = KeyspaceSpec {
     class: CLASS,
     layout: KeyspaceLayout::Key,

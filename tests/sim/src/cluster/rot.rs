@@ -10,7 +10,7 @@ use shoal_protocol::client::Get;
 use shoal_protocol::object::Object;
 
 use super::Sim;
-use super::ending::figure;
+use super::ending::metric;
 use super::faults::Act;
 use super::history::BegunRead;
 
@@ -46,7 +46,7 @@ impl Sim {
 
         let Some(status) = self.world.status(node) else { return };
         // The scrub restores rows, and so does any write to them before the scrub arrives.
-        let damaged = figure(&status, "damaged_rows");
+        let damaged = metric(&status, "damaged_rows");
         if damaged > 0 {
             self.world.find("rot", format!("of {rotten} rows {damaged} are still damaged"));
         }

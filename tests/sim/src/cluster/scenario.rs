@@ -4,11 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_core::gc::ForgettingConfig;
+use shoal_core::gc::GcConfig;
 use shoal_core::repair::HandoffLimits;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Limits};
 
 use super::dice::Dice;
@@ -56,14 +56,14 @@ pub struct Scenario {
     /// The machine that loses its disk, if one does.
     pub loser: Option<usize>,
     /// Nodes that also run as a second process for a while, on another machine.
-    pub doubles: Vec<usize>,
+    pub duplicates: Vec<usize>,
     /// Whether bits of one machine's rows flip at the end.
     pub rots: bool,
     /// Period in which every row is verified, in seconds.
     pub scrub_period_s: usize,
     /// Limits on hints.
     pub handoff: HandoffLimits,
-    pub forgetting: ForgettingConfig,
+    pub tombstone_gc: GcConfig,
 }
 
 /// How links behave when they are not cut.
@@ -198,13 +198,13 @@ impl Scenario {
             dark_end: dice.percent(25),
             script: Vec::new(),
             loser: None,
-            doubles: Vec::new(),
+            duplicates: Vec::new(),
             newcomers: 0,
             leavers: Vec::new(),
             rots: false,
             scrub_period_s: 3_600,
             handoff: HandoffLimits::default(),
-            forgetting: ForgettingConfig::default(),
+            tombstone_gc: GcConfig::default(),
             stores: dice.pick(&[1, 1, 1, 2, 3]),
             workers: 1,
             faults,
@@ -227,19 +227,19 @@ impl Scenario {
     /// Returns the number of all machines, including those that run a node a second time.
     #[must_use]
     pub fn hosts(&self) -> usize {
-        self.machines() + self.doubles.len()
+        self.machines() + self.duplicates.len()
     }
 
     /// Returns the node that this machine runs.
     #[must_use]
     pub fn name_of(&self, host: usize) -> usize {
-        host.checked_sub(self.machines()).map_or(host, |double| self.doubles[double])
+        host.checked_sub(self.machines()).map_or(host, |duplicate| self.duplicates[duplicate])
     }
 
     /// Returns the machine that runs this node a second time, if there is one.
     #[must_use]
-    pub fn double_of(&self, node: usize) -> Option<usize> {
-        self.doubles.iter().position(|double| *double == node).map(|double| self.machines() + double)
+    pub fn duplicate_of(&self, node: usize) -> Option<usize> {
+        self.duplicates.iter().position(|duplicate| *duplicate == node).map(|duplicate| self.machines() + duplicate)
     }
 }
 
@@ -252,7 +252,7 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
     let spec = |dice: &mut Dice, layout, conflict| {
         let (n, r, w) = dice.pick(classes);
         KeyspaceSpec {
-            class: Class { n, r, w },
+            class: ReplicationClass { n, r, w },
             layout,
             conflict,
             quorum: QuorumMode::Strict,
@@ -352,20 +352,20 @@ impl fmt::Display for Scenario {
         }
 
         for (name, spec) in &self.keyspaces {
-            let Class { n, r, w } = spec.class;
+            let ReplicationClass { n, r, w } = spec.class;
             writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.conflict)?;
         }
         writeln!(f, "  {:?}", self.network)?;
         writeln!(f, "  {:?}", self.storage)?;
         writeln!(f, "  {:?}", self.faults)?;
         writeln!(f, "  {:?}", self.kinds)?;
-        writeln!(f, "  {:?}", self.forgetting)?;
+        writeln!(f, "  {:?}", self.tombstone_gc)?;
 
         if let Some(loser) = self.loser {
             writeln!(f, "  node {loser} loses its disk: {:?}", self.script)?;
         }
-        if self.loser.is_none() && !self.doubles.is_empty() {
-            writeln!(f, "  nodes {:?} run twice: {:?}", self.doubles, self.script)?;
+        if self.loser.is_none() && !self.duplicates.is_empty() {
+            writeln!(f, "  nodes {:?} run twice: {:?}", self.duplicates, self.script)?;
         }
         writeln!(f, "  siblings at most {}, clocks {} ms apart", self.limits.siblings_max, self.skew_ms)
     }

@@ -13,7 +13,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate,
     QuorumMode, Written,
 };
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
@@ -47,14 +47,14 @@ pub fn add_past_silent_replicas() -> Adds {
         name: KeyspaceName::new("app").expect("a name"),
         spec: SPEC,
     });
-    let answer = sim.insist(ASKED, &create);
-    let Some(Ok(ClientResponse::Keyspace(made))) = answer else { panic!("no keyspace: {answer:?}") };
+    let response = sim.insist(COORDINATOR, &create);
+    let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
     sim.run_for(Duration::from_secs(5));
 
     let (place, holders) = foreign_key(&mut sim, |key| Place { keyspace: made.id, collection: Bytes::new(), key });
     let mut adds = Adds { count: 0, failures: Vec::new(), longest: Duration::ZERO, shown: View::Absent };
     for silent in holders {
-        let (to, from) = ((ASKED, silent), (silent, ASKED));
+        let (to, from) = ((COORDINATOR, silent), (silent, COORDINATOR));
         for (begin, end) in [
             (Act::Freeze(silent, Duration::from_secs(3)), None),
             (Act::Stop(vec![to, from]), Some(Act::Free(vec![to, from]))),
@@ -68,8 +68,9 @@ pub fn add_past_silent_replicas() -> Adds {
         }
     }
 
-    let answer = sim.insist(ASKED, &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None })));
-    let Some(Ok(ClientResponse::Got(got))) = answer else { panic!("no counter: {answer:?}") };
+    let response =
+        sim.insist(COORDINATOR, &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None })));
+    let Some(Ok(ClientResponse::Got(got))) = response else { panic!("no counter: {response:?}") };
     let object = Object::decode(&got.object).expect("nodes send canonical objects");
     adds.shown = object.view(Conflict::Siblings, WallTime(0));
     adds
@@ -80,7 +81,7 @@ impl Adds {
         let operation = Operation::CounterAdd { by: 1 };
         let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
         let began = sim.world.now;
-        match sim.ask(ASKED, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2)) {
+        match sim.request(COORDINATOR, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2)) {
             Some(Ok(ClientResponse::Written(Written { .. }))) => {}
             other => self.failures.push(format!("{other:?}")),
         }
@@ -96,7 +97,7 @@ fn foreign_key(sim: &mut Sim, place: impl Fn(Bytes) -> Place) -> (Place, Vec<usi
         let holders: Vec<usize> = sim.held(&key).into_iter().map(|(node, _)| node).collect();
         (key, holders)
     });
-    let mut foreign = held.filter(|(_, holders)| !holders.contains(&ASKED));
+    let mut foreign = held.filter(|(_, holders)| !holders.contains(&COORDINATOR));
     foreign.next().expect("the coordinator does not hold everything")
 }
 
@@ -112,9 +113,9 @@ fn rest(sim: &mut Sim) {
 
 const NODES: usize = 5;
 /// The node that clients ask.
-const ASKED: usize = 0;
+const COORDINATOR: usize = 0;
 const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

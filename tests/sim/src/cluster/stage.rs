@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_client::session::{Intent, Session};
-use shoal_core::gc::ForgettingConfig;
+use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
     Operate, QuorumMode,
 };
 use shoal_protocol::cluster::LayoutChange;
-use shoal_protocol::conditional::{self, Change, ConditionalWrite, Proposal, Stamp, Ticket};
+use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::healing::ForgettingReport;
-use shoal_protocol::id::{Class, KeyspaceId, NodeId};
+use shoal_protocol::healing::GcReport;
+use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
@@ -36,19 +36,19 @@ impl Stage {
     /// Starts a cluster, and waits until it is at rest.
     #[must_use]
     pub fn new(nodes_count: usize) -> Self {
-        Self::with_days(nodes_count, ForgettingConfig::default())
+        Self::with_days(nodes_count, GcConfig::default())
     }
 
     /// Does the same as `new`, with these settings of tombstone GC.
     #[must_use]
-    pub fn with_days(nodes_count: usize, forgetting: ForgettingConfig) -> Self {
-        let mut stage = Self(quiet_with(nodes_count, 0, forgetting));
+    pub fn with_days(nodes_count: usize, tombstone_gc: GcConfig) -> Self {
+        let mut stage = Self(quiet_with(nodes_count, 0, tombstone_gc));
         stage.rest();
         stage
     }
 
     /// Waits until the running nodes have purged the actors that end `days` from today.
-    pub fn forget(&mut self, days: u16) {
+    pub fn purge(&mut self, days: u16) {
         assert!(self.0.await_horizon(days), "{:?}", self.0.world.findings);
         // Rows are counted a moment after they have changed.
         self.pause(3);
@@ -67,8 +67,8 @@ impl Stage {
 
     /// Returns how far tombstone GC is on a running node.
     #[must_use]
-    pub fn forgetting(&self, node: usize) -> ForgettingReport {
-        self.0.world.status(node).expect("the node runs").forgetting
+    pub fn gc(&self, node: usize) -> GcReport {
+        self.0.world.status(node).expect("the node runs").tombstone_gc
     }
 
     #[must_use]
@@ -91,14 +91,14 @@ impl Stage {
 
     /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
     pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
-        let class = Class { n: 3, r: 1, w: 3 };
+        let class = ReplicationClass { n: 3, r: 1, w: 3 };
         self.create_as(name, KeyspaceSpec { class, conflict, quorum: QuorumMode::Sloppy, ..USUAL })
     }
 
     pub fn create_as(&mut self, name: &str, spec: KeyspaceSpec) -> KeyspaceId {
         let name = KeyspaceName::new(name).expect("a name");
-        let answer = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
-        let ClientResponse::Keyspace(info) = answer else { panic!("{answer:?} to a creation") };
+        let response = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
+        let ClientResponse::Keyspace(info) = response else { panic!("{response:?} to a creation") };
         self.pause(5);
         info.id
     }
@@ -127,7 +127,7 @@ impl Stage {
         operation: Operation,
     ) -> Result<(), RequestError> {
         let operate = Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None };
-        self.answer(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
+        self.response_to(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
     }
 
     /// Writes a key through a node.
@@ -135,7 +135,7 @@ impl Stage {
     /// # Errors
     /// The node's response to the last of several attempts.
     pub fn write_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<(), RequestError> {
-        self.answer(node, &self.0.write(&place(keyspace, key), None)).map(drop)
+        self.response_to(node, &self.0.write(&place(keyspace, key), None)).map(drop)
     }
 
     /// Reads a key through a node.
@@ -144,16 +144,16 @@ impl Stage {
     /// The node's response to the last of several attempts.
     pub fn read_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<Object, RequestError> {
         let get = Get { place: place(keyspace, key), r: None, min_ctx: None };
-        let answer = self.answer(node, &ClientRequest::Data(DataRequest::Get(get)))?;
-        let ClientResponse::Got(got) = answer else { panic!("{answer:?} to a read") };
+        let response = self.response_to(node, &ClientRequest::Data(DataRequest::Get(get)))?;
+        let ClientResponse::Got(got) = response else { panic!("{response:?} to a read") };
         Ok(Object::decode(&got.object).expect("nodes send canonical objects"))
     }
 
     /// Asks node 0 for the changes of a key after `cursor`.
     pub fn watch(&mut self, keyspace: KeyspaceId, key: u32, cursor: Option<Bytes>) -> Changes {
         let watch = Watch { place: place(keyspace, key), cursor, partition: None };
-        let answer = self.answer(0, &ClientRequest::Data(DataRequest::Watch(watch)));
-        let Ok(ClientResponse::Changes(changes)) = answer else { panic!("{answer:?} to a watch") };
+        let response = self.response_to(0, &ClientRequest::Data(DataRequest::Watch(watch)));
+        let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?} to a watch") };
         changes
     }
 
@@ -168,16 +168,16 @@ impl Stage {
         key: u32,
         change: Change,
     ) -> Result<conditional::Outcome, RequestError> {
-        let ticket = Ticket { lane: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
-        let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let idempotency_key = IdempotencyKey { slot: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
+        let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
-        let answer = self.answer(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
-        let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?} to a conditional write") };
+        let response = self.response_to(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
+        let ClientResponse::Decided(outcome) = response else { panic!("{response:?} to a conditional write") };
         Ok(outcome)
     }
 
     /// Sends a request to a node in the name of another one, and returns the response.
-    pub fn ask_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
+    pub fn request_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
         let probe = self.0.world.probe_as(self.id(from), to, request);
         self.pause(1);
         self.0.world.probed(probe).expect("the node responds")
@@ -195,9 +195,9 @@ impl Stage {
     /// The node's response.
     pub fn remove(&mut self, node: usize, accept_data_loss: bool) -> Result<(), RequestError> {
         let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
-        let answer =
-            self.0.ask(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));
-        answer.expect("node 0 runs").map(drop)
+        let response =
+            self.0.request(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));
+        response.expect("node 0 runs").map(drop)
     }
 
     /// Returns the warnings of a running node, as one text.
@@ -213,8 +213,8 @@ impl Stage {
 
     /// Returns the sum of a metric of the status over all running nodes.
     #[must_use]
-    pub fn sum(&self, figure: &str) -> u64 {
-        self.0.sum(figure)
+    pub fn sum(&self, metric: &str) -> u64 {
+        self.0.sum(metric)
     }
 
     #[must_use]
@@ -241,7 +241,7 @@ impl Stage {
         assert_eq!(self.0.world.findings, [""; 0]);
     }
 
-    fn answer(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+    fn response_to(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         self.0.admin.forget_session();
         self.0.insist(node, request).expect("the node runs")
     }
@@ -256,7 +256,7 @@ impl Stage {
 
 /// The settings of a keyspace with three replicas and majorities.
 pub const USUAL: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

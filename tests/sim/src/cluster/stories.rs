@@ -30,7 +30,7 @@ pub const STORIES: &[(&str, Story)] = &[
     }),
     // Node 0 has the write but goes away, and node 2 has an older value. The wiped node must not form a quorum
     // with node 2.
-    ("a_wiped_node_answers_no_reads_before_it_has_its_acknowledged_writes", Story {
+    ("a_wiped_node_serves_no_reads_before_it_has_its_acknowledged_writes", Story {
         loser: Some(1),
         steps: &[
             Write(0, "1"), Off(2), Write(0, "2"),
@@ -100,7 +100,7 @@ pub const STORIES: &[(&str, Story)] = &[
         ..SLOPPY_FIVE
     }),
     ("two_of_three_nodes_serve_while_the_third_is_gone_deaf_mute_or_stuck_for_good", Story { lasting_fault: true, ..THREE }),
-    ("a_suspended_node_does_not_answer_with_old_values_when_it_continues", Story {
+    ("a_suspended_node_does_not_return_old_values_when_it_continues", Story {
         newcomers: 2,
         steps: &[
             Write(0, "1"), Freeze(0, 40), On(3), On(4), Write(1, "2"), Pause(20), Write(2, "3"), Pause(20),
@@ -164,7 +164,7 @@ pub const STORIES: &[(&str, Story)] = &[
         ..THREE
     }),
     // The new nodes know the layout, but cannot pull anything.
-    ("old_holders_answer_until_the_new_ones_have_everything", Story {
+    ("old_holders_serve_until_the_new_ones_have_everything", Story {
         newcomers: 2,
         leavers: &[1, 2],
         steps: &[
@@ -177,7 +177,7 @@ pub const STORIES: &[(&str, Story)] = &[
     ("writes_to_old_holders_that_do_not_know_the_next_layout_are_not_lost", Story {
         newcomers: 3,
         steps: &[
-            Write(0, "1"), Hush(1, Talk::System), Hush(2, Talk::System), On(3), On(4), On(5), Pause(25), Write(1, "2"),
+            Write(0, "1"), Hush(1, Talk::Metadata), Hush(2, Talk::Metadata), On(3), On(4), On(5), Pause(25), Write(1, "2"),
             Hush(3, Talk::Repair), Hush(4, Talk::Repair), Hush(5, Talk::Repair), Hear(1), Hear(2), Pause(20),
             Apart(&[3, 4, 5]), ShowsIfAny(3, &["2"]), Together, Hear(3), Hear(4), Hear(5),
         ],
@@ -200,18 +200,18 @@ pub const STORIES: &[(&str, Story)] = &[
         newcomers: 1,
         leavers: &[1],
         steps: &[
-            Write(0, "1"), Hush(1, Talk::System), On(3), Pause(5), Leave(0, 1), Pause(30),
+            Write(0, "1"), Hush(1, Talk::Metadata), On(3), Pause(5), Leave(0, 1), Pause(30),
             Apart(&[0, 1]), Write(2, "2"), ShowsIfAny(1, &["2"]), CannotWrite(1), Together,
         ],
         ends: &["2"],
         ..THREE
     }),
     // A node that does not know the new layout would continue to respond to reads alone, as r = 1.
-    ("a_layout_stays_while_a_quorum_of_it_may_still_answer_reads", Story {
+    ("a_layout_stays_while_a_quorum_of_it_may_still_serve_reads", Story {
         newcomers: 1,
         leavers: &[2],
         class: (3, 1, 3),
-        steps: &[Write(0, "1"), Hush(2, Talk::System), On(3), Pause(5), Leave(0, 2), Pause(30), CannotWrite(0)],
+        steps: &[Write(0, "1"), Hush(2, Talk::Metadata), On(3), Pause(5), Leave(0, 2), Pause(30), CannotWrite(0)],
         ends: &["1"],
         ..THREE
     }),

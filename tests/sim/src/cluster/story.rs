@@ -15,7 +15,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Got, Operate, QuorumMode,
 };
 use shoal_protocol::cluster::LayoutNode;
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::layout::NodeState;
 use shoal_protocol::object::{Conflict, Object, Operation, Value, View};
 use shoal_protocol::peer::PeerResponse;
@@ -24,7 +24,7 @@ use shoal_protocol::time::WallTime;
 use super::Sim;
 use super::faults::{Act, Talk};
 use super::scenario::{COLLECTION, NetworkProfile, Scenario};
-use super::world::{EXCHANGE_PERIOD, Pair};
+use super::world::{ANTI_ENTROPY_PERIOD, Pair};
 
 /// A scripted history.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +126,7 @@ impl Story {
         (scenario.leavers, scenario.loser) = (self.leavers.to_vec(), self.loser);
         (scenario.lasting_fault, scenario.rots) = (self.lasting_fault, self.rots);
         let is_copied = self.steps.iter().any(|step| matches!(step, Step::Copy(_)));
-        scenario.doubles = self.loser.into_iter().filter(|_| is_copied).collect();
+        scenario.duplicates = self.loser.into_iter().filter(|_| is_copied).collect();
         scenario.faults.kinds.clear();
         if self.keeps_no_hints {
             scenario.handoff.hint_bytes_max = 0;
@@ -135,7 +135,7 @@ impl Story {
         scenario.scrub_period_s = if self.rots { 20 } else { 3_600 };
         let (n, r, w) = self.class;
         for (_, spec) in &mut scenario.keyspaces {
-            (spec.class, spec.quorum) = (Class { n, r, w }, self.quorum);
+            (spec.class, spec.quorum) = (ReplicationClass { n, r, w }, self.quorum);
         }
     }
 }
@@ -174,7 +174,7 @@ impl Sim {
         for node in 0..self.world.nodes() {
             self.demand_shown(&telling.place, node, story.ends);
         }
-        self.run_for(2 * EXCHANGE_PERIOD);
+        self.run_for(2 * ANTI_ENTROPY_PERIOD);
         self.compare_held(&telling.place, holders_count);
     }
 
@@ -186,7 +186,7 @@ impl Sim {
             Step::Wipe(node) => Act::Wipe(part(node)),
             Step::Restore(node) => Act::Restore(part(node)),
             Step::Copy(node) => Act::Copy(part(node)),
-            Step::EndCopy(node) => match self.world.double_of(part(node)) {
+            Step::EndCopy(node) => match self.world.duplicate_of(part(node)) {
                 Some(copy) => Act::Lose(copy),
                 None => return,
             },
@@ -201,7 +201,7 @@ impl Sim {
             Step::Together => Act::Free(std::mem::take(&mut telling.cut)),
             Step::Hush(node, talk) => Act::Hush(part(node), talk),
             Step::Hear(node) => Act::Hear(part(node)),
-            Step::Leave(asked, node) => return self.demand_leave(part(asked), part(node)),
+            Step::Leave(via, node) => return self.demand_leave(part(via), part(node)),
             Step::CannotWrite(node) => return self.demand_refusal(&telling.place, part(node)),
             Step::Write(node, value) => {
                 let operation = Operation::Replace { value: Value::json(value) };
@@ -214,7 +214,7 @@ impl Sim {
             Step::Delete(node) => return self.demand_change(&telling.place, part(node), Operation::Delete),
             Step::Shows(node, values) => return self.demand_shown(&telling.place, part(node), values),
             Step::ShowsIfAny(node, values) => {
-                let got = self.ask_for(&telling.place, part(node));
+                let got = self.try_read(&telling.place, part(node));
                 return got.into_iter().for_each(|got| self.check_shown(&got, values));
             }
             Step::CallsNothingAbsent(node) => return self.check_not_called_absent(&telling.place, part(node)),
@@ -230,16 +230,16 @@ impl Sim {
 
     /// Asks a node to remove another one, until this succeeds or the node asked has seen the removal in its
     /// layouts.
-    fn demand_leave(&mut self, asked: usize, node: usize) {
+    fn demand_leave(&mut self, via: usize, node: usize) {
         let id = self.world.id(node);
         let leaves = |known: &LayoutNode| {
             known.node == id && known.role.as_ref().is_some_and(|role| role.state == NodeState::Leaving)
         };
         for _ in 0..TRIES_MAX {
-            if self.let_leave(asked, node) {
+            if self.let_leave(via, node) {
                 return;
             }
-            let layouts = self.ask(asked, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(1));
+            let layouts = self.request(via, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(1));
             if matches!(layouts, Some(Ok(ClientResponse::Layouts(now))) if now.nodes.iter().any(leaves)) {
                 return;
             }
@@ -257,8 +257,8 @@ impl Sim {
 
     fn demand_written(&mut self, place: &Place, node: usize, operation: Operation, context: Option<EncodedContext>) {
         let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
-        let answer = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
-        if !matches!(answer, Some(ClientResponse::Written(_))) {
+        let response = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
+        if !matches!(response, Some(ClientResponse::Written(_))) {
             self.world.find("story", format!("a write through node {node} fails"));
         }
     }
@@ -266,9 +266,9 @@ impl Sim {
     fn demand_refusal(&mut self, place: &Place, node: usize) {
         let operation = Operation::AddSibling { value: Value::json(NOT_ACKNOWLEDGED) };
         let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
-        let answer = self.ask(node, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2));
-        if matches!(answer, Some(Ok(_))) {
-            self.world.find("story", format!("node {node} acknowledges a write: {answer:?}"));
+        let response = self.request(node, ClientRequest::Data(DataRequest::Operate(operate)), Duration::from_secs(2));
+        if matches!(response, Some(Ok(_))) {
+            self.world.find("story", format!("node {node} acknowledges a write: {response:?}"));
         }
     }
 
@@ -290,9 +290,9 @@ impl Sim {
     }
 
     /// Reads once; `None` after any error.
-    fn ask_for(&mut self, place: &Place, node: usize) -> Option<Got> {
+    fn try_read(&mut self, place: &Place, node: usize) -> Option<Got> {
         let get = Get { place: place.clone(), r: None, min_ctx: None };
-        match self.ask(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1)) {
+        match self.request(node, ClientRequest::Data(DataRequest::Get(get)), Duration::from_secs(1)) {
             Some(Ok(ClientResponse::Got(got))) => Some(got),
             Some(_) | None => None,
         }
@@ -328,7 +328,7 @@ impl Sim {
     }
 
     fn check_serves_once(&mut self, node: usize, seconds: u64) {
-        let Some(copy) = self.world.double_of(node) else { return };
+        let Some(copy) = self.world.duplicate_of(node) else { return };
         for _ in 0..seconds * 100 {
             self.run_for(Duration::from_millis(10));
             if [node, copy].iter().all(|one| self.world.status(*one).is_some_and(|status| status.serving.is_ok())) {

@@ -14,7 +14,7 @@ use shoal_protocol::object::{Conflict, Object, Operation, Value};
 use shoal_protocol::peer::PeerResponse;
 
 use super::Sim;
-use super::ending::figure;
+use super::ending::metric;
 use super::world::client_clock;
 
 impl Sim {
@@ -28,7 +28,7 @@ impl Sim {
 
         let place = place(info.id, 0);
         let node = self.world.dice.index(self.world.nodes());
-        self.ask(node, self.write(&place, Some(Duration::from_secs(2))), Duration::from_secs(1));
+        self.request(node, self.write(&place, Some(Duration::from_secs(2))), Duration::from_secs(1));
         self.admin.expiring.push(place);
     }
 
@@ -55,18 +55,18 @@ impl Sim {
 
     /// Returns the number of replicas that have the bytes of `VALUE` at a key.
     pub(super) fn copies_count(&mut self, place: &Place) -> usize {
-        let asked: Vec<_> = (0..self.world.nodes()).map(|node| self.world.probe(node, place)).collect();
+        let requests: Vec<_> = (0..self.world.nodes()).map(|node| self.world.probe(node, place)).collect();
         self.run_for(Duration::from_secs(1));
-        let has_value = |answer: &PeerResponse| {
-            let PeerResponse::State { object, .. } = answer else { return false };
+        let has_value = |response: &PeerResponse| {
+            let PeerResponse::State { object, .. } = response else { return false };
             Object::decode(object).is_ok_and(|object| object.siblings().any(|(_, value)| value.bytes == VALUE))
         };
-        asked.into_iter().filter_map(|request| self.world.probed(request)).filter(has_value).count()
+        requests.into_iter().filter_map(|request| self.world.probed(request)).filter(has_value).count()
     }
 
     /// Returns the sum of a metric over all running nodes.
     pub(super) fn sum(&self, name: &str) -> u64 {
-        (0..self.world.nodes()).filter_map(|node| self.world.status(node)).map(|status| figure(&status, name)).sum()
+        (0..self.world.nodes()).filter_map(|node| self.world.status(node)).map(|status| metric(&status, name)).sum()
     }
 }
 

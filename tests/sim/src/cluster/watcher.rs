@@ -14,7 +14,7 @@ use shoal_protocol::client::{ClientCall, ClientRequest, KeyspaceLayout, SessionG
 use shoal_protocol::object::Object;
 
 use super::Sim;
-use super::world::{ClientAsk, Outcome, Wake, World};
+use super::world::{ClientMessage, Outcome, Wake, World};
 
 /// One watcher.
 #[derive(Debug)]
@@ -38,30 +38,30 @@ impl Watcher {
     }
 
     /// Sends the next request to a random node. The previous request is given up.
-    pub(super) fn ask(&mut self, world: &mut World) {
+    pub(super) fn send_request(&mut self, world: &mut World) {
         self.attempts += 1;
         let wait = world.dice.pick(&[500, 3_000].map(Duration::from_millis));
         let deadline_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        let ask = match self.grant {
-            None => ClientAsk::Hello,
+        let message = match self.grant {
+            None => ClientMessage::Hello,
             Some(grant) => {
                 let request = ClientRequest::Data(self.watching.request());
-                ClientAsk::Call(grant, Box::new(ClientCall { deadline_ms, request }))
+                ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request }))
             }
         };
         let node = world.dice.index(world.nodes());
-        world.ask(self.client, node, (self.client as u64) << 32 | self.attempts, ask);
+        world.send_request(self.client, node, (self.client as u64) << 32 | self.attempts, message);
         self.wake(world, wait + Duration::from_millis(500));
     }
 
     /// Asks again, if this attempt still has no response.
     pub(super) fn woken(&mut self, world: &mut World, attempt: u64) {
         if attempt == self.attempts {
-            self.ask(world);
+            self.send_request(world);
         }
     }
 
-    pub(super) fn answered(&mut self, world: &mut World, attempt: u64, outcome: Outcome) {
+    pub(super) fn on_response(&mut self, world: &mut World, attempt: u64, outcome: Outcome) {
         if attempt & u64::from(u32::MAX) != self.attempts {
             return;
         }
@@ -70,8 +70,8 @@ impl Watcher {
                 self.grant = Some(welcome.session);
                 Some(Vec::new())
             }
-            Outcome::Answer(Ok(response)) => self.watching.answered(response),
-            Outcome::Answer(Err(_)) | Outcome::NotSent | Outcome::Lost => None,
+            Outcome::Response(Ok(response)) => self.watching.on_response(response),
+            Outcome::Response(Err(_)) | Outcome::NotSent | Outcome::Lost => None,
         };
         let Some(events) = events else {
             let pause = world.dice.millis((1, 200));
@@ -99,7 +99,7 @@ impl Watcher {
                 }
             }
         }
-        self.ask(world);
+        self.send_request(world);
     }
 
     fn wake(&self, world: &mut World, after: Duration) {
@@ -120,7 +120,7 @@ impl Sim {
         let first = self.clients.len() + 1;
         for (index, place) in places.into_iter().enumerate() {
             let mut watcher = Watcher::new(first + index, index, place);
-            watcher.ask(&mut self.world);
+            watcher.send_request(&mut self.world);
             self.watchers.push(watcher);
         }
     }

@@ -7,7 +7,7 @@
 
 mod agenda;
 mod clients;
-mod compared;
+mod exchanges;
 mod host;
 mod invariants;
 mod machines;
@@ -37,7 +37,7 @@ use shoal_storage::engine::Doubt;
 use shoal_storage::{CellId, StoreEffect};
 
 pub(crate) use self::agenda::Agenda;
-use self::compared::Compared;
+use self::exchanges::MutantExchanges;
 use self::host::{Host, config};
 use self::network::Network;
 use self::stale::Stale;
@@ -51,7 +51,7 @@ use super::trace::{Trace, TraceEvent};
 
 pub use self::host::client_clock;
 pub use self::network::Pair;
-pub use self::overheard::{Overheard, Question};
+pub use self::overheard::{Overheard, OverheardRequest};
 pub use self::work::Work;
 
 /// All that surrounds the clients.
@@ -64,7 +64,7 @@ pub struct World {
     /// The broken rules.
     pub findings: Vec<String>,
     /// How often each kind of event happened.
-    pub figures: BTreeMap<&'static str, u64>,
+    pub metrics: BTreeMap<&'static str, u64>,
     /// The fault that is built in on purpose, to see that the checkers notice it.
     pub mutant: Option<Mutant>,
     /// The messages between nodes, if a test wants to see them.
@@ -78,7 +78,7 @@ pub struct World {
     probes_count: u64,
     /// For mutants: the deltas that each node has applied since it started, merged by key.
     shadows: BTreeMap<(usize, Place), Object>,
-    compared: Compared,
+    exchanges: MutantExchanges,
     /// Whether clients keep their connections open.
     pub calm: bool,
     pub work: Work,
@@ -111,7 +111,7 @@ struct Parcel {
     boot: u32,
     epoch: u64,
     request: RequestId,
-    is_answer: bool,
+    is_response: bool,
     bytes: Bytes,
 }
 
@@ -121,12 +121,12 @@ struct Letter {
     client: usize,
     node: usize,
     attempt: u64,
-    ask: ClientAsk,
+    message: ClientMessage,
 }
 
 /// A client's message.
 #[derive(Clone, Debug)]
-pub enum ClientAsk {
+pub enum ClientMessage {
     /// Asks for a new session.
     Hello,
     /// Sends a request on the connection of a session.
@@ -138,7 +138,7 @@ pub enum ClientAsk {
 pub enum Outcome {
     Welcome(Welcome),
     /// The node's response.
-    Answer(Result<ClientResponse, RequestError>),
+    Response(Result<ClientResponse, RequestError>),
     /// The node could not be reached, and nothing was sent.
     NotSent,
     /// The connection ended before the response.
@@ -149,7 +149,7 @@ pub enum Outcome {
 #[derive(Debug)]
 pub enum Outside {
     /// An attempt of a client has ended.
-    Answer {
+    Response {
         client: usize,
         /// The number that the client gave to the attempt.
         attempt: u64,
@@ -183,7 +183,7 @@ impl World {
             dice,
             trace,
             findings: Vec::new(),
-            figures: BTreeMap::new(),
+            metrics: BTreeMap::new(),
             mutant: None,
             overheard: None,
             profile: scenario.clone(),
@@ -194,7 +194,7 @@ impl World {
             probes: BTreeMap::new(),
             probes_count: 0,
             shadows: BTreeMap::new(),
-            compared: Compared::default(),
+            exchanges: MutantExchanges::default(),
             calm: false,
             work: Work::default(),
             stale: Stale::default(),
@@ -203,7 +203,7 @@ impl World {
 
         for index in 0..scenario.hosts() {
             let skew_ms = world.skew();
-            let is_double = index >= scenario.machines();
+            let is_duplicate = index >= scenario.machines();
             let config = config(scenario, scenario.name_of(index));
             let disk = SimDisk::default();
             let doubt = vec![Doubt::Nothing; usize::from(scenario.stores)];
@@ -217,7 +217,7 @@ impl World {
                 slow_disk: 1,
                 still_until: Instant(0),
                 hushed: None,
-                is_lost: is_double,
+                is_lost: is_duplicate,
             });
             if index < scenario.nodes {
                 let start = world.now + world.dice.millis((0, 500));
@@ -268,9 +268,9 @@ impl World {
         self.agenda.plan(self.now + after, Event::Outside(Outside::Wake(wake)));
     }
 
-    /// Counts an event in `figures`.
+    /// Counts an event in `metrics`.
     pub fn count(&mut self, what: &'static str) {
-        *self.figures.entry(what).or_default() += 1;
+        *self.metrics.entry(what).or_default() += 1;
     }
 
     /// Reports a broken rule.
@@ -280,8 +280,8 @@ impl World {
 
     /// Returns the machine that can run a second process of `node`, if the scenario has one.
     #[must_use]
-    pub fn double_of(&self, node: usize) -> Option<usize> {
-        self.profile.double_of(node)
+    pub fn duplicate_of(&self, node: usize) -> Option<usize> {
+        self.profile.duplicate_of(node)
     }
 
     /// Returns the number of nodes.
@@ -436,11 +436,11 @@ impl World {
         for effect in effects {
             let Some(effect) = self.mail_if_own(node, effect) else { continue };
             match effect {
-                Effect::AnswerClient { connection, request, result, held: _ } => {
-                    self.answer_client(node, connection, request, result);
+                Effect::RespondToClient { connection, request, result, reservation: _ } => {
+                    self.respond_to_client(node, connection, request, result);
                 }
                 Effect::Call { to, request, call } => self.send_call(node, to, request, call),
-                Effect::AnswerPeer { link, request, response } => self.send_answer(node, link, request, response),
+                Effect::RespondToPeer { link, request, response } => self.send_response(node, link, request, response),
                 Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
@@ -501,7 +501,7 @@ impl World {
 
 /// Time between two anti-entropy exchanges of the same replicas. After the faults end, replicas get twice this time to
 /// become equal without reads.
-pub const EXCHANGE_PERIOD: Duration = Duration::from_secs(20);
+pub const ANTI_ENTROPY_PERIOD: Duration = Duration::from_secs(20);
 /// Limit on the events of a history. All histories need fewer, unless there is an endless loop.
 const EVENTS_MAX: u64 = 3_000_000;
 /// Limit on ticks in a row that ask for another one at once. A few are normal, more are an endless loop.

@@ -1,7 +1,7 @@
 //! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts are still in
 //! flight.
 //!
-//! Shape: the world sends what `due` returns to any node, and passes the responses to `answered`.
+//! Shape: the world sends what `due` returns to any node, and passes the responses to `on_response`.
 //! Rule: as in the real clients, a write gets a new idempotency key only if no attempt with the old one can have been
 //! applied.
 
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{ConditionalWrite, Proposal, Stamp, Ticket};
+use shoal_protocol::conditional::{ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::{Instant, Now, WallTime};
 
-use super::history::{Answer, Call, CallNumber, Calls};
+use super::history::{Call, CallNumber, Calls, Response};
 use crate::cluster::dice::Dice;
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Callers {
             }
             let ended = self.callers[index].open.take_if(|open| open.attempts_left == 0);
             if let Some(ended) = ended.filter(|ended| ended.doubtful_count == 0) {
-                self.calls.end(ended.number, now.instant.0, Answer::Refused);
+                self.calls.end(ended.number, now.instant.0, Response::Refused);
             }
             if self.callers[index].open.is_none() {
                 self.callers[index].open = self.begin(dice, now, index);
@@ -100,35 +100,35 @@ impl Callers {
     }
 
     /// Takes the response to an attempt.
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         dice: &mut Dice,
         now: Instant,
         attempt: u64,
-        answer: Result<Answer, RequestError>,
+        response: Result<Response, RequestError>,
     ) {
         let Some((index, number)) = self.attempts.remove(&attempt) else { return };
-        if answer.is_ok() {
+        if response.is_ok() {
             self.attempts.retain(|_, (_, other)| *other != number);
         }
         let caller = &mut self.callers[index];
         let Some(open) = caller.open.as_mut().filter(|open| open.number == number) else {
             // A late response is as true as any other.
-            return answer.into_iter().for_each(|answer| self.calls.end(number, now.0, answer));
+            return response.into_iter().for_each(|response| self.calls.end(number, now.0, response));
         };
 
-        match answer {
-            Ok(answer) => {
-                self.calls.end(number, now.0, answer);
+        match response {
+            Ok(response) => {
+                self.calls.end(number, now.0, response);
                 caller.open = None;
                 caller.wake = now + dice.millis((0, self.patience_ms.0));
             }
             Err(error) => {
                 open.doubtful_count -= usize::from(!error.may_have_happened());
-                if let (RequestError::TicketRefused { ticket }, 0, Some(write)) =
+                if let (RequestError::IdempotencyKeyRefused { idempotency_key }, 0, Some(write)) =
                     (error, open.doubtful_count, &mut open.proposal.write)
                 {
-                    write.ticket = ticket;
+                    write.idempotency_key = idempotency_key;
                     open.attempts_left += 1;
                 }
                 caller.wake = caller.wake.min(now + Duration::from_millis(self.patience_ms.0));
@@ -144,10 +144,10 @@ impl Callers {
 
         let caller = &mut self.callers[index];
         caller.stamp = caller.stamp.next(WallTime(now.wall.0.saturating_add_signed(caller.skew_ms)));
-        let ticket = Ticket { lane: index as u64, stamp: caller.stamp };
+        let idempotency_key = IdempotencyKey { slot: index as u64, stamp: caller.stamp };
         let place =
             Place { keyspace: self.keyspace, collection: Bytes::new(), key: format!("key-{}", number.key).into() };
-        let write = change.map(|change| Box::new(ConditionalWrite { change, fence, ticket }));
+        let write = change.map(|change| Box::new(ConditionalWrite { change, fence, idempotency_key }));
         Some(OpenCall {
             number,
             proposal: Proposal { place, write, is_failover: false },

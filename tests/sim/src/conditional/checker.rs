@@ -19,11 +19,11 @@ pub struct Call {
     pub change: Option<Change>,
     pub fence: Option<Version>,
     /// The time and the content of the response. A write without one may happen at any time, or never.
-    pub answer: Option<(u64, Answer)>,
+    pub response: Option<(u64, Response)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// The number in the key with its version, and the fencing token of its lease.
     Shown(Option<(i64, Version)>, Option<Version>),
     Decided(Outcome),
@@ -53,13 +53,14 @@ struct Inferred {
 /// If there are more than `CALLS_COUNT_MAX`.
 pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
     assert!(calls.len() <= CALLS_COUNT_MAX);
-    let matters = |call: &&Call| call.answer.map_or(call.change.is_some(), |(_, answer)| answer != Answer::Refused);
+    let matters =
+        |call: &&Call| call.response.map_or(call.change.is_some(), |(_, response)| response != Response::Refused);
     let calls: Vec<&Call> = calls.iter().filter(matters).collect();
 
     let (mut visited, mut open) = (BTreeSet::new(), vec![(0_u128, State::default())]);
     while let Some((done, state)) = open.pop() {
         let left = || calls.iter().enumerate().filter(|(at, _)| done & 1 << at == 0);
-        let Some(first_end) = left().filter_map(|(_, call)| Some(call.answer?.0)).min() else { return true };
+        let Some(first_end) = left().filter_map(|(_, call)| Some(call.response?.0)).min() else { return true };
 
         let next_calls = left().filter(|(_, call)| call.began <= first_end);
         let steps = next_calls.filter_map(|(at, call)| Some((done | 1 << at, state.after(call)?)));
@@ -70,7 +71,7 @@ pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
     false
 }
 
-impl Answer {
+impl Response {
     /// Returns the response of a read that has found this state.
     pub fn of(state: &Versioned) -> Self {
         let lease = state.ledger.lease.map(|lease| lease.fence);
@@ -81,13 +82,13 @@ impl Answer {
 impl State {
     /// Returns the state after a call; `None` if the call cannot happen in this state.
     fn after(mut self, call: &Call) -> Option<Self> {
-        match (call.answer.map(|(_, answer)| answer), &call.change) {
-            (Some(Answer::Shown(value, fence)), None) => {
+        match (call.response.map(|(_, response)| response), &call.change) {
+            (Some(Response::Shown(value, fence)), None) => {
                 self.learn(value.map(|(_, version)| version), fence)?;
                 (self.number == value.map(|(number, _)| number) && self.lease.is_some() == fence.is_some())
                     .then_some(self)
             }
-            (Some(Answer::Decided(Err(unmet))), Some(change)) => {
+            (Some(Response::Decided(Err(unmet))), Some(change)) => {
                 let version = if let Unmet::Exists { version } | Unmet::Changed { version } = unmet {
                     Some(version)
                 } else {
@@ -96,7 +97,7 @@ impl State {
                 self.learn(version, if let Unmet::Held { fence, .. } = unmet { Some(fence) } else { None })?;
                 (self.refusal(change, call.fence) == Some(unmet)).then_some(self)
             }
-            (Some(Answer::Decided(Ok(done))), Some(change)) => {
+            (Some(Response::Decided(Ok(done))), Some(change)) => {
                 let next = self.changed(call, change, Inferred { least: done.version, is_exact: true })?;
                 let sum = next.number.filter(|_| matches!(change, Change::Add { .. }));
                 (done.version > self.version.least && done.number == sum).then_some(next)
@@ -186,8 +187,8 @@ mod tests {
     use super::*;
 
     fn write(began: u64, ended: u64, change: Change, version: u64) -> Call {
-        let answer = Some((ended, Answer::Decided(Ok(Done { version: Version(version), number: None }))));
-        Call { began, change: Some(change), fence: None, answer }
+        let response = Some((ended, Response::Decided(Ok(Done { version: Version(version), number: None }))));
+        Call { began, change: Some(change), fence: None, response }
     }
 
     fn put(number: i64, condition: Condition) -> Change {
@@ -195,8 +196,8 @@ mod tests {
     }
 
     fn read(began: u64, shown: Option<(i64, u64)>) -> Call {
-        let answer = Answer::Shown(shown.map(|(number, version)| (number, Version(version))), None);
-        Call { began, change: None, fence: None, answer: Some((began + 1, answer)) }
+        let response = Response::Shown(shown.map(|(number, version)| (number, Version(version))), None);
+        Call { began, change: None, fence: None, response: Some((began + 1, response)) }
     }
 
     #[test]
@@ -218,9 +219,9 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_an_answer_happens_at_most_once_and_a_refused_one_never() {
-        let add = Call { answer: None, ..write(0, 0, Change::Add { by: 1, least: None, most: None }, 0) };
-        let refused = Call { answer: Some((1, Answer::Refused)), ..add.clone() };
+    fn a_write_without_a_response_happens_at_most_once_and_a_refused_one_never() {
+        let add = Call { response: None, ..write(0, 0, Change::Add { by: 1, least: None, most: None }, 0) };
+        let refused = Call { response: Some((1, Response::Refused)), ..add.clone() };
 
         assert!(is_linearizable(&[add.clone(), read(2, None), read(4, Some((1, 9)))]));
         assert!(!is_linearizable(&[add, read(4, Some((2, 9)))]));

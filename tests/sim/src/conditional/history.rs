@@ -10,8 +10,8 @@ use std::fmt::Write as _;
 use shoal_protocol::conditional::{Change, Condition, Unmet, Version};
 use shoal_protocol::object::Value;
 
-pub use super::checker::{Answer, Call, number_in};
 use super::checker::{CALLS_COUNT_MAX, LEASE_MS, is_linearizable};
+pub use super::checker::{Call, Response, number_in};
 use crate::cluster::dice::Dice;
 
 /// The calls of all keys.
@@ -63,22 +63,22 @@ impl Calls {
         let fence = is_fenced.then(|| Version(self.keys[key].len() as u64 + dice.below(20)));
         let wrong = self.keys[key].iter().rev().find_map(|call| call.fence).filter(|_| is_fenced && dice.percent(20));
         let change = wrong.map_or(change, |wrong| Change::Refence { wrong });
-        self.push(key, Call { began: now, change: Some(change), fence, answer: None })
+        self.push(key, Call { began: now, change: Some(change), fence, response: None })
     }
 
     pub fn begin_read(&mut self, key: usize, now: u64) -> (CallNumber, Call) {
-        self.push(key, Call { began: now, change: None, fence: None, answer: None })
+        self.push(key, Call { began: now, change: None, fence: None, response: None })
     }
 
     /// Records a response. A write whose outcome is unknown gets none.
-    pub fn end(&mut self, number: CallNumber, now: u64, answer: Answer) {
+    pub fn end(&mut self, number: CallNumber, now: u64, response: Response) {
         let call = &mut self.keys[number.key][number.index];
-        call.answer = Some((now, answer));
+        call.response = Some((now, response));
 
-        let shown = match (answer, &call.change) {
-            (Answer::Shown(value, fence), _) => fence.or(value.map(|(_, version)| version)),
-            (Answer::Decided(Ok(done)), Some(Change::Put { .. } | Change::Acquire { .. })) => Some(done.version),
-            (Answer::Decided(Err(Unmet::Held { fence, .. })), _) => Some(fence),
+        let shown = match (response, &call.change) {
+            (Response::Shown(value, fence), _) => fence.or(value.map(|(_, version)| version)),
+            (Response::Decided(Ok(done)), Some(Change::Put { .. } | Change::Acquire { .. })) => Some(done.version),
+            (Response::Decided(Err(Unmet::Held { fence, .. })), _) => Some(fence),
             _ => None,
         };
         if let Some((_, seen)) = self.in_use.values_mut().find(|(key, _)| *key == number.key) {
@@ -103,22 +103,22 @@ impl Calls {
 
     /// Returns a name for the end of each call.
     pub fn endings(&self) -> impl Iterator<Item = &'static str> {
-        self.keys.iter().flatten().map(|call| match (call.answer.map(|(_, answer)| answer), &call.change) {
-            (Some(Answer::Shown(..)), _) => "linearizable reads",
-            (Some(Answer::Decided(Ok(_))), Some(Change::Acquire { .. })) => "locks acquired",
-            (Some(Answer::Decided(Ok(_))), _) => "conditional writes made",
-            (Some(Answer::Decided(Err(unmet))), _) => unmet.code(),
-            (Some(Answer::Refused), _) => "conditional calls refused",
+        self.keys.iter().flatten().map(|call| match (call.response.map(|(_, response)| response), &call.change) {
+            (Some(Response::Shown(..)), _) => "linearizable reads",
+            (Some(Response::Decided(Ok(_))), Some(Change::Acquire { .. })) => "locks acquired",
+            (Some(Response::Decided(Ok(_))), _) => "conditional writes made",
+            (Some(Response::Decided(Err(unmet))), _) => unmet.code(),
+            (Some(Response::Refused), _) => "conditional calls refused",
             (None, _) => "conditional calls without a response",
         })
     }
 
     fn key_for(&mut self, purpose: Purpose) -> (usize, Version) {
-        let has_room = |calls: &[Call]| {
-            let open_count = calls.iter().filter(|call| call.answer.is_none() && call.change.is_some()).count();
+        let has_capacity = |calls: &[Call]| {
+            let open_count = calls.iter().filter(|call| call.response.is_none() && call.change.is_some()).count();
             calls.len() < CALLS_COUNT_MAX / 2 && open_count < OPEN_WRITES_COUNT_MAX
         };
-        if self.in_use.get(&purpose).is_none_or(|(key, _)| !has_room(&self.keys[*key])) {
+        if self.in_use.get(&purpose).is_none_or(|(key, _)| !has_capacity(&self.keys[*key])) {
             self.in_use.insert(purpose, (self.keys.len(), Version(0)));
             self.keys.push(Vec::new());
         }

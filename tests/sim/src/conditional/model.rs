@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use shoal_core::cluster::ring::Rings;
 use shoal_core::coordinator::ClusterView;
-use shoal_core::paxos::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
+use shoal_core::paxos::{
+    OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits,
+};
 use shoal_core::replica::vote;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
-use shoal_protocol::conditional::{Proposal, VoteAsk, Voted};
+use shoal_protocol::conditional::{Proposal, VoteRequest, Voted};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, PrincipalId, RefillCount, RequestId, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
@@ -23,7 +25,7 @@ use shoal_protocol::time::{Calendar, Instant};
 use shoal_storage::rules::Rule;
 
 use super::callers::Callers;
-use super::history::Answer;
+use super::history::Response;
 use crate::cluster::dice::Dice;
 use crate::cluster::stage::USUAL;
 use crate::cluster::world::{Agenda, client_clock};
@@ -35,7 +37,7 @@ struct Model {
     rings: Rings,
     nodes: Vec<ModelNode>,
     callers: Callers,
-    limits: ReceiptLimits,
+    limits: StoredResultLimits,
     /// Chances that a message is late, and that it is lost.
     percents: (u32, u32),
     inputs_count: u64,
@@ -56,9 +58,9 @@ struct ModelNode {
 #[derive(Clone)]
 enum Event {
     Propose { node: usize, attempt: u64, proposal: Proposal },
-    Ask { from: usize, to: usize, ask: RequestId, place: Place, question: VoteAsk },
-    Vote { to: usize, ask: RequestId, response: PeerResponse },
-    Answer { attempt: u64, response: PeerResponse },
+    Request { from: usize, to: usize, request_id: RequestId, place: Place, request: VoteRequest },
+    Vote { to: usize, request_id: RequestId, response: PeerResponse },
+    Response { attempt: u64, response: PeerResponse },
     Copy { to: usize, place: Place, row: Box<Object> },
     Pull { to: usize, from: usize },
     Fault,
@@ -90,7 +92,8 @@ impl Model {
         let stores = ids().map(|node| (node, StoreMark::first(INCARNATION))).collect();
         let rings = Rings::new(&[Layout::new(intent, stores)], None).expect("there is one layout");
 
-        let limits = ReceiptLimits { count_min: 1, count_max: dice.pick(&[1, 2, 256]), ..ReceiptLimits::default() };
+        let limits =
+            StoredResultLimits { count_min: 1, count_max: dice.pick(&[1, 2, 256]), ..StoredResultLimits::default() };
         let node = |dice: &mut Dice| ModelNode {
             proposer: Proposer::new(0, limits, dice.seed()),
             rows: BTreeMap::new(),
@@ -152,16 +155,16 @@ impl Model {
                     ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
-            Event::Ask { from, to, ask, ref place, ref question } => {
-                let response = self.vote(to, place, question);
-                self.send(Event::Vote { to: from, ask, response });
+            Event::Request { from, to, request_id, ref place, ref request } => {
+                let response = self.vote(to, place, request);
+                self.send(Event::Vote { to: from, request_id, response });
                 if self.dice.percent(self.percents.1) {
                     self.send(event);
                 }
             }
-            Event::Vote { to, ask, response } => self.feed(to, ProposerInput::Answered { ask, response }),
-            Event::Answer { attempt, response } => {
-                self.callers.answered(&mut self.dice, self.now, attempt, answer(response))
+            Event::Vote { to, request_id, response } => self.feed(to, ProposerInput::Response { request_id, response }),
+            Event::Response { attempt, response } => {
+                self.callers.on_response(&mut self.dice, self.now, attempt, to_response(response))
             }
             Event::Copy { to, place, row } => self.merge(to, place, &row),
             Event::Pull { to, from } => {
@@ -194,12 +197,12 @@ impl Model {
         self.agenda.plan(self.now + self.dice.millis((1, pause_ms_max)), Event::Fault);
     }
 
-    fn vote(&mut self, node: usize, place: &Place, question: &VoteAsk) -> PeerResponse {
+    fn vote(&mut self, node: usize, place: &Place, request: &VoteRequest) -> PeerResponse {
         if !self.nodes[node].sources.is_empty() && !Rule::VotesNeedMemory.is_broken() {
             return PeerResponse::Refused(Refusal::NotSynced);
         }
         let held = self.nodes[node].rows.get(place).cloned().unwrap_or_default();
-        let (vote, delta) = vote(&held.encode(), question).expect("proposers send canonical objects");
+        let (vote, delta) = vote(&held.encode(), request).expect("proposers send canonical objects");
 
         if let Some((delta, _)) = delta {
             self.merge(node, place.clone(), &delta);
@@ -208,7 +211,7 @@ impl Model {
                 self.send(Event::Copy { to, place: place.clone(), row });
             }
             // A copy is most dangerous between a promise and the accept that follows it.
-            if matches!(question, VoteAsk::Prepare { .. }) && self.dice.percent(50) {
+            if matches!(request, VoteRequest::Prepare { .. }) && self.dice.percent(50) {
                 let rows = self.nodes.iter().filter_map(|other| other.rows.get(place)).cloned().collect::<Vec<_>>();
                 for row in rows {
                     self.send(Event::Copy { to: node, place: place.clone(), row: row.into() });
@@ -261,26 +264,24 @@ impl Model {
 
         for effect in effects {
             match effect {
-                ProposerEffect::Ask(VoteQuestion { to, ask, request, .. }) => {
-                    let ReplicaRequest::Vote { place, ask: question } = request else {
-                        panic!("{request:?} of a proposer")
-                    };
+                ProposerEffect::Request(OutgoingVoteRequest { to, request_id, request, .. }) => {
+                    let ReplicaRequest::Vote { place, request } = request else { panic!("{request:?} of a proposer") };
                     let to = (0..NODES_COUNT).find(|node| id(*node) == to).expect("it is in the layout");
-                    self.send(Event::Ask { from: node, to, ask, place, question });
+                    self.send(Event::Request { from: node, to, request_id, place, request });
                 }
-                ProposerEffect::Answer { to, response } => self.send(Event::Answer { attempt: to, response }),
-                ProposerEffect::MissedWrite(_) | ProposerEffect::Exchange { .. } => {}
+                ProposerEffect::Respond { to, response } => self.send(Event::Response { attempt: to, response }),
+                ProposerEffect::PendingHandoff(_) | ProposerEffect::ExchangeMetadata { .. } => {}
             }
         }
     }
 }
 
-fn answer(response: PeerResponse) -> Result<Answer, RequestError> {
+fn to_response(response: PeerResponse) -> Result<Response, RequestError> {
     if let PeerResponse::Decided(outcome) = response {
-        Ok(Answer::Decided(outcome))
+        Ok(Response::Decided(outcome))
     } else if let PeerResponse::Current { object } = response {
         let state = Object::decode(&object).ok().as_ref().and_then(Versioned::of);
-        Ok(Answer::of(&state.expect("proposers send canonical objects")))
+        Ok(Response::of(&state.expect("proposers send canonical objects")))
     } else if let PeerResponse::Refused(Refusal::Request(error)) = response {
         Err(error)
     } else {

@@ -8,7 +8,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::{Actor, KeyspaceId};
-use shoal_protocol::object::{Conflict, Forgotten, Mint, Object, Operation, bind_seen, floors_known, merge, own_total};
+use shoal_protocol::object::{Conflict, Mint, Object, Operation, Purged, bind_seen, floors_known, merge, own_total};
 use shoal_protocol::time::{Calendar, Day, Hlc, Instant, Now, WallTime};
 
 use super::{Cluster, Key, Kind, Outcome, Users};
@@ -21,11 +21,11 @@ pub enum Mutant {
     /// Replicas accept the writes of actors that have ended.
     ActorsLive,
     /// A round compares nothing.
-    NoComparison,
+    NoAntiEntropy,
     /// A replica that was left out of a round goes on like the others.
     NeverBehind,
     /// A replica removes a row as soon as it shows nothing.
-    ForgetsAtOnce,
+    PurgesAtOnce,
     /// Clients are not told the horizon.
     NoHorizon,
 }
@@ -91,20 +91,20 @@ impl Model {
                 let (to, delta) = self.late.swap_remove(self.dice.index(self.late.len()));
                 self.apply(to, &delta);
             }
-            1 => self.compare(a, b),
+            1 => self.exchange(a, b),
             2 => self.settle(&[a, b]),
             3 => self.settle(&[a, b, c]),
-            _ => self.forget(a),
+            _ => self.purge(a),
         }
     }
 
     /// Lets all actors end, and all replicas purge them. Returns whether the replicas are equal.
     fn rest(&mut self) -> bool {
         self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 2);
-        self.compare_all(&[0, 1, 2]);
+        self.exchange_all(&[0, 1, 2]);
         self.settle(&[0, 1, 2]);
-        (0..3).for_each(|replica| self.forget(replica));
-        self.compare_all(&[0, 1, 2]);
+        (0..3).for_each(|replica| self.purge(replica));
+        self.exchange_all(&[0, 1, 2]);
         self.replicas.iter().all(|replica| replica.row == self.replicas[0].row)
     }
 
@@ -113,8 +113,8 @@ impl Model {
         if self.calendar.horizon == self.calendar.closed() || members.iter().any(|at| self.replicas[*at].is_behind) {
             return;
         }
-        if self.mutant != Some(Mutant::NoComparison) {
-            self.compare_all(members);
+        if self.mutant != Some(Mutant::NoAntiEntropy) {
+            self.exchange_all(members);
         }
         self.calendar.horizon = self.calendar.closed();
         for (at, replica) in self.replicas.iter_mut().enumerate() {
@@ -122,31 +122,31 @@ impl Model {
         }
     }
 
-    fn forget(&mut self, at: usize) {
+    fn purge(&mut self, at: usize) {
         let Replica { row, is_behind } = &mut self.replicas[at];
         if *is_behind || self.calendar.horizon.is_none() {
             return;
         }
-        let is_hasty = self.mutant == Some(Mutant::ForgetsAtOnce) && row.is_vacant();
-        match if is_hasty { Forgotten::Gone } else { row.clone().forgotten(self.calendar.horizon) } {
-            Forgotten::Unchanged => {}
-            Forgotten::Smaller(smaller) => *row = Object::decode(&smaller.encode()).expect("a row is canonical"),
-            Forgotten::Gone => *row = Object::default(),
+        let is_hasty = self.mutant == Some(Mutant::PurgesAtOnce) && row.is_vacant();
+        match if is_hasty { Purged::Gone } else { row.clone().purged(self.calendar.horizon) } {
+            Purged::Unchanged => {}
+            Purged::Smaller(smaller) => *row = Object::decode(&smaller.encode()).expect("a row is canonical"),
+            Purged::Gone => *row = Object::default(),
         }
     }
 
-    fn compare_all(&mut self, members: &[usize]) {
-        members.iter().for_each(|a| members.iter().for_each(|b| self.compare(*a, *b)));
+    fn exchange_all(&mut self, members: &[usize]) {
+        members.iter().for_each(|a| members.iter().for_each(|b| self.exchange(*a, *b)));
     }
 
     /// Makes two replicas equal. If `here` is behind, it takes over.
-    fn compare(&mut self, here: usize, there: usize) {
+    fn exchange(&mut self, here: usize, there: usize) {
         if self.replicas[there].is_behind {
             return;
         }
         let mut known = self.replicas[there].row.clone();
         if std::mem::take(&mut self.replicas[here].is_behind) && known != self.replicas[here].row {
-            known.forget(self.calendar.horizon);
+            known.purge(self.calendar.horizon);
         }
         self.repair(&merge(&self.replicas[here].row, &known), [here, there]);
     }
@@ -154,7 +154,7 @@ impl Model {
     fn repair(&mut self, merged: &Object, replicas: [usize; 2]) {
         for at in replicas {
             let row = &mut self.replicas[at].row;
-            if !merged.is_forgotten_by(row, self.calendar.horizon) {
+            if !merged.is_purged_by(row, self.calendar.horizon) {
                 row.merge_into(&Object::decode(&merged.delta_for(row).encode()).expect("a delta is canonical"));
             }
         }
@@ -223,8 +223,8 @@ impl Cluster for Model {
             return Outcome::Expired;
         }
         let [first, _] = self.quorum();
-        let is_admitted = floors_known(&self.replicas[first].row, &delta, self.calendar.horizon);
-        if is_admitted { self.replicate(first, &delta) } else { Outcome::Unknown }
+        let is_validated = floors_known(&self.replicas[first].row, &delta, self.calendar.horizon);
+        if is_validated { self.replicate(first, &delta) } else { Outcome::Unknown }
     }
 
     fn operate(&mut self, _: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {

@@ -72,7 +72,7 @@ impl Users {
         self.findings.extend(self.keys[key].check(&observed.object).err());
         if cluster.dice().percent(15) {
             let copy = &mut self.copies[key];
-            copy.drop_forgotten(&observed.object, horizon);
+            copy.drop_purged(&observed.object, horizon);
             copy.merge_into(&observed.object);
             self.findings.extend(self.keys[key].check(copy).err().map(|fault| format!("in a copy, {fault}")));
         }

@@ -26,7 +26,7 @@ pub(super) struct Course {
     pub(super) attempts: usize,
     /// A coordinator has accepted the operation. From then on it may have an effect, even if another
     /// coordinator refuses it.
-    pub(super) admitted: bool,
+    pub(super) validated: bool,
 }
 
 pub(super) struct Session {

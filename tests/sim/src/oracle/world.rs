@@ -4,7 +4,7 @@ mod end;
 mod minting;
 
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Conflict, Limits, Object, Operation, admit};
+use shoal_protocol::object::{Conflict, Limits, Object, Operation, validate};
 use shoal_protocol::time::WallTime;
 
 use crate::oracle::dice::Dice;
@@ -180,7 +180,7 @@ impl World {
     fn coordinate(&mut self, at: usize, op: usize) {
         let binding = self.courses[op].binding;
         let mut state = self.ledger.alone(binding);
-        let over_limit = admit(&self.replicas[at].live.object, &state.object, &SMALL_LIMITS, WallTime(0)).is_err();
+        let over_limit = validate(&self.replicas[at].live.object, &state.object, &SMALL_LIMITS, WallTime(0)).is_err();
         if self.refusing && (over_limit || self.dice.chance(20)) {
             self.refuse(at, op);
             return;
@@ -189,7 +189,7 @@ impl World {
             self.find(Fault::RefusedCounted, format!("op{op} is validated after it was reported refused"));
         }
 
-        self.courses[op].admitted = true;
+        self.courses[op].validated = true;
         let is_put = matches!(self.ledger.facts[op].operation, Operation::Put { .. });
         let live = &self.replicas[at].live.object;
         let mut widened = None;
@@ -211,7 +211,7 @@ impl World {
     fn refuse(&mut self, at: usize, op: usize) {
         let course = &self.courses[op];
         let lost = self.dice.chance(20);
-        if course.verdict != Verdict::Open || course.attempts > 1 || course.admitted || lost {
+        if course.verdict != Verdict::Open || course.attempts > 1 || course.validated || lost {
             return;
         }
         self.say(|_| format!("r{at} refuses op{op}"));
@@ -240,7 +240,7 @@ impl World {
     fn take(&mut self, at: usize, state: &State) {
         let live = &mut self.replicas[at].live;
         if self.mutant == Some(Mutant::LimitInMerge)
-            && admit(&live.object, &state.object, &SMALL_LIMITS, WallTime(0)).is_err()
+            && validate(&live.object, &state.object, &SMALL_LIMITS, WallTime(0)).is_err()
         {
             return;
         }

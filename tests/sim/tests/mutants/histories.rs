@@ -19,13 +19,13 @@ mutants! {
     skipping_a_delta_whose_dot_is_covered_is_seen: SkipCovered;
     repeating_under_a_fresh_dot_is_seen: FreshDot;
     read_repairs_thrown_away_are_seen: NoRepair;
-    a_hint_forgotten_before_its_target_synced_it_is_seen: HintForgotten;
-    a_comparison_that_skips_a_level_is_seen: SkipLevel;
-    a_comparison_of_truncated_ranges_is_seen: TruncatedRanges;
+    a_hint_dropped_before_its_target_synced_it_is_seen: HintDropped;
+    a_merkle_diff_that_skips_a_level_is_seen: SkipLevel;
+    an_exchange_of_truncated_ranges_is_seen: TruncatedRanges;
     limits_in_merge_are_seen: LimitInMerge;
-    taking_admission_for_an_ack_is_seen: AdmittedIsAck;
-    answering_twice_is_seen: AnswerTwice;
-    never_answering_is_seen: NeverAnswer;
+    taking_validation_for_an_ack_is_seen: ValidatedIsAck;
+    responding_twice_is_seen: RespondTwice;
+    never_responding_is_seen: NeverRespond;
     waiting_for_a_node_that_stays_away_is_seen: WaitForAll;
 }
 

@@ -26,13 +26,13 @@ rules! {
     writes_that_lack_a_known_layout_are_seen:
         Mutant::WriteUnderAnyView, a_node_that_lacks_a_layout_neither_reads_nor_writes_under_the_previous_one;
     quorums_of_the_newest_layout_alone_are_seen:
-        Mutant::Breaks(Rule::EveryQuorum), old_holders_answer_until_the_new_ones_have_everything;
+        Mutant::Breaks(Rule::EveryQuorum), old_holders_serve_until_the_new_ones_have_everything;
     a_past_owner_that_drops_too_early_is_seen:
-        Mutant::Breaks(Rule::PastOwner), old_holders_answer_until_the_new_ones_have_everything;
+        Mutant::Breaks(Rule::PastOwner), old_holders_serve_until_the_new_ones_have_everything;
     a_layout_retired_with_too_few_synced_nodes_is_seen:
-        Mutant::Breaks(Rule::Syncs), old_holders_answer_until_the_new_ones_have_everything;
+        Mutant::Breaks(Rule::Syncs), old_holders_serve_until_the_new_ones_have_everything;
     a_layout_retired_with_too_few_fenced_nodes_is_seen:
-        Mutant::Breaks(Rule::Fences), a_layout_stays_while_a_quorum_of_it_may_still_answer_reads;
+        Mutant::Breaks(Rule::Fences), a_layout_stays_while_a_quorum_of_it_may_still_serve_reads;
     pulls_from_holders_that_are_not_fenced_are_seen:
         Mutant::Breaks(Rule::PullsFromFenced), writes_to_old_holders_that_do_not_know_the_next_layout_are_not_lost;
     pulls_from_holders_that_are_catching_up_are_seen:
@@ -40,7 +40,7 @@ rules! {
     pulls_from_too_few_holders_are_seen:
         Mutant::Breaks(Rule::PullsFromEnough), a_new_node_pulls_nothing_from_a_node_that_is_catching_up;
     catching_up_from_too_few_holders_is_seen:
-        Mutant::Breaks(Rule::RecoversFromEnough), a_wiped_node_answers_no_reads_before_it_has_its_acknowledged_writes;
+        Mutant::Breaks(Rule::RecoversFromEnough), a_wiped_node_serves_no_reads_before_it_has_its_acknowledged_writes;
     reports_of_absence_while_catching_up_are_seen:
         Mutant::Breaks(Rule::NeverAbsent), a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up;
     counting_a_store_that_no_layout_names_as_synced_is_seen:

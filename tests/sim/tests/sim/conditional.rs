@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::conditional::{Ballot, Change, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Change, VoteRequest};
 use shoal_protocol::id::RefillCount;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_sim::cluster::faults::Act;
@@ -30,7 +30,7 @@ fn the_histories_of_whole_nodes_are_linearizable() {
         let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --mix --consistent --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
-        seen.extend(report.figures.into_keys());
+        seen.extend(report.metrics.into_keys());
     }
     tier::coverage(|| {
         for ending in ["conditional writes made", "locks acquired", "changed", "too_little", "held", "fenced"] {
@@ -81,14 +81,14 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     let core = stage.create_as("core", CONSISTENT);
     stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
     let place = Stage::place(core, 0);
-    let read = ReplicaRequest::Vote { place: place.clone(), ask: VoteAsk::Read { have: Ballot(0) } };
-    let PeerResponse::Voted(voted) = stage.ask_as(0, 1, PeerRequest::Replica(read)) else { panic!("no vote") };
+    let read = ReplicaRequest::Vote { place: place.clone(), request: VoteRequest::Read { have: Ballot(0) } };
+    let PeerResponse::Voted(voted) = stage.request_as(0, 1, PeerRequest::Replica(read)) else { panic!("no vote") };
 
     // Node 1 itself knows of no loss, so each of its votes is like one that was in flight.
     let store = StoreGeneration { refill: RefillCount(1), ..voted.applied.store };
     let refill = PeerRequest::Node(NodeRequest::Refill { place, store });
-    assert_eq!(stage.ask_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
-    assert!(matches!(stage.ask_as(1, 0, refill), PeerResponse::State { .. }));
+    assert_eq!(stage.request_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
+    assert!(matches!(stage.request_as(1, 0, refill), PeerResponse::State { .. }));
 
     [Act::Lose(0), Act::Return(0)].into_iter().for_each(|act| stage.act(act));
     stage.rest();

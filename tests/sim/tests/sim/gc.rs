@@ -7,11 +7,11 @@ mod year;
 
 use std::ops::Range;
 
-use shoal_core::gc::ForgettingConfig;
+use shoal_core::gc::GcConfig;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::healing::AwaitedMember;
-use shoal_protocol::id::{Actor, Class, KeyspaceId};
+use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
@@ -22,7 +22,7 @@ use shoal_storage::rules::Rule;
 use shoal_testkit::tier;
 
 const DAY_S: u64 = 5;
-const DAYS: ForgettingConfig = ForgettingConfig { day_ms: DAY_S as usize * 1_000, away_days: 3 };
+const DAYS: GcConfig = GcConfig { day_ms: DAY_S as usize * 1_000, away_days: 3 };
 /// Days after which all sessions of today have ended.
 const SESSION_DAYS: u16 = Actor::BIND_DAYS + Actor::REPEAT_DAYS;
 /// Enough keys for each set of three nodes out of five to hold one.
@@ -33,7 +33,7 @@ const SLOPPY: KeyspaceSpec = KeyspaceSpec { quorum: QuorumMode::Sloppy, ..USUAL 
 fn cluster(nodes_count: usize, spec: KeyspaceSpec) -> (Stage, KeyspaceId) {
     let mut stage = Stage::with_days(nodes_count, DAYS);
     let keyspace = stage.create_as("app", spec);
-    stage.forget(0);
+    stage.purge(0);
     (stage, keyspace)
 }
 
@@ -65,7 +65,7 @@ fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
-        floors_count += report.figures.get("reads with a floor").copied().unwrap_or_default();
+        floors_count += report.metrics.get("reads with a floor").copied().unwrap_or_default();
     }
     tier::coverage(|| assert!(floors_count > 0, "nothing was purged"));
 }
@@ -79,7 +79,7 @@ fn a_deleted_key_of_a_consistent_keyspace_keeps_its_tombstone_and_its_version() 
     }
     let deleted = stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
 
-    stage.forget(SESSION_DAYS);
+    stage.purge(SESSION_DAYS);
     assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3, 3));
     let [again, kept] = [0, 1].map(|key| stage.decide(1, core, key, add.clone()).unwrap().unwrap());
     assert!(again.version > deleted.version);
@@ -94,19 +94,19 @@ fn tombstones_leave_every_node_when_their_writers_have_ended() {
     (40..50).for_each(|key| stage.visit(keyspace, key, &Operation::Delete));
 
     // The actor of a store ends tomorrow. A session may repeat its writes for longer.
-    stage.forget(1);
+    stage.purge(1);
     assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3 * 10, 3 * 10));
-    stage.forget(SESSION_DAYS);
+    stage.purge(SESSION_DAYS);
     assert_eq!((stage.sum("tombstones"), stage.sum("gc_purged_rows")), (0, 3 * 50));
     assert_eq!(shown_count(&mut stage, keyspace), 10);
 }
 
 #[test]
-fn a_counter_keeps_its_value_and_forgets_its_visitors() {
+fn a_counter_keeps_its_value_and_purges_its_visitors() {
     let (mut stage, keyspace) = cluster(3, USUAL);
     for week in 1..=2 {
         (0..150).for_each(|_| stage.visit(keyspace, 0, &Operation::CounterAdd { by: 2 }));
-        stage.forget(SESSION_DAYS);
+        stage.purge(SESSION_DAYS);
         let object = stage.read_through(1, keyspace, 0).unwrap();
         assert_eq!(object.view(Conflict::Siblings, WallTime(0)), View::Counter(300 * week));
         // The visitors of one day have become one sum.
@@ -119,21 +119,21 @@ fn one_dead_node_of_five_is_named_and_then_left_out() {
     let (mut stage, keyspace) = cluster(5, USUAL);
     stage.write(keyspace, KEYS, None);
     stage.act(Act::Crash(4));
-    let last_day = stage.forgetting(0).today;
+    let last_day = stage.gc(0).today;
     delete(&mut stage, keyspace, KEYS);
 
-    while stage.forgetting(0).today <= last_day.plus(1) {
+    while stage.gc(0).today <= last_day.plus(1) {
         stage.pause(1);
     }
-    let report = stage.forgetting(0);
+    let report = stage.gc(0);
     assert!(report.horizon < last_day, "{report:?}");
     assert_eq!(report.awaited, [AwaitedMember { node: stage.id(4), away_days: 1, left_out_in_days: Some(2) }]);
 
-    while stage.forgetting(0).horizon < last_day {
+    while stage.gc(0).horizon < last_day {
         stage.pause(1);
     }
-    assert_eq!(stage.forgetting(0).today, last_day.plus(4), "the node was away for three whole days");
-    stage.forget(0);
+    assert_eq!(stage.gc(0).today, last_day.plus(4), "the node was away for three whole days");
+    stage.purge(0);
     assert_eq!(stage.sum("tombstones"), 0);
 }
 
@@ -142,7 +142,7 @@ fn partitions_that_were_given_away_stay_away_at_later_horizons() {
     let (mut stage, keyspace) = cluster(4, USUAL);
     stage.write(keyspace, KEYS, None);
     stage.let_leave(3);
-    stage.forget(3);
+    stage.purge(3);
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
@@ -172,7 +172,7 @@ fn rows_that_have_returned_to_a_dropped_partition_are_dropped_at_a_later_horizon
     assert!(stage.sum("live_rows") > 3 * KEYS.len() as u64);
 
     Rule::break_only(None);
-    stage.forget(3);
+    stage.purge(3);
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
@@ -183,7 +183,7 @@ fn a_returning_node_brings_nothing_back() -> bool {
     stage.pause(1);
     stage.act(Act::Crash(2));
     delete(&mut stage, keyspace, 1..KEYS.end);
-    stage.forget(1);
+    stage.purge(1);
 
     stage.act(Act::Hush(2, Talk::Repair));
     stage.act(Act::Boot(2));
@@ -193,7 +193,7 @@ fn a_returning_node_brings_nothing_back() -> bool {
     assert!(stage.warnings(2).contains("has missed tombstone GC"));
 
     stage.act(Act::Hear(2));
-    stage.forget(1);
+    stage.purge(1);
     (shown_at_once, stage.sum("live_rows"), stage.sum("tombstones")) == (1, 3, 0)
 }
 
@@ -207,7 +207,7 @@ fn writes_on_absent_nodes_survive() -> bool {
     stage.pause(10 * DAY_S);
 
     act_on(&mut stage, Act::Boot, &[3, 4]);
-    stage.forget(1);
+    stage.purge(1);
     shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
@@ -223,7 +223,7 @@ fn hinted_writes_survive() -> bool {
     stage.pause(10 * DAY_S);
 
     stage.act(Act::Hear(0));
-    stage.forget(1);
+    stage.purge(1);
     shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
@@ -235,23 +235,23 @@ fn old_hints_bring_nothing_back() -> bool {
     stage.write(keyspace, KEYS, None);
     stage.act(Act::Crash(4));
     act_on(&mut stage, Act::Boot, &[1, 2]);
-    stage.forget(1);
+    stage.purge(1);
     delete(&mut stage, keyspace, KEYS);
-    stage.forget(1);
+    stage.purge(1);
 
     stage.act(Act::Boot(4));
-    stage.forget(1);
+    stage.purge(1);
     shown_count(&mut stage, keyspace) == 0
 }
 
 /// Two nodes of five replicas return. One has the values, and can compare them only with the other, which has none.
-fn values_survive_a_comparison_with_an_empty_replica() -> bool {
-    let (mut stage, keyspace) = cluster(5, KeyspaceSpec { class: Class { n: 5, r: 0, w: 0 }, ..USUAL });
+fn values_survive_anti_entropy_with_an_empty_replica() -> bool {
+    let (mut stage, keyspace) = cluster(5, KeyspaceSpec { class: ReplicationClass { n: 5, r: 0, w: 0 }, ..USUAL });
     stage.act(Act::Crash(3));
     stage.write(keyspace, KEYS, None);
     stage.pause(1);
     stage.act(Act::Crash(4));
-    stage.forget(1);
+    stage.purge(1);
 
     stage.act(Act::Hush(3, Talk::Handoff));
     act_on(&mut stage, |node| Act::Hush(node, Talk::Repair), &[0, 1, 2]);
@@ -259,7 +259,7 @@ fn values_survive_a_comparison_with_an_empty_replica() -> bool {
     stage.pause(12 * DAY_S);
     let copies_count = stage.sum("live_rows");
     act_on(&mut stage, Act::Hear, &[0, 1, 2, 3]);
-    stage.forget(1);
+    stage.purge(1);
     copies_count >= 4 * KEYS.len() as u64 && shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
@@ -276,7 +276,7 @@ fn a_replica_that_missed_deletes_brings_nothing_back() -> bool {
     stage.pause(6 * DAY_S);
 
     act_on(&mut stage, Act::Hear, &[0, 1, 2]);
-    stage.forget(1);
+    stage.purge(1);
     shown_count(&mut stage, keyspace) == 0
 }
 
@@ -296,10 +296,10 @@ macro_rules! scripts {
 scripts! {
     a_node_that_was_left_out_shows_nothing_until_it_has_taken_over:
         a_returning_node_brings_nothing_back needs BehindWaits, TakesOver;
-    nothing_is_forgotten_while_all_holders_of_a_write_are_away: writes_on_absent_nodes_survive needs EnoughHolders;
+    nothing_is_purged_while_all_holders_of_a_write_are_away: writes_on_absent_nodes_survive needs EnoughHolders;
     a_day_stays_open_until_its_hints_are_delivered: hinted_writes_survive needs HintsFirst;
-    hints_lose_the_values_of_forgotten_actors: old_hints_bring_nothing_back needs HintsAreSifted;
+    hints_lose_the_values_of_purged_actors: old_hints_bring_nothing_back needs HintsAreSifted;
     a_node_takes_over_only_from_a_complete_holder:
-        values_survive_a_comparison_with_an_empty_replica needs TakesFromComplete;
-    a_day_is_settled_only_by_comparing: a_replica_that_missed_deletes_brings_nothing_back needs SettlesByComparing;
+        values_survive_anti_entropy_with_an_empty_replica needs TakesFromComplete;
+    a_day_is_settled_only_by_anti_entropy: a_replica_that_missed_deletes_brings_nothing_back needs SettlesByAntiEntropy;
 }

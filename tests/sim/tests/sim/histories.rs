@@ -25,15 +25,15 @@ const MIX: Options = Options {
 
 /// Runs the histories of these seeds, none of which may break a rule. Returns how often each event happened.
 fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'static str, u64> {
-    let mut figures = BTreeMap::new();
+    let mut metrics = BTreeMap::new();
     for seed in seeds {
         let report = run(seed, options);
         assert!(report.findings.is_empty(), "{}{}", explain(&report), if options.mix { " --mix" } else { "" });
-        for (what, times) in report.figures {
-            *figures.entry(what).or_default() += times;
+        for (what, times) in report.metrics {
+            *metrics.entry(what).or_default() += times;
         }
     }
-    figures
+    metrics
 }
 
 fn explain(report: &Report) -> String {
@@ -81,8 +81,8 @@ fn watchers_have_seen_the_final_state_of_every_key() {
         for seed in seeds {
             let report = run(seed, options);
             assert!(report.findings.is_empty(), "{} {how}", explain(&report));
-            changes += report.figures.get("changes watched").copied().unwrap_or_default();
-            restarts += report.figures.get("watches restarted").copied().unwrap_or_default();
+            changes += report.metrics.get("changes watched").copied().unwrap_or_default();
+            restarts += report.metrics.get("watches restarted").copied().unwrap_or_default();
         }
     }
     tier::coverage(|| {

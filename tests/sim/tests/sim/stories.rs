@@ -53,7 +53,7 @@ macro_rules! stories {
 
 stories! {
     acknowledged_writes_survive_a_loss_of_power_at_all_nodes
-    a_wiped_node_answers_no_reads_before_it_has_its_acknowledged_writes
+    a_wiped_node_serves_no_reads_before_it_has_its_acknowledged_writes
     a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up
     a_node_with_an_older_disk_does_not_bring_back_old_values
     writes_to_a_node_with_a_running_copy_are_not_lost
@@ -62,7 +62,7 @@ stories! {
     damaged_rows_are_never_shown_and_are_repaired_within_a_scrub_period
     both_sides_of_a_split_take_sloppy_writes_and_all_of_them_are_kept
     two_of_three_nodes_serve_while_the_third_is_gone_deaf_mute_or_stuck_for_good
-    a_suspended_node_does_not_answer_with_old_values_when_it_continues
+    a_suspended_node_does_not_return_old_values_when_it_continues
     hints_survive_the_restart_of_their_holder_and_are_handed_on
     hints_are_handed_on_when_their_holder_is_stopped_while_their_target_is_away
     a_write_that_no_node_has_space_to_keep_is_not_acknowledged
@@ -70,11 +70,11 @@ stories! {
     deleted_values_stay_deleted_when_a_hint_arrives_late
     a_write_after_a_delete_stays_when_a_hint_arrives_late
     a_cluster_moves_to_other_machines_during_writes_without_losses
-    old_holders_answer_until_the_new_ones_have_everything
+    old_holders_serve_until_the_new_ones_have_everything
     writes_to_old_holders_that_do_not_know_the_next_layout_are_not_lost
     a_new_node_pulls_nothing_from_a_node_that_is_catching_up
     a_node_that_lacks_a_layout_neither_reads_nor_writes_under_the_previous_one
-    a_layout_stays_while_a_quorum_of_it_may_still_answer_reads
+    a_layout_stays_while_a_quorum_of_it_may_still_serve_reads
     a_node_that_joins_on_the_small_side_of_a_split_hides_nothing_of_the_other
     two_layout_changes_on_two_sides_of_a_split_become_one
     a_loss_of_power_while_nodes_join_and_leave_loses_nothing

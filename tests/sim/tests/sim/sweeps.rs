@@ -99,7 +99,7 @@ fn an_expiring_keyspace_keeps_nothing_also_on_a_node_that_was_away() {
 }
 
 #[test]
-fn a_watch_of_an_expiring_keyspace_sees_each_expiry_or_must_begin_anew() {
+fn a_watch_of_an_expiring_keyspace_sees_each_expiry_or_must_restart() {
     let mut stage = Stage::new(3);
     let [expiring, usual] = [stage.create_as("sessions", EXPIRING), stage.create("app", Conflict::Lww)];
     stage.write(expiring, 0..1, MINUTE);

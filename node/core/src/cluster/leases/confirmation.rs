@@ -11,24 +11,24 @@ use shoal_protocol::peer::{LeaseSeen, NodeRequest, PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, CellPlace};
 
-use super::{Effect, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+use super::{Effect, LeaseCheck, LeaseResponse, Leases, LeasesView};
 
 /// The request that checks whether this node's leases are confirmed.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     stores: BTreeMap<CellId, StoreLease>,
     confirmed_by: BTreeSet<NodeId>,
-    asked: BTreeMap<u64, NodeId>,
+    in_flight: BTreeMap<u64, NodeId>,
     /// When the nodes that have not responded are asked again.
     again_at: Instant,
-    is_answered: bool,
+    has_response: bool,
     /// Whether a node refused because another process of this node is running.
     is_taken: bool,
 }
 
 impl Confirmation {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (!self.is_answered).then_some(self.again_at)
+        (!self.has_response).then_some(self.again_at)
     }
 }
 
@@ -44,37 +44,44 @@ impl<T: Copy> Leases<T> {
         let stores: BTreeMap<CellId, StoreLease> = cells.collect();
         if stores.is_empty() || view.is_renewing || !self.witness.is_listed {
             // When a new lease is durable, the request is sent again.
-            self.question = None;
+            self.confirmation = None;
             return;
         }
 
         let me = view.me;
-        let question = self.question.take().filter(|question| question.stores == stores);
-        let mut question = question.unwrap_or_else(|| Confirmation {
+        let confirmation = self.confirmation.take().filter(|confirmation| confirmation.stores == stores);
+        let mut confirmation = confirmation.unwrap_or_else(|| Confirmation {
             stores,
             confirmed_by: BTreeSet::from([me]),
-            asked: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             again_at: now,
-            is_answered: false,
+            has_response: false,
             is_taken: false,
         });
-        question.again_at = now + ANSWER_WITHIN;
+        confirmation.again_at = now + RESPONSE_TIMEOUT;
 
         for &to in view.alive.iter().filter(|node| **node != me) {
-            let is_asked = question.confirmed_by.contains(&to) || question.asked.values().any(|asked| *asked == to);
-            if !is_asked {
+            let is_requested = confirmation.confirmed_by.contains(&to)
+                || confirmation.in_flight.values().any(|requested| *requested == to);
+            if !is_requested {
                 let number = self.next_number();
-                let stores = question.stores.values().copied().collect();
+                let stores = confirmation.stores.values().copied().collect();
                 let mut earlier = self.witness.notes.processes.clone();
                 earlier.pop();
                 let held = own.values().map(|store| store.synced()).collect();
                 let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier, held };
-                question.asked.insert(number, to);
-                out.push(Effect::Ask { to, check: LeaseCheck::Confirmation, number, within: ANSWER_WITHIN, request });
+                confirmation.in_flight.insert(number, to);
+                out.push(Effect::Request {
+                    to,
+                    check: LeaseCheck::Confirmation,
+                    number,
+                    within: RESPONSE_TIMEOUT,
+                    request,
+                });
             }
         }
 
-        self.question = Some(question);
+        self.confirmation = Some(confirmation);
         self.count_confirmations(now, view, out);
     }
 
@@ -83,53 +90,54 @@ impl<T: Copy> Leases<T> {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;
         }
-        self.forget_rivals(now, out);
-        if self.question.as_ref().is_some_and(|question| question.is_taken && question.again_at <= now) {
-            return self.confirm_anew(now, view, out);
+        self.expire_claim_probes(now, out);
+        if self.confirmation.as_ref().is_some_and(|confirmation| confirmation.is_taken && confirmation.again_at <= now)
+        {
+            return self.restart_confirmation(now, view, out);
         }
         self.count_confirmations(now, view, out);
-        if let Some(question) = &mut self.question {
-            question.asked.clear();
+        if let Some(confirmation) = &mut self.confirmation {
+            confirmation.in_flight.clear();
         }
         self.confirm(now, view, out);
     }
 
     /// Asks all nodes again, including those that have responded.
-    pub(super) fn confirm_anew(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
-        self.question = None;
+    pub(super) fn restart_confirmation(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        self.confirmation = None;
         self.confirm(now, view, out);
     }
 
     /// Stops counting the confirmation of a node, because it is disconnected or turns to another process.
     pub(super) fn forget_confirmation(&mut self, node: NodeId) {
-        if let Some(question) = &mut self.question {
-            question.asked.retain(|_, asked| *asked != node);
+        if let Some(confirmation) = &mut self.confirmation {
+            confirmation.in_flight.retain(|_, to| *to != node);
             // The node may come back without its note.
-            question.confirmed_by.remove(&node);
+            confirmation.confirmed_by.remove(&node);
         }
     }
 
     /// Handles the response to a request about leases.
-    pub(super) fn confirmation_answered(
+    pub(super) fn on_confirmation_response(
         &mut self,
         now: Instant,
         view: &LeasesView<'_>,
-        answer: LeaseAnswer<'_>,
+        received: LeaseResponse<'_>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let LeaseAnswer { from, number, response } = answer;
-        let Some(question) = &mut self.question else { return };
-        if question.asked.get(&number) != Some(&from) {
+        let LeaseResponse { from, number, response } = received;
+        let Some(confirmation) = &mut self.confirmation else { return };
+        if confirmation.in_flight.get(&number) != Some(&from) {
             return;
         }
         if *response == PeerResponse::Refused(Refusal::Taken) {
-            question.is_taken = true;
-            return self.found_rival(view, from, out);
+            confirmation.is_taken = true;
+            return self.found_duplicate(view, from, out);
         }
 
         // After any other refusal the node counts as asked, until the request is repeated.
         if let PeerResponse::Leases { seen } = response {
-            question.asked.remove(&number);
+            confirmation.in_flight.remove(&number);
             let own = self.boot_nonce;
             let is_used = |store: &StoreLease| {
                 let same = |seen: &&LeaseSeen| seen.store.incarnation == store.incarnation;
@@ -137,16 +145,16 @@ impl<T: Copy> Leases<T> {
                 seen.is_some_and(|seen| seen.boot_nonce != own)
             };
             let used: Vec<CellId> =
-                question.stores.iter().filter(|(_, store)| is_used(store)).map(|(cell, _)| *cell).collect();
-            if used.is_empty() && seen.len() == question.stores.len() {
-                question.confirmed_by.insert(from);
+                confirmation.stores.iter().filter(|(_, store)| is_used(store)).map(|(cell, _)| *cell).collect();
+            if used.is_empty() && seen.len() == confirmation.stores.len() {
+                confirmation.confirmed_by.insert(from);
             }
             if used.is_empty() {
                 self.count_confirmations(now, view, out);
             } else {
                 // Other nodes know a later state of these stores: this directory is an outdated copy, or
                 // another process runs on a copy of it.
-                self.question = None;
+                self.confirmation = None;
                 let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
                 let stores: Vec<String> = used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
                 tracing::error!(?stores, witness = %from, "this directory is an older copy: other nodes know more");
@@ -156,30 +164,30 @@ impl<T: Copy> Leases<T> {
     }
 
     fn count_confirmations(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
-        if self.waits_for_double(now) {
+        if self.waits_for_duplicate(now) {
             return;
         }
         let Some(layout) = view.layout else { return };
-        let Some(question) = &mut self.question else { return };
+        let Some(confirmation) = &mut self.confirmation else { return };
 
-        let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
+        let confirmed = confirmation.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
         // The node that knows better need not be among the first to respond. So every lease waits for all nodes that
-        // were asked, and the first one also for members that are not connected. After `ANSWER_WITHIN` a majority
+        // were asked, and the first one also for members that are not connected. After `RESPONSE_TIMEOUT` a majority
         // is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();
-        let is_heard = question.asked.is_empty() && is_complete || question.again_at <= now;
-        if question.is_answered || question.is_taken || !is_heard || confirmed < layout.majority() {
+        let is_heard = confirmation.in_flight.is_empty() && is_complete || confirmation.again_at <= now;
+        if confirmation.has_response || confirmation.is_taken || !is_heard || confirmed < layout.majority() {
             return;
         }
 
-        question.is_answered = true;
-        out.extend(question.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
+        confirmation.has_response = true;
+        out.extend(confirmation.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
         if !std::mem::replace(&mut self.is_proven, true) {
-            self.rivals.forget_own();
+            self.duplicate_claims.clear_duplicate();
             out.push(Effect::Proven);
         }
     }
 }
 
 /// Time for a confirmation, which takes one round trip and one sync.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

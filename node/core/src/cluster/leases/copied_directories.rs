@@ -17,18 +17,18 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
-use super::{Claim, Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+use super::{Claim, Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
 
 /// Claims that wait for the response of another process of the same node.
 #[derive(Debug)]
-pub(super) struct Rivals<T> {
+pub(super) struct DuplicateClaims<T> {
     /// The claims by the number of the request, each with the end of its wait.
     disputed: BTreeMap<u64, (Claim<T>, Instant)>,
     /// Whether a witness has reported another running process of this node.
     has_own: bool,
 }
 
-impl<T> Rivals<T> {
+impl<T> DuplicateClaims<T> {
     pub(super) const fn new() -> Self {
         Self { disputed: BTreeMap::new(), has_own: false }
     }
@@ -43,7 +43,7 @@ impl<T> Rivals<T> {
     }
 
     /// Notes that no other process of this node is running.
-    pub(super) const fn forget_own(&mut self) {
+    pub(super) const fn clear_duplicate(&mut self) {
         self.has_own = false;
     }
 }
@@ -58,16 +58,16 @@ impl<T: Copy> Leases<T> {
             return out.push(claim.refuse(Refusal::Storage));
         }
         if claim.stores.is_empty() {
-            return out.push(self.answer_rival(view, &claim));
+            return out.push(self.respond_to_probe(view, &claim));
         }
-        self.doubles.note_claim(now, claim.from, claim.boot_nonce);
-        if let Some(claim) = self.ask_rival(now, view, claim, out) {
+        self.duplicate_connections.note_claim(now, claim.from, claim.boot_nonce);
+        if let Some(claim) = self.probe_duplicate(now, view, claim, out) {
             self.witness.note_leases(claim, out);
         }
     }
 
     /// Returns the claim if no other process of its node is connected. Otherwise asks that process first.
-    fn ask_rival(
+    fn probe_duplicate(
         &mut self,
         now: Instant,
         view: &LeasesView<'_>,
@@ -77,26 +77,26 @@ impl<T: Copy> Leases<T> {
         if view.linked.get(&claim.from).is_none_or(|process| *process == claim.boot_nonce) {
             return Some(claim);
         }
-        let number = self.ask_if_running(LeaseCheck::Rival, claim.from, out);
-        self.rivals.disputed.insert(number, (claim, now + GONE_AFTER));
+        let number = self.probe_process(LeaseCheck::DuplicateClaim, claim.from, out);
+        self.duplicate_claims.disputed.insert(number, (claim, now + GONE_AFTER));
         None
     }
 
     /// Responds to another node that asks whether this process still runs.
-    fn answer_rival(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
-        if !self.is_proven() || view.system.is_superseded() {
+    fn respond_to_probe(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
+        if !self.is_proven() || view.metadata.is_superseded() {
             // That node will confirm the other process now, and one node must not count for both.
             self.forget_confirmation(claim.from);
             return claim.refuse(Refusal::NotSynced);
         }
         let response = PeerResponse::Leases { seen: Vec::new() };
-        Effect::Answer { to: claim.tag, response }
+        Effect::Respond { to: claim.tag, response }
     }
 
-    /// Handles the response to a request of `ask_rival`.
-    pub(super) fn rival_answered(&mut self, answer: LeaseAnswer<'_>, out: &mut Vec<Effect<T>>) {
-        let LeaseAnswer { from, number, response } = answer;
-        let disputed = &mut self.rivals.disputed;
+    /// Handles the response to a request of `probe_duplicate`.
+    pub(super) fn on_claim_probe_response(&mut self, received: LeaseResponse<'_>, out: &mut Vec<Effect<T>>) {
+        let LeaseResponse { from, number, response } = received;
+        let disputed = &mut self.duplicate_claims.disputed;
         if disputed.get(&number).is_none_or(|(claim, _)| claim.from != from) {
             return;
         }
@@ -109,21 +109,21 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Accepts the claims for which the other process did not respond in time.
-    pub(super) fn forget_rivals(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
-        let disputed = &mut self.rivals.disputed;
+    pub(super) fn expire_claim_probes(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
+        let disputed = &mut self.duplicate_claims.disputed;
         let gone: Vec<_> = disputed.extract_if(.., |_, (_, until)| *until <= now).collect();
         gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_leases(claim, out));
     }
 
     /// Handles the news that another process of this node is running. These stores will lack the writes that
     /// it takes from now on, so they get new incarnations.
-    pub(super) fn found_rival(&mut self, view: &LeasesView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
-        if !std::mem::replace(&mut self.rivals.has_own, true) {
+    pub(super) fn found_duplicate(&mut self, view: &LeasesView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
+        if !std::mem::replace(&mut self.duplicate_claims.has_own, true) {
             tracing::error!(
                 %witness,
                 "another process runs as this node: this one serves nothing until that one has ended"
             );
-            self.doubles.has_own = true;
+            self.duplicate_connections.has_own = true;
             out.push(Effect::Renew(view.all_cells()));
         }
     }

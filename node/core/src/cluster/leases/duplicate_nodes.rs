@@ -18,13 +18,13 @@ use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
 
-use super::{Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+use super::{Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
 
 /// The checks of processes that share a node's id.
 #[derive(Debug, Default)]
-pub(super) struct Doubles {
+pub(super) struct DuplicateConnections {
     /// Connected processes that were asked whether they still run, by node.
-    asked: BTreeMap<NodeId, Inquiry>,
+    in_flight: BTreeMap<NodeId, Inquiry>,
     /// The process of each node that last asked for a confirmation, and when.
     claimants: BTreeMap<NodeId, (u64, Instant)>,
     /// Until this time, this process assumes that another process of its node is running.
@@ -39,13 +39,13 @@ pub(super) struct Doubles {
 #[derive(Debug)]
 struct Inquiry {
     process: u64,
-    question: u64,
+    number: u64,
     at: Instant,
     /// Whether the process stays; `None` before it has responded.
     stays: Option<bool>,
 }
 
-impl Doubles {
+impl DuplicateConnections {
     /// Returns whether this process must wait until another one of its node has ended.
     pub(super) fn is_refused(&self, now: Instant) -> bool {
         self.refused_until.is_some_and(|until| now < until)
@@ -54,8 +54,8 @@ impl Doubles {
     /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.
     pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
         self.claimants.insert(node, (process, now));
-        if self.asked.get(&node).is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true)) {
-            self.asked.remove(&node);
+        if self.in_flight.get(&node).is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true)) {
+            self.in_flight.remove(&node);
         }
     }
 
@@ -69,9 +69,9 @@ impl<T: Copy> Leases<T> {
     /// Checks whether a process may connect to this node.
     ///
     /// # Errors
-    /// `Doubled`: another process of its node is connected and stays. `NotServing`:
+    /// `DuplicateNode`: another process of its node is connected and stays. `NotServing`:
     /// this is not known yet, and the process can try again.
-    pub(crate) fn admit_process(
+    pub(crate) fn accept_process(
         &mut self,
         now: Instant,
         view: &LeasesView<'_>,
@@ -79,63 +79,65 @@ impl<T: Copy> Leases<T> {
         out: &mut Vec<Effect<T>>,
     ) -> Result<(), RequestError> {
         let Member { node, boot_nonce: process, .. } = *member;
-        if self.waits_for_double(now) {
+        if self.waits_for_duplicate(now) {
             return Err(not_yet("this process waits until another process of its node has ended"));
         }
         let linked = match view.linked.get(&node).copied() {
             // The claimant cannot be asked before this node has dialed it.
-            None if self.doubles.has_other_claimant(now, node, process) => return Err(not_yet(ASKS)),
+            None if self.duplicate_connections.has_other_claimant(now, node, process) => return Err(not_yet(PROBING)),
             Some(linked) if linked != process => linked,
             Some(_) | None => return Ok(()),
         };
 
-        let known = self.doubles.asked.get(&node).filter(|inquiry| inquiry.process == linked);
+        let known = self.duplicate_connections.in_flight.get(&node).filter(|inquiry| inquiry.process == linked);
         match known {
-            Some(Inquiry { stays: Some(false), at, .. }) if now < *at + ASK_AGAIN_AFTER => {
-                self.doubles.claimants.remove(&node);
+            Some(Inquiry { stays: Some(false), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
+                self.duplicate_connections.claimants.remove(&node);
                 Ok(())
             }
             Some(Inquiry { stays: None, at, .. }) if *at + GONE_AFTER <= now => Ok(()),
-            Some(Inquiry { stays: Some(true), at, .. }) if now < *at + ASK_AGAIN_AFTER => {
-                Err(RequestError::Doubled { name: member.name.clone() })
+            Some(Inquiry { stays: Some(true), at, .. }) if now < *at + PROBE_AGAIN_AFTER => {
+                Err(RequestError::DuplicateNode { name: member.name.clone() })
             }
-            Some(Inquiry { stays: None, .. }) => Err(not_yet(ASKS)),
+            Some(Inquiry { stays: None, .. }) => Err(not_yet(PROBING)),
             Some(Inquiry { stays: Some(_), .. }) | None => {
                 // If another process uses the address by now, this request ends the connection at once.
-                let question = self.ask_if_running(LeaseCheck::Double, node, out);
-                self.doubles.asked.insert(node, Inquiry { process: linked, question, at: now, stays: None });
-                Err(not_yet(ASKS))
+                let number = self.probe_process(LeaseCheck::DuplicateConnection, node, out);
+                self.duplicate_connections
+                    .in_flight
+                    .insert(node, Inquiry { process: linked, number, at: now, stays: None });
+                Err(not_yet(PROBING))
             }
         }
     }
 
-    /// Handles the response to a request of `admit_process`.
-    pub(super) fn double_answered(&mut self, answer: LeaseAnswer<'_>) {
-        let LeaseAnswer { from, number, response } = answer;
-        let inquiry = self.doubles.asked.get_mut(&from).filter(|inquiry| inquiry.question == number);
+    /// Handles the response to a request of `accept_process`.
+    pub(super) fn on_connection_probe_response(&mut self, received: LeaseResponse<'_>) {
+        let LeaseResponse { from, number, response } = received;
+        let inquiry = self.duplicate_connections.in_flight.get_mut(&from).filter(|inquiry| inquiry.number == number);
         if let Some(inquiry) = inquiry {
             inquiry.stays = Some(matches!(response, PeerResponse::Leases { .. }));
         }
     }
 
     /// Handles the refusal of another node, which is connected to another process of this node.
-    pub(super) fn refused_as_double(&mut self, now: Instant, view: &LeasesView<'_>) {
+    pub(super) fn refused_as_duplicate(&mut self, now: Instant, view: &LeasesView<'_>) {
         if self.is_proven() {
             let is_linked = |node: &&NodeId| **node == view.me || view.linked.contains_key(*node);
             if view.layout.is_none_or(|layout| layout.members().iter().filter(is_linked).count() >= layout.majority()) {
                 return;
             }
             // The other process has taken this one's place while the network was split, and has acknowledged writes since.
-            (self.is_proven, self.question) = (false, None);
+            (self.is_proven, self.confirmation) = (false, None);
         }
-        if !self.doubles.is_refused(now) {
+        if !self.duplicate_connections.is_refused(now) {
             let name = view.name;
             tracing::error!(
                 name,
                 "another process runs as this node: this one serves nothing until that one has ended"
             );
         }
-        self.doubles.refused_until = Some(now + REFUSED_FOR);
+        self.duplicate_connections.refused_until = Some(now + REFUSED_FOR);
     }
 
     /// Gives up this node's stores if the cluster metadata says that their data no longer counts.
@@ -143,11 +145,11 @@ impl<T: Copy> Leases<T> {
         if view.is_renewing {
             return;
         }
-        if view.system.state().is_given_up(view.me) {
+        if view.metadata.state().is_given_up(view.me) {
             // Other nodes have taken this node's place since, so it must not continue from its old data.
             tracing::error!("an operator gave up this node's data as lost: continuing as a new node");
             out.push(Effect::Renew(Vec::new()));
-        } else if view.system.is_superseded() {
+        } else if view.metadata.is_superseded() {
             self.found_superseded(view, out);
         }
     }
@@ -157,10 +159,10 @@ impl<T: Copy> Leases<T> {
     /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
     /// two processes would replace each other for ever.
     fn found_superseded(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
-        if !std::mem::replace(&mut self.doubles.was_superseded, true) {
+        if !std::mem::replace(&mut self.duplicate_connections.was_superseded, true) {
             tracing::error!("another store took over as this node: a second process, or this is an older directory");
             out.push(Effect::Renew(view.all_cells()));
-        } else if !std::mem::replace(&mut self.doubles.has_own, true) {
+        } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
             tracing::error!("another process runs as this node: this one serves nothing until it is started again");
         }
     }
@@ -170,8 +172,8 @@ fn not_yet(reason: &str) -> RequestError {
     RequestError::NotServing { reason: reason.into() }
 }
 
-const ASKS: &str = "another process of that node is connected; this node is asking whether it still runs";
+const PROBING: &str = "another process of that node is connected; this node is asking whether it still runs";
 /// How long the response of a process counts. Guess: a few attempts of the other process.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
+const PROBE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.
 const REFUSED_FOR: Duration = Duration::from_secs(5);

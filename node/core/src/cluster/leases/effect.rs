@@ -10,10 +10,10 @@ use shoal_storage::CellId;
 
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
-    /// Ask another node. `Input::Answered` follows with this check and number.
-    Ask { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
+    /// Ask another node. `Input::Response` follows with this check and number.
+    Request { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
     /// Respond to a claim.
-    Answer { to: T, response: PeerResponse },
+    Respond { to: T, response: PeerResponse },
     /// Write the notes to the home store. `Input::Persisted` follows.
     Persist(Bytes),
     /// Let a store mint under this lease.
@@ -30,7 +30,7 @@ pub(crate) enum LeaseCheck {
     /// This node needs its leases confirmed.
     Confirmation,
     /// Another process of the asked node claims leases.
-    Rival,
+    DuplicateClaim,
     /// Another process of the asked node wants to connect.
-    Double,
+    DuplicateConnection,
 }

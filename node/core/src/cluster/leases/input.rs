@@ -9,7 +9,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_storage::{CellId, Store};
 
 use super::{Effect, LeaseCheck};
-use crate::cluster::metadata::System;
+use crate::cluster::metadata::ClusterMetadata;
 
 #[derive(Debug)]
 pub(crate) enum Input<'a, T> {
@@ -21,7 +21,7 @@ pub(crate) enum Input<'a, T> {
     Changed,
     /// Another node asks whether it may mint under its leases.
     Claimed(Claim<T>),
-    Answered(LeaseCheck, LeaseAnswer<'a>),
+    Response(LeaseCheck, LeaseResponse<'a>),
     /// A node cannot be reached any more.
     PeerDown(NodeId),
     /// The last `Effect::Persist` is durable.
@@ -31,11 +31,11 @@ pub(crate) enum Input<'a, T> {
     /// The home store has a new incarnation, which no other node has confirmed.
     HomeRenewed,
     /// The durable cluster metadata has changed.
-    SystemChanged,
+    MetadataChanged,
     /// Another node refuses this process, because it is connected to another process of this node.
-    RefusedAsDouble,
+    RefusedAsDuplicate,
     /// Gossip has shown another process of this node.
-    DoubleSeen,
+    DuplicateSeen,
 }
 
 /// The request of a process to mint under these leases.
@@ -53,13 +53,13 @@ pub(crate) struct Claim<T> {
 
 impl<T: Copy> Claim<T> {
     pub(super) const fn refuse(&self, why: Refusal) -> Effect<T> {
-        Effect::Answer { to: self.tag, response: PeerResponse::Refused(why) }
+        Effect::Respond { to: self.tag, response: PeerResponse::Refused(why) }
     }
 }
 
-/// Another node's response to an `Effect::Ask`.
+/// Another node's response to an `Effect::Request`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LeaseAnswer<'a> {
+pub(crate) struct LeaseResponse<'a> {
     pub(crate) from: NodeId,
     pub(crate) number: u64,
     pub(crate) response: &'a PeerResponse,
@@ -70,7 +70,7 @@ pub(crate) struct LeasesView<'a> {
     pub(crate) me: NodeId,
     /// This node's name, for the log.
     pub(crate) name: &'a str,
-    pub(crate) system: &'a System,
+    pub(crate) metadata: &'a ClusterMetadata,
     /// The target layout; `None` until the node serves under one.
     pub(crate) layout: Option<&'a Layout>,
     /// Connected nodes, each with the random number of its process.

@@ -60,14 +60,14 @@ impl<T: Copy> Witness<T> {
             self.is_writing = true;
             out.push(Effect::Persist(self.notes.bytes()));
         } else {
-            self.answer_waiting(out);
+            self.respond_to_waiting(out);
         }
     }
 
     /// Handles the end of the pending write.
     pub(super) fn persisted(&mut self, out: &mut Vec<Effect<T>>) {
         self.is_writing = false;
-        self.answer_waiting(out);
+        self.respond_to_waiting(out);
         if self.notes.is_behind {
             self.write_notes(out);
         }
@@ -81,9 +81,9 @@ impl<T: Copy> Witness<T> {
         }
     }
 
-    fn answer_waiting(&mut self, out: &mut Vec<Effect<T>>) {
+    fn respond_to_waiting(&mut self, out: &mut Vec<Effect<T>>) {
         for claim in self.waiting.extract_if(.., |claim| !claim.needs_next_write) {
-            out.push(Effect::Answer { to: claim.tag, response: self.notes.seen(&claim.stores) });
+            out.push(Effect::Respond { to: claim.tag, response: self.notes.seen(&claim.stores) });
         }
     }
 }

@@ -22,7 +22,7 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::time::{Hlc, Instant, WallTime};
 
 use super::keyspaces::{KeyspaceRecord, Marker};
-use super::state::SystemState;
+use super::state::MetadataState;
 
 /// A client's command about a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ struct PendingChange {
     stored: BTreeMap<NodeId, Actor>,
     /// The verdict was sent. An established keyspace is followed on until a majority holds it, even after the
     /// caller was told `unknown`.
-    is_answered: bool,
+    has_response: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ enum ChangeStage {
 
 impl PendingChange {
     /// Returns whether `state` has the result of this step.
-    fn is_in(&self, state: &SystemState) -> bool {
+    fn is_in(&self, state: &MetadataState) -> bool {
         let record = state.keyspaces.records.get(&self.info.id);
         state.is_dropped(self.info.id)
             || match &self.step {
@@ -91,7 +91,7 @@ impl PendingChange {
     }
 
     /// Returns the verdict when there is one. May start the next step in `state`.
-    fn advance(&mut self, now: Instant, state: &mut SystemState) -> Option<KeyspaceResult> {
+    fn advance(&mut self, now: Instant, state: &mut MetadataState) -> Option<KeyspaceResult> {
         let id = self.info.id;
         let (stored, needed) = state.majority(&self.stored);
         let (acked, needed_u8) = (saturating_u8(stored), saturating_u8(needed));
@@ -128,7 +128,7 @@ impl PendingChange {
     }
 
     /// Compares this proposal with the other records of its name. `is_over`: the deadline has passed.
-    fn rivalry(&self, state: &SystemState, is_over: bool) -> Rivalry {
+    fn rivalry(&self, state: &MetadataState, is_over: bool) -> Rivalry {
         let named = state.keyspaces.named(&self.info.name);
         let mine = named.iter().position(|(id, _)| *id == self.info.id);
         let is_yielding = mine != Some(0) || named.iter().any(|(_, record)| record.is_established);
@@ -185,7 +185,7 @@ impl Changes {
         &mut self,
         wall: WallTime,
         change: KeyspaceCall,
-        state: &mut SystemState,
+        state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
     ) -> Option<KeyspaceResult> {
         if state.formed().is_none() {
@@ -205,14 +205,14 @@ impl Changes {
                 let request = change.request;
                 let deadline = change.deadline;
                 let stored = BTreeMap::new();
-                self.pending.push(PendingChange { request, deadline, info, step, stored, is_answered: false });
+                self.pending.push(PendingChange { request, deadline, info, step, stored, has_response: false });
                 None
             }
         }
     }
 
     /// Notes that `node`, under this incarnation, holds `state` durably.
-    pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &SystemState) {
+    pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &MetadataState) {
         for pending in self.pending.iter_mut().filter(|pending| pending.is_in(state)) {
             pending.stored.insert(node, store);
         }
@@ -222,7 +222,7 @@ impl Changes {
     pub(super) fn advance(
         &mut self,
         now: Instant,
-        state: &mut SystemState,
+        state: &mut MetadataState,
         verdicts: &mut Vec<(RequestId, KeyspaceResult)>,
     ) -> bool {
         let left_over = self.left_over(state);
@@ -236,7 +236,7 @@ impl Changes {
         self.pending.retain_mut(|pending| match pending.advance(now, state) {
             Some(verdict) => {
                 let is_unknown = matches!(verdict, Err(RequestError::Unknown { .. }));
-                if !std::mem::replace(&mut pending.is_answered, true) {
+                if !std::mem::replace(&mut pending.has_response, true) {
                     verdicts.push((pending.request, verdict));
                 }
                 is_unknown && matches!(pending.step, ChangeStage::Establish)
@@ -252,7 +252,7 @@ impl Changes {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pending.iter().filter(|pending| !pending.is_answered).map(|pending| pending.deadline).min()
+        self.pending.iter().filter(|pending| !pending.has_response).map(|pending| pending.deadline).min()
     }
 
     /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
@@ -261,7 +261,7 @@ impl Changes {
     }
 
     /// Follows the keyspaces that were `spreading` before a restart, until a majority holds them. `state` is durable.
-    pub(super) fn resume(&mut self, spreading: &[KeyspaceId], state: &SystemState) {
+    pub(super) fn resume(&mut self, spreading: &[KeyspaceId], state: &MetadataState) {
         let established = state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
         self.pending.extend(established.map(|info| PendingChange {
             request: RequestId(0),
@@ -269,13 +269,13 @@ impl Changes {
             info,
             step: ChangeStage::Establish,
             stored: BTreeMap::from([(self.node, self.store)]),
-            is_answered: true,
+            has_response: true,
         }));
     }
 
     /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
     /// but it is not absent, either.
-    pub(super) fn check_established(&self, name: &KeyspaceName, state: &SystemState) -> Result<(), RequestError> {
+    pub(super) fn check_established(&self, name: &KeyspaceName, state: &MetadataState) -> Result<(), RequestError> {
         let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose | ChangeStage::Establish);
         let spreading = self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
         let Some(pending) = spreading else { return Ok(()) };
@@ -287,7 +287,7 @@ impl Changes {
         &self,
         name: KeyspaceName,
         spec: KeyspaceSpec,
-        state: &mut SystemState,
+        state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
     ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
         let spec = KeyspaceSpec { ttl_s: spec.ttl_s.or(spec.ttl_max_s), ..spec };
@@ -304,7 +304,7 @@ impl Changes {
 
     /// Returns proposals that this store made before a restart. No caller waits for them, and only this store
     /// could establish them.
-    fn left_over(&self, state: &SystemState) -> Vec<KeyspaceId> {
+    fn left_over(&self, state: &MetadataState) -> Vec<KeyspaceId> {
         let is_mine =
             |record: &KeyspaceRecord| self.is_proven && record.created.1 == self.store && !record.is_established;
         let is_pending = |id: &KeyspaceId| self.pending.iter().any(|pending| pending.info.id == *id);
@@ -317,7 +317,7 @@ fn set(
     name: KeyspaceName,
     change: KeyspaceChange,
     marker: Marker,
-    state: &mut SystemState,
+    state: &mut MetadataState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
     let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum), change.ttl_s.unwrap_or(info.spec.ttl_s));
@@ -331,7 +331,10 @@ fn set(
     Ok((info, Some(ChangeStage::Set { change, marker })))
 }
 
-fn drop_all(name: KeyspaceName, state: &mut SystemState) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
+fn drop_all(
+    name: KeyspaceName,
+    state: &mut MetadataState,
+) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let found: Vec<KeyspaceInfo> = state.keyspaces.named(&name).into_iter().map(|(id, r)| r.info(id)).collect();
     let established = state.keyspace_by_name(&name);
     let info = established.or_else(|| found.first().cloned()).ok_or(RequestError::UnknownKeyspace { name })?;

@@ -7,26 +7,26 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shoal_protocol::client::KeyspaceInfo;
-use shoal_protocol::id::{KeyspaceId, NodeId, SystemId, ViewId};
+use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, ViewId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::StoreGeneration;
 
 use super::founding::Proposal;
-use super::state::SystemState;
+use super::state::MetadataState;
 
 /// The two copies, and values computed from the durable one whenever it changes.
 #[derive(Debug)]
 pub(super) struct Copies {
-    pub(super) working: SystemState,
+    pub(super) working: MetadataState,
     /// Number of changes of the working copy.
     pub(super) version: u64,
     /// The copy that is being written to disk, with its version.
-    pub(super) persisting: Option<(u64, SystemState)>,
-    pub(super) durable: SystemState,
+    pub(super) persisting: Option<(u64, MetadataState)>,
+    pub(super) durable: MetadataState,
     pub(super) durable_version: u64,
     pub(super) bytes: Bytes,
     pub(super) view: ViewId,
-    pub(super) fingerprint: SystemId,
+    pub(super) fingerprint: MetadataId,
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     pub(super) founded: Option<Proposal>,
     pub(super) active: Vec<Layout>,
@@ -35,16 +35,16 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn new(durable: SystemState) -> Self {
+    pub(super) fn new(durable: MetadataState) -> Self {
         let mut copies = Self {
             working: durable.clone(),
             version: 0,
             persisting: None,
-            durable: SystemState::default(),
+            durable: MetadataState::default(),
             durable_version: 0,
             bytes: Bytes::new(),
             view: ViewId(0),
-            fingerprint: SystemId(0),
+            fingerprint: MetadataId(0),
             keyspaces: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
@@ -55,10 +55,10 @@ impl Copies {
     }
 
     /// Replaces the durable copy and computes the cached values.
-    pub(super) fn show(&mut self, version: u64, durable: SystemState) {
+    pub(super) fn show(&mut self, version: u64, durable: MetadataState) {
         self.bytes = durable.encode().into();
         self.view = durable.view();
-        self.fingerprint = SystemState::fingerprint_of(&self.bytes);
+        self.fingerprint = MetadataState::fingerprint_of(&self.bytes);
         self.keyspaces = durable.keyspaces();
         self.founded = durable.founding.formed().cloned();
         self.active = durable.active();

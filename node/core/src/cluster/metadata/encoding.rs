@@ -15,7 +15,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, Class, CredentialId, KeyspaceId, LayoutId, NodeId};
+use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::time::Hlc;
@@ -26,14 +26,14 @@ use super::keys::{ClusterKeys, SessionKey};
 use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
 use super::stability::Stability;
-use super::state::SystemState;
+use super::state::MetadataState;
 
 /// Why bytes could not be decoded as cluster metadata. The state of the node did not change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// Larger than any state that a node creates.
     #[error("cluster metadata has {bytes} bytes; the limit is {STATE_BYTES_MAX}")]
-    TooLong { bytes: usize },
+    TooLarge { bytes: usize },
     /// Written by a newer version. Upgrade this node first.
     #[error("cluster metadata has version {version}; this build supports {VERSION}")]
     Version { version: u8 },
@@ -49,7 +49,7 @@ struct WireState {
     layouts: Vec<Layout>,
     retired: Vec<LayoutId>,
     fenced: Vec<(Actor, LayoutId)>,
-    synced: Vec<(Actor, LayoutId, LayoutId, Class, u64)>,
+    synced: Vec<(Actor, LayoutId, LayoutId, ReplicationClass, u64)>,
     staged: Intent,
     given_up: Vec<Actor>,
     incarnations: BTreeMap<NodeId, (u64, Actor)>,
@@ -82,7 +82,7 @@ struct WireRecord {
     ttl_s: (Option<u32>, Hlc, Actor),
 }
 
-pub(super) fn encode(state: &SystemState) -> Vec<u8> {
+pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
     let wire = WireState {
         proposals: state.founding.proposals.values().map(WireProposal::from).collect(),
         votes: state
@@ -111,9 +111,9 @@ pub(super) fn encode(state: &SystemState) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
+pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
     if bytes.len() > STATE_BYTES_MAX {
-        return Err(StateError::TooLong { bytes: bytes.len() });
+        return Err(StateError::TooLarge { bytes: bytes.len() });
     }
     let malformed = |reason: &str| StateError::Malformed { reason: reason.into() };
     let (&version, body) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
@@ -130,7 +130,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
     let votes = wire.votes.into_iter().map(|(store, cast)| (store, rounds(cast))).collect();
     let synced = |(store, from, to, class, stores)| Synced { store, from, to, class, stores: StoresId(stores) };
     let register = |(count, store)| LWWReg { val: store, marker: (count, store) };
-    let mut state = SystemState {
+    let mut state = MetadataState {
         founding: Founding { proposals, votes },
         layouts: wire.layouts.into_iter().map(|layout| (layout.id(), layout)).collect(),
         retired: set(wire.retired),

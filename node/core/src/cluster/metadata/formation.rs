@@ -19,8 +19,8 @@ use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 
 use super::founding::Proposal;
 use super::keys::ClusterKeys;
-use super::peers::SystemPeers;
-use super::state::SystemState;
+use super::peers::MetadataPeers;
+use super::state::MetadataState;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormationConfig {
@@ -39,7 +39,7 @@ pub enum Standing {
     /// A layout is formed.
     Formed,
     /// A cluster of one node must be requested explicitly.
-    NotAskedToFound,
+    FoundingNotRequested,
     /// Fewer members than expected are reachable and have sent their state.
     AwaitingMembers {
         /// Members so far, this node included.
@@ -63,7 +63,7 @@ impl fmt::Display for Standing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Formed => f.write_str("the cluster is formed"),
-            Self::NotAskedToFound => f.write_str("there are no seeds, and `found_alone` is not set"),
+            Self::FoundingNotRequested => f.write_str("there are no seeds, and `found_alone` is not set"),
             Self::AwaitingMembers { seen, expect } => write!(f, "{seen} of {expect} members found"),
             Self::AwaitingSeeds(seeds) => write!(f, "waiting for seeds {}", seeds.join(", ")),
             Self::AwaitingProposal { from } => write!(f, "waiting for node {from} to propose a layout"),
@@ -103,7 +103,7 @@ impl Formation {
     }
 
     /// Votes or proposes if it is time to. Returns whether `state` changed.
-    pub(super) fn advance(&self, state: &mut SystemState, peers: &SystemPeers, rng: &mut ChaCha8Rng) -> bool {
+    pub(super) fn advance(&self, state: &mut MetadataState, peers: &MetadataPeers, rng: &mut ChaCha8Rng) -> bool {
         if let Some((round, id)) = state.founding.votable(self.node, self.store) {
             state.founding.votes.entry(self.store).or_default().insert(round, id);
             return true;
@@ -121,7 +121,7 @@ impl Formation {
     }
 
     /// Returns what forming the cluster waits for.
-    pub(super) fn standing(&self, state: &SystemState, peers: &SystemPeers) -> Standing {
+    pub(super) fn standing(&self, state: &MetadataState, peers: &MetadataPeers) -> Standing {
         let founding = &state.founding;
         if founding.formed().is_some() {
             return Standing::Formed;
@@ -136,16 +136,16 @@ impl Formation {
     }
 
     /// Returns the members of a proposal: this node, and the reachable peers whose state was read.
-    fn members<'a>(&'a self, peers: &'a SystemPeers) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
-        let others = peers.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_answered);
+    fn members<'a>(&'a self, peers: &'a MetadataPeers) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
+        let others = peers.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_responded);
         let others = others.map(|(&node, peer)| (node, peer.role.clone(), peer.incarnation));
         others.chain([(self.node, self.role.clone(), self.store)])
     }
 
-    fn may_propose(&self, state: &SystemState, peers: &SystemPeers) -> Result<(), Standing> {
+    fn may_propose(&self, state: &MetadataState, peers: &MetadataPeers) -> Result<(), Standing> {
         let config = &self.config;
         if config.expect <= 1 && config.seeds.is_empty() && !config.found_alone {
-            return Err(Standing::NotAskedToFound);
+            return Err(Standing::FoundingNotRequested);
         }
         let members: Vec<NodeId> = self.members(peers).map(|(node, _, _)| node).collect();
         if members.len() < config.expect {
@@ -163,7 +163,7 @@ impl Formation {
         }
     }
 
-    fn first_layout(&self, peers: &SystemPeers) -> Layout {
+    fn first_layout(&self, peers: &MetadataPeers) -> Layout {
         let mut intent = Intent::default();
         let mut stores = BTreeMap::new();
         for (node, role, store) in self.members(peers) {

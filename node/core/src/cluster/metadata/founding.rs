@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn split_votes_kill_both_rivals_and_open_the_next_round() {
+    fn split_votes_kill_both_proposals_and_open_the_next_round() {
         let mut founding = Founding::default();
         let (low, high) = (propose(&mut founding, 0, &[1, 2, 3]), propose(&mut founding, 0, &[2, 3, 4]));
         vote(&mut founding, 1, 0, low);

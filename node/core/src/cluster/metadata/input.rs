@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, Class, LayoutId, NodeId, RequestId, SystemId};
+use shoal_protocol::id::{Actor, LayoutId, MetadataId, NodeId, ReplicationClass, RequestId};
 use shoal_protocol::layout::NodeRole;
 
 use super::changes::{KeyspaceCall, KeyspaceResult};
@@ -13,7 +13,7 @@ use super::state::StateError;
 
 /// An event that the node reports to its cluster metadata.
 #[derive(Clone, Debug)]
-pub enum SystemInput {
+pub enum MetadataInput {
     /// A peer is reachable, or its description changed. May be repeated.
     PeerUp {
         node: NodeId,
@@ -32,19 +32,19 @@ pub enum SystemInput {
         seed: String,
         node: NodeId,
     },
-    /// A peer sends a request. It gets one `Answer` with the same request.
-    Asked {
+    /// A peer sends a request. It gets one `Respond` with the same request.
+    Request {
         from: NodeId,
         /// Repeated in the response.
         request: RequestId,
-        ask: SystemAsk,
+        body: MetadataRequest,
     },
-    /// A peer responds to the last `Ask`. A failed `Ask` needs no input: it expires.
-    Answered {
+    /// A peer responds to the last `Request`. A failed `Request` needs no input: it expires.
+    Response {
         from: NodeId,
         /// Round of the request.
         round: u64,
-        answer: SystemAnswer,
+        response: MetadataResponse,
     },
     /// A peer's durable state, requested outside of the exchange.
     Heard {
@@ -68,7 +68,7 @@ pub enum SystemInput {
         from: LayoutId,
         /// The newer layout.
         to: LayoutId,
-        class: Class,
+        class: ReplicationClass,
         /// The stores of the older layout's members at that time.
         stores: StoresId,
     },
@@ -93,31 +93,31 @@ pub enum SystemInput {
 
 /// What the node must do for its cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SystemEffect {
+pub enum MetadataEffect {
     /// Replace the stored state by these bytes, sync, then send `Persisted`. There is at most one `Persist`
     /// at a time.
     Persist {
         /// Repeated in `Persisted`.
         version: u64,
-        /// The bytes for `System::open`.
+        /// The bytes for `ClusterMetadata::open`.
         state: Bytes,
     },
-    /// Store these bytes for `System::open`, before any later `Persist`. They list the keyspaces that this store has
-    /// established and that may still be lost with it.
+    /// Store these bytes for `ClusterMetadata::open`, before any later `Persist`. They list the keyspaces that this
+    /// store has established and that may still be lost with it.
     NoteSpreading(Bytes),
     /// Ask a peer.
-    Ask {
+    Request {
         to: NodeId,
         /// Repeated with the response. It proves that the response is at least as new as this request.
         round: u64,
-        ask: SystemAsk,
+        body: MetadataRequest,
     },
     /// Respond to a peer.
-    Answer {
+    Respond {
         to: NodeId,
-        /// The request of `Asked`.
+        /// The request of `Request`.
         request: RequestId,
-        answer: SystemAnswer,
+        response: MetadataResponse,
     },
     /// The durable state changed: read `view`, `layouts` and `keyspaces` again.
     Changed,
@@ -136,15 +136,15 @@ pub enum SystemEffect {
 
 /// A request about the cluster metadata, from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SystemAsk {
+pub enum MetadataRequest {
     /// Compare fingerprints. The response is `Same` or `State`.
-    Compare(SystemId),
+    Compare(MetadataId),
     /// Join this state. The response is `State` with the result once it is durable, or `Malformed`.
     Join(Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SystemAnswer {
+pub enum MetadataResponse {
     /// The fingerprints are equal.
     Same,
     /// The durable state of the responding node.

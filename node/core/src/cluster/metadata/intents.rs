@@ -21,8 +21,8 @@ use shoal_protocol::id::{Actor, CredentialId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::time::Instant;
 
-use super::peers::SystemPeers;
-use super::state::SystemState;
+use super::peers::MetadataPeers;
+use super::state::MetadataState;
 
 /// An operator's command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +84,8 @@ impl PendingIntent {
     fn advance(
         &mut self,
         now: Instant,
-        state: &mut SystemState,
-        peers: &mut SystemPeers,
+        state: &mut MetadataState,
+        peers: &mut MetadataPeers,
     ) -> Option<Result<(), RequestError>> {
         let (acked, needed) = state.majority(&self.stores);
         match &self.step {
@@ -107,7 +107,7 @@ impl PendingIntent {
             }
             IntentStage::Store(sought) => {
                 let is_missing = |node| !self.stores.contains_key(&node);
-                let is_awaited = sought.is_for_all() && now < self.deadline && peers.answering().any(is_missing);
+                let is_awaited = sought.is_for_all() && now < self.deadline && peers.responsive().any(is_missing);
                 // Lost stores are given up when no majority may be left. The next ones to give up would prevent it.
                 let is_forced = matches!(sought, Sought::GivenUp(_)) && !self.stores.is_empty();
                 if (acked >= needed || is_forced) && !is_awaited {
@@ -142,7 +142,7 @@ impl Sought {
         matches!(self, Self::Credential(_) | Self::Revocation(_) | Self::GivenUp(_))
     }
 
-    fn is_in(&self, state: &SystemState) -> bool {
+    fn is_in(&self, state: &MetadataState) -> bool {
         let (revisions, staged) = match self {
             Self::Roles { revisions, staged } => (revisions, *staged),
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
@@ -171,7 +171,7 @@ pub(super) struct Intents {
 
 impl Intents {
     /// Begins a change, or refuses it.
-    pub(super) fn begin(&mut self, change: IntentCall, state: &SystemState) -> Result<(), RequestError> {
+    pub(super) fn begin(&mut self, change: IntentCall, state: &MetadataState) -> Result<(), RequestError> {
         let IntentCall { request, deadline, command } = change;
         if state.formed().is_none() {
             return Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() });
@@ -193,17 +193,17 @@ impl Intents {
         self.pending.iter().any(|pending| matches!(pending.step, IntentStage::Hear { .. }))
     }
 
-    /// Notes that the state of `node`, requested in round `asked_in`, was joined.
-    pub(super) fn heard(&mut self, node: NodeId, store: Actor, asked_in: u64) {
+    /// Notes that the state of `node`, requested in round `requested_in`, was joined.
+    pub(super) fn heard(&mut self, node: NodeId, store: Actor, requested_in: u64) {
         for pending in &mut self.pending {
-            if matches!(pending.step, IntentStage::Hear { round, .. } if round <= asked_in) {
+            if matches!(pending.step, IntentStage::Hear { round, .. } if round <= requested_in) {
                 pending.stores.insert(node, store);
             }
         }
     }
 
     /// Notes that `node`, under this incarnation, holds `state` durably.
-    pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &SystemState) {
+    pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &MetadataState) {
         for pending in &mut self.pending {
             if matches!(&pending.step, IntentStage::Store(sought) if sought.is_in(state)) {
                 pending.stores.insert(node, store);
@@ -216,8 +216,8 @@ impl Intents {
     pub(super) fn advance(
         &mut self,
         now: Instant,
-        state: &mut SystemState,
-        peers: &mut SystemPeers,
+        state: &mut MetadataState,
+        peers: &mut MetadataPeers,
         verdicts: &mut Vec<(RequestId, Result<(), RequestError>)>,
     ) -> bool {
         let mut has_changed = false;
@@ -252,7 +252,7 @@ enum When {
 }
 
 /// Applies a command to `state`, or refuses it.
-fn apply(command: IntentCommand, state: &mut SystemState, peers: &SystemPeers) -> Result<Sought, RequestError> {
+fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeers) -> Result<Sought, RequestError> {
     match command {
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
         IntentCommand::Revoke(id) => {
@@ -284,7 +284,7 @@ fn apply(command: IntentCommand, state: &mut SystemState, peers: &SystemPeers) -
 }
 
 /// Stages or publishes roles.
-fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut SystemState) -> Result<Sought, RequestError> {
+fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut MetadataState) -> Result<Sought, RequestError> {
     let staged = when == When::AtCommit;
     let meant = state.target().map(|target| target.intent().join(&Intent { nodes: roles.clone() }));
     if !staged && meant.is_none_or(|meant| meant.holders().is_empty()) {
@@ -308,8 +308,8 @@ fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut SystemState
 fn changed(
     node: NodeId,
     change: RoleChange,
-    state: &SystemState,
-    peers: &SystemPeers,
+    state: &MetadataState,
+    peers: &MetadataPeers,
 ) -> Result<NodeRole, RequestError> {
     let RoleChange { zone, weight, leaving } = change;
     if zone.as_ref().is_some_and(|zone| zone.len() > ZONE_BYTES_MAX) {
@@ -351,7 +351,7 @@ fn changed(
 }
 
 /// Refuses a decommission while another node is catching up.
-fn may_leave(node: NodeId, state: &SystemState) -> Result<(), RequestError> {
+fn may_leave(node: NodeId, state: &MetadataState) -> Result<(), RequestError> {
     let is_waited_for = |other: &NodeId| *other != node && !state.is_given_up(*other);
     match state.replaced().keys().find(|other| is_waited_for(other)) {
         Some(other) => Err(refused(&format!("node {other} is still catching up"))),

@@ -16,8 +16,8 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::time::Instant;
 
-use super::peers::SystemPeers;
-use super::state::SystemState;
+use super::peers::MetadataPeers;
+use super::state::MetadataState;
 
 /// Treatment of a node that no layout lists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl Joining {
     }
 
     /// Stages new nodes, or publishes them after `GATHER`. Returns whether `state` changed.
-    pub(super) fn advance(&mut self, now: Instant, state: &mut SystemState, peers: &SystemPeers) -> bool {
+    pub(super) fn advance(&mut self, now: Instant, state: &mut MetadataState, peers: &MetadataPeers) -> bool {
         let changes = self.newcomers(state, peers);
         if changes.is_empty() {
             self.since = None;
@@ -80,7 +80,7 @@ impl Joining {
     }
 
     /// Returns the new nodes, if this node is the one to accept them.
-    fn newcomers(&self, state: &SystemState, peers: &SystemPeers) -> BTreeMap<NodeId, NodeRole> {
+    fn newcomers(&self, state: &MetadataState, peers: &MetadataPeers) -> BTreeMap<NodeId, NodeRole> {
         let Some(target) = state.target() else { return BTreeMap::new() };
         let up = || peers.by_id.iter().filter(|(_, peer)| peer.is_up).map(|(&node, peer)| (node, &peer.role));
         let is_up = |node: &NodeId| *node == self.node || peers.by_id.get(node).is_some_and(|peer| peer.is_up);

@@ -16,7 +16,7 @@ use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, NodeId};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::time::Hlc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -136,7 +136,7 @@ impl KeyspaceTable {
     }
 
     /// Returns the replication classes of all records.
-    pub(super) fn classes(&self) -> BTreeSet<Class> {
+    pub(super) fn classes(&self) -> BTreeSet<ReplicationClass> {
         self.records.values().map(|record| record.created_as.class).collect()
     }
 

@@ -14,11 +14,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::{Actor, Class, LayoutId, NodeId};
+use shoal_protocol::id::{Actor, LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 
-use super::state::{SystemState, fingerprint};
+use super::state::{MetadataState, fingerprint};
 
 /// Statement that a store knows a layout durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ pub struct Synced {
     pub from: LayoutId,
     /// The newer layout.
     pub to: LayoutId,
-    pub class: Class,
+    pub class: ReplicationClass,
     /// The stores of the older layout's members at that time. If one of them is replaced, the statement loses
     /// its meaning: the replaced store may have taken writes that were not pulled.
     pub stores: StoresId,
@@ -46,7 +46,7 @@ pub struct Synced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StoresId(pub(super) u64);
 
-impl SystemState {
+impl MetadataState {
     /// Returns the active layouts, the target first. There is none before the first one is formed.
     #[must_use]
     pub fn active(&self) -> Vec<Layout> {
@@ -157,7 +157,7 @@ impl SystemState {
 
     /// Returns the replication classes of all keyspaces, including those being created.
     #[must_use]
-    pub fn classes(&self) -> BTreeSet<Class> {
+    pub fn classes(&self) -> BTreeSet<ReplicationClass> {
         self.keyspaces.classes()
     }
 

@@ -1,45 +1,45 @@
 //! The other nodes, as the exchange of cluster metadata sees them.
 //!
-//! Invariants: at most one request per peer is open. `has_answered` is set only by a state from the peer's
+//! Invariants: at most one request per peer is open. `has_responded` is set only by a state from the peer's
 //! current incarnation, so an older store's "no layout" is never believed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::id::{Actor, NodeId, SystemId};
+use shoal_protocol::id::{Actor, MetadataId, NodeId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::time::Instant;
 
 #[derive(Clone, Debug)]
-pub(super) struct SystemPeer {
+pub(super) struct MetadataPeer {
     /// Role in a first layout.
     pub(super) role: NodeRole,
     pub(super) incarnation: Actor,
     pub(super) is_up: bool,
-    pub(super) has_answered: bool,
+    pub(super) has_responded: bool,
     /// Fingerprint of the state that the peer was last known to hold.
-    pub(super) known: Option<SystemId>,
+    pub(super) known: Option<MetadataId>,
     /// The open request.
-    pub(super) asked: Option<OpenSystemAsk>,
+    pub(super) in_flight: Option<OpenMetadataRequest>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OpenSystemAsk {
-    pub(super) about: SystemId,
+pub(super) struct OpenMetadataRequest {
+    pub(super) about: MetadataId,
     /// When the request expires.
     pub(super) until: Instant,
 }
 
 /// All peers that this process has met.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SystemPeers {
-    pub(super) by_id: BTreeMap<NodeId, SystemPeer>,
+pub(super) struct MetadataPeers {
+    pub(super) by_id: BTreeMap<NodeId, MetadataPeer>,
     last_compared: Option<NodeId>,
 }
 
-impl SystemPeers {
+impl MetadataPeers {
     pub(super) fn up(&mut self, node: NodeId, role: NodeRole, incarnation: Actor) {
-        let fresh = SystemPeer { role, incarnation, is_up: true, has_answered: false, known: None, asked: None };
+        let fresh = MetadataPeer { role, incarnation, is_up: true, has_responded: false, known: None, in_flight: None };
         let peer = self.by_id.entry(node).or_insert_with(|| fresh.clone());
         if peer.incarnation == incarnation {
             peer.is_up = true;
@@ -52,7 +52,7 @@ impl SystemPeers {
     pub(super) fn down(&mut self, node: NodeId) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.is_up = false;
-            peer.asked = None;
+            peer.in_flight = None;
         }
     }
 
@@ -71,40 +71,44 @@ impl SystemPeers {
     /// Drops expired requests.
     pub(super) fn expire(&mut self, now: Instant) {
         for peer in self.by_id.values_mut() {
-            peer.asked = peer.asked.filter(|asked| asked.until > now);
+            peer.in_flight = peer.in_flight.filter(|request| request.until > now);
         }
     }
 
     /// Selects the peers to send the state `mine` to: reachable, without an open request, and not known to
     /// hold it.
-    pub(super) fn begin_push(&mut self, mine: SystemId, now: Instant) -> Vec<NodeId> {
-        let asked = OpenSystemAsk { about: mine, until: now + ANSWER_TIMEOUT };
-        let behind = |peer: &SystemPeer| peer.is_up && peer.asked.is_none() && peer.known != Some(mine);
+    pub(super) fn begin_push(&mut self, mine: MetadataId, now: Instant) -> Vec<NodeId> {
+        let request = OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT };
+        let behind = |peer: &MetadataPeer| peer.is_up && peer.in_flight.is_none() && peer.known != Some(mine);
         let mut chosen = Vec::new();
         for (&node, peer) in self.by_id.iter_mut().filter(|(_, peer)| behind(peer)) {
-            peer.asked = Some(asked);
+            peer.in_flight = Some(request);
             chosen.push(node);
         }
         chosen
     }
 
     /// Selects the next peer in turn to compare states with.
-    pub(super) fn begin_compare(&mut self, mine: SystemId, now: Instant) -> Option<NodeId> {
-        let free: Vec<NodeId> =
-            self.by_id.iter().filter(|(_, peer)| peer.is_up && peer.asked.is_none()).map(|(&node, _)| node).collect();
+    pub(super) fn begin_compare(&mut self, mine: MetadataId, now: Instant) -> Option<NodeId> {
+        let free: Vec<NodeId> = self
+            .by_id
+            .iter()
+            .filter(|(_, peer)| peer.is_up && peer.in_flight.is_none())
+            .map(|(&node, _)| node)
+            .collect();
         let next = free.iter().copied().find(|&node| Some(node) > self.last_compared).or(free.first().copied())?;
         self.last_compared = Some(next);
-        self.by_id.get_mut(&next)?.asked = Some(OpenSystemAsk { about: mine, until: now + ANSWER_TIMEOUT });
+        self.by_id.get_mut(&next)?.in_flight = Some(OpenMetadataRequest { about: mine, until: now + RESPONSE_TIMEOUT });
         Some(next)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.by_id.values().filter_map(|peer| peer.asked).map(|asked| asked.until).min()
+        self.by_id.values().filter_map(|peer| peer.in_flight).map(|request| request.until).min()
     }
 
     /// Returns the reachable peers that have sent their state.
-    pub(super) fn answering(&self) -> impl Iterator<Item = NodeId> {
-        self.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_answered).map(|(&node, _)| node)
+    pub(super) fn responsive(&self) -> impl Iterator<Item = NodeId> {
+        self.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_responded).map(|(&node, _)| node)
     }
 
     pub(super) fn is_any_up(&self) -> bool {
@@ -113,4 +117,4 @@ impl SystemPeers {
 }
 
 /// Timeout of a request; an exchange takes one round trip and one sync.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

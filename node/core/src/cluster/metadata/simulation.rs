@@ -24,7 +24,7 @@ use super::*;
 
 #[derive(Clone, Debug)]
 enum SimEvent {
-    Input { to: usize, boot: u32, input: SystemInput },
+    Input { to: usize, boot: u32, input: MetadataInput },
     Synced { node: usize, boot: u32, version: u64, state: Bytes },
     Wake { node: usize },
     Crash { node: usize },
@@ -34,7 +34,7 @@ enum SimEvent {
 
 #[derive(Default)]
 struct Machine {
-    system: Option<System>,
+    metadata: Option<ClusterMetadata>,
     boot: u32,
     disk: Option<Bytes>,
     spreading: Option<Bytes>,
@@ -154,16 +154,16 @@ impl World {
                 }
             }
             SimEvent::Synced { node, boot, version, state } => {
-                if self.machines[node].boot == boot && self.machines[node].system.is_some() {
+                if self.machines[node].boot == boot && self.machines[node].metadata.is_some() {
                     self.machines[node].disk = Some(state);
                     self.machines[node].writing = None;
-                    self.handle(node, SystemInput::Persisted { version });
+                    self.handle(node, MetadataInput::Persisted { version });
                 }
             }
             SimEvent::Wake { node } => {
-                let due = self.machines[node].system.as_ref().and_then(System::next_deadline);
+                let due = self.machines[node].metadata.as_ref().and_then(ClusterMetadata::next_deadline);
                 if due.is_some_and(|due| due <= self.now) {
-                    self.handle(node, SystemInput::Tick);
+                    self.handle(node, MetadataInput::Tick);
                 }
             }
             SimEvent::Crash { node } => self.crash(node),
@@ -175,13 +175,13 @@ impl World {
     fn crash(&mut self, node: usize) {
         let has_landed = self.below(2) == 0;
         let machine = &mut self.machines[node];
-        if machine.system.take().is_some() {
+        if machine.metadata.take().is_some() {
             let written = machine.writing.take();
             if has_landed && written.is_some() {
                 machine.disk = written;
             }
             for other in 0..self.setup.nodes_count {
-                self.handle(other, SystemInput::PeerDown(node_id(node)));
+                self.handle(other, MetadataInput::PeerDown(node_id(node)));
             }
         }
     }
@@ -191,12 +191,12 @@ impl World {
         self.rng.fill_bytes(&mut seed);
         let incarnation = self.incarnation(node);
         let machine = &mut self.machines[node];
-        if machine.system.is_some() {
+        if machine.metadata.is_some() {
             return;
         }
 
         machine.boot += 1;
-        let config = SystemConfig {
+        let config = MetadataConfig {
             node: node_id(node),
             role: NodeRole::active("z"),
             incarnation,
@@ -204,12 +204,13 @@ impl World {
             formation: FormationConfig { expect: self.setup.expect, seeds: vec![SEED.into()], found_alone: false },
             seed,
         };
-        machine.system = Some(System::open(config, machine.disk.as_deref(), machine.spreading.as_deref()).unwrap());
+        machine.metadata =
+            Some(ClusterMetadata::open(config, machine.disk.as_deref(), machine.spreading.as_deref()).unwrap());
 
-        self.handle(node, SystemInput::Tick);
+        self.handle(node, MetadataInput::Tick);
         self.prove(node);
         if node == self.setup.seed_node {
-            self.handle(node, SystemInput::SeedFound { seed: SEED.into(), node: node_id(node) });
+            self.handle(node, MetadataInput::SeedFound { seed: SEED.into(), node: node_id(node) });
         }
         for (a, b) in self.links.clone() {
             self.greet(a, b);
@@ -227,39 +228,39 @@ impl World {
             self.greet(a, b);
             self.greet(b, a);
         } else if !is_up && self.links.remove(&pair) {
-            self.handle(a, SystemInput::PeerDown(node_id(b)));
-            self.handle(b, SystemInput::PeerDown(node_id(a)));
+            self.handle(a, MetadataInput::PeerDown(node_id(b)));
+            self.handle(b, MetadataInput::PeerDown(node_id(a)));
         }
     }
 
     fn greet(&mut self, me: usize, other: usize) {
-        if self.machines[other].system.is_some() {
+        if self.machines[other].metadata.is_some() {
             let node = node_id(other);
             let incarnation = self.incarnation(other);
-            self.handle(me, SystemInput::PeerUp { node, role: NodeRole::active("z"), incarnation });
+            self.handle(me, MetadataInput::PeerUp { node, role: NodeRole::active("z"), incarnation });
             if other == self.setup.seed_node {
-                self.handle(me, SystemInput::SeedFound { seed: SEED.into(), node });
+                self.handle(me, MetadataInput::SeedFound { seed: SEED.into(), node });
             }
         }
     }
 
-    fn handle(&mut self, node: usize, input: SystemInput) {
+    fn handle(&mut self, node: usize, input: MetadataInput) {
         let now = Now { instant: self.now, wall: WallTime(1_000 + self.now.0 / 1_000 + node as u64 * 50) };
-        let Some(system) = self.machines[node].system.as_mut() else { return };
+        let Some(metadata) = self.machines[node].metadata.as_mut() else { return };
         let mut effects = Vec::new();
-        system.handle(now, input, &mut effects);
-        self.formed.extend(system.state().formed().map(Layout::id));
+        metadata.handle(now, input, &mut effects);
+        self.formed.extend(metadata.state().formed().map(Layout::id));
         assert!(self.formed.len() <= 1, "two first layouts are formed: {:?}", self.formed);
-        if let Some(due) = system.next_deadline() {
+        if let Some(due) = metadata.next_deadline() {
             self.at(due.max(self.now), SimEvent::Wake { node });
         }
         for effect in effects {
             self.perform(node, effect);
         }
-        if self.machines[node].system.as_ref().is_some_and(System::is_superseded) {
+        if self.machines[node].metadata.as_ref().is_some_and(ClusterMetadata::is_superseded) {
             self.machines[node].wipes += 1;
             let incarnation = self.incarnation(node);
-            self.handle(node, SystemInput::Replaced { incarnation });
+            self.handle(node, MetadataInput::Replaced { incarnation });
             self.prove(node);
         }
     }
@@ -268,42 +269,42 @@ impl World {
     fn prove(&mut self, node: usize) {
         let when = Instant(self.now.0 + self.below(400_000));
         let boot = self.machines[node].boot;
-        self.at(when, SimEvent::Input { to: node, boot, input: SystemInput::Proven });
+        self.at(when, SimEvent::Input { to: node, boot, input: MetadataInput::Proven });
     }
 
-    fn perform(&mut self, node: usize, effect: SystemEffect) {
+    fn perform(&mut self, node: usize, effect: MetadataEffect) {
         match effect {
-            SystemEffect::Persist { version, state } => {
+            MetadataEffect::Persist { version, state } => {
                 assert!(self.machines[node].writing.is_none(), "two writes are open");
                 self.machines[node].writing = Some(state.clone());
                 let when = Instant(self.now.0 + self.below(30_000));
                 let boot = self.machines[node].boot;
                 self.at(when, SimEvent::Synced { node, boot, version, state });
             }
-            SystemEffect::NoteSpreading(note) => self.machines[node].spreading = Some(note),
-            SystemEffect::Ask { to, round, ask } => {
+            MetadataEffect::NoteSpreading(note) => self.machines[node].spreading = Some(note),
+            MetadataEffect::Request { to, round, body } => {
                 // The request id contains the asking node, so that the response can be delivered.
                 let request = RequestId(round << 8 | node as u64);
-                let input = SystemInput::Asked { from: node_id(node), request, ask };
+                let input = MetadataInput::Request { from: node_id(node), request, body };
                 self.send(node, to, input);
             }
-            SystemEffect::Answer { to, request, answer } => {
-                let (round, asker) = (request.0 >> 8, request.0 as usize & 0xff);
-                assert_eq!(node_id(asker), to);
-                self.send(node, to, SystemInput::Answered { from: node_id(node), round, answer });
+            MetadataEffect::Respond { to, request, response } => {
+                let (round, requester) = (request.0 >> 8, request.0 as usize & 0xff);
+                assert_eq!(node_id(requester), to);
+                self.send(node, to, MetadataInput::Response { from: node_id(node), round, response });
             }
-            SystemEffect::Changed => {}
-            SystemEffect::Intended { request, result } => {
+            MetadataEffect::Changed => {}
+            MetadataEffect::Intended { request, result } => {
                 assert!(self.intended.insert(request, result).is_none(), "two verdicts on {request:?}");
             }
-            SystemEffect::Verdict { request, verdict } => {
+            MetadataEffect::Verdict { request, verdict } => {
                 assert!(self.verdicts.insert(request, verdict).is_none(), "two verdicts on {request:?}");
             }
-            SystemEffect::Distrust { node, error } => panic!("{node}: {error}"),
+            MetadataEffect::Distrust { node, error } => panic!("{node}: {error}"),
         }
     }
 
-    fn send(&mut self, from: usize, to: NodeId, input: SystemInput) {
+    fn send(&mut self, from: usize, to: NodeId, input: MetadataInput) {
         let to = to.0 as usize - 1;
         let is_chaos = self.now < self.chaos_end;
         if !self.links.contains(&(from.min(to), from.max(to))) || (is_chaos && self.below(5) == 0) {
@@ -321,17 +322,17 @@ impl World {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);
-        self.handle(node, SystemInput::Change(KeyspaceCall { request, deadline, command }));
+        self.handle(node, MetadataInput::Change(KeyspaceCall { request, deadline, command }));
         request
     }
 
-    fn system(&self, node: usize) -> &System {
-        self.machines[node].system.as_ref().unwrap()
+    fn metadata(&self, node: usize) -> &ClusterMetadata {
+        self.machines[node].metadata.as_ref().unwrap()
     }
 
     fn assert_equal(&self) {
         for node in 1..self.setup.nodes_count {
-            assert_eq!(self.system(node).state(), self.system(0).state(), "node {node}");
+            assert_eq!(self.metadata(node).state(), self.metadata(0).state(), "node {node}");
         }
     }
 }
@@ -339,6 +340,6 @@ impl World {
 fn formed_world(seed: u64, nodes_count: usize) -> World {
     let mut world = World::new(seed, Setup { nodes_count, expect: nodes_count, seed_node: 0 });
     world.run_for(SETTLE);
-    assert!((0..nodes_count).all(|node| world.system(node).standing() == Standing::Formed));
+    assert!((0..nodes_count).all(|node| world.metadata(node).standing() == Standing::Formed));
     world
 }

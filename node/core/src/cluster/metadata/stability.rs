@@ -1,14 +1,14 @@
 //! The part of the cluster metadata that says what may be purged: the day, the horizon, and the progress of each
 //! member.
 //!
-//! Shape: every field is merged by taking the greater value. The module `forgetting` decides what to write.
+//! Shape: every field is merged by taking the greater value. The module `gc` decides what to write.
 //! Source: docs/design/tombstone-gc.md.
 //! Invariant: the state is empty until all members understand it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use shoal_protocol::id::{Actor, Class, NodeId};
+use shoal_protocol::id::{Actor, NodeId, ReplicationClass};
 use shoal_protocol::time::{Calendar, Day};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub struct Horizon {
     /// The stores of the round. All others are behind.
     pub stores: BTreeSet<Actor>,
     /// The replication classes of the round. Other classes have no writes from before it.
-    pub classes: BTreeSet<Class>,
+    pub classes: BTreeSet<ReplicationClass>,
 }
 
 /// How far one member has come.

@@ -15,7 +15,7 @@ use crdts::{CvRDT, GSet, LWWReg};
 use shoal_protocol::access::Credential;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
-use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, RefillCount, SystemId, ViewId};
+use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
 use shoal_protocol::peer::StoreGeneration;
 
@@ -34,7 +34,7 @@ pub(super) type Incarnation = LWWReg<Actor, (u64, Actor)>;
 
 /// The shared description of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SystemState {
+pub struct MetadataState {
     pub(super) founding: Founding,
     pub(super) layouts: BTreeMap<LayoutId, Layout>,
     pub(super) retired: GSet<LayoutId>,
@@ -52,7 +52,7 @@ pub struct SystemState {
     pub(super) stability: Stability,
 }
 
-impl SystemState {
+impl MetadataState {
     /// Joins another state into this one. Returns whether anything changed.
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();
@@ -109,13 +109,13 @@ impl SystemState {
 
     /// Returns the fingerprint of the whole state.
     #[must_use]
-    pub fn fingerprint(&self) -> SystemId {
+    pub fn fingerprint(&self) -> MetadataId {
         Self::fingerprint_of(&self.encode())
     }
 
     /// Returns the fingerprint of the state with these canonical bytes.
-    pub(super) fn fingerprint_of(bytes: &[u8]) -> SystemId {
-        SystemId(fingerprint(bytes))
+    pub(super) fn fingerprint_of(bytes: &[u8]) -> MetadataId {
+        MetadataId(fingerprint(bytes))
     }
 
     /// Returns the formed first layout, active or not. A node serves requests only if there is one.
@@ -218,7 +218,7 @@ mod tests {
     use rand_core::{Rng, SeedableRng};
     use shoal_protocol::access::{Grant, Proof, Right};
     use shoal_protocol::client::{KeyspaceChange, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
     use shoal_protocol::layout::NodeRole;
     use shoal_protocol::object::Conflict;
     use shoal_protocol::time::Hlc;
@@ -228,9 +228,9 @@ mod tests {
     use super::*;
 
     /// Changes three states at random, and sometimes joins one into another.
-    fn history(seed: u64) -> [SystemState; 3] {
+    fn history(seed: u64) -> [MetadataState; 3] {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut states: [SystemState; 3] = Default::default();
+        let mut states: [MetadataState; 3] = Default::default();
         for step in 0..40 {
             let (i, j) = ((rng.next_u64() % 3) as usize, (rng.next_u64() % 3) as usize);
             if rng.next_u64() % 4 == 0 {
@@ -243,7 +243,7 @@ mod tests {
         states
     }
 
-    fn change(state: &mut SystemState, me: u64, step: u64, rng: &mut ChaCha8Rng) {
+    fn change(state: &mut MetadataState, me: u64, step: u64, rng: &mut ChaCha8Rng) {
         let node = NodeId(me);
         let store = Actor(me * 100 + rng.next_u64() % 2);
         let marker = Marker(Hlc(step), Actor(me));
@@ -297,7 +297,7 @@ mod tests {
 
     fn spec() -> KeyspaceSpec {
         KeyspaceSpec {
-            class: Class { n: 3, r: 0, w: 0 },
+            class: ReplicationClass { n: 3, r: 0, w: 0 },
             layout: KeyspaceLayout::Collection,
             conflict: Conflict::Siblings,
             quorum: QuorumMode::Strict,
@@ -306,7 +306,7 @@ mod tests {
         }
     }
 
-    fn joined(a: &SystemState, b: &SystemState) -> SystemState {
+    fn joined(a: &MetadataState, b: &MetadataState) -> MetadataState {
         let mut joined = a.clone();
         joined.join(b);
         joined
@@ -327,7 +327,7 @@ mod tests {
         fn equal_states_have_equal_bytes_and_decode_to_themselves(seed: u64) {
             let [a, b, _] = history(seed);
             prop_assert_eq!(joined(&a, &b).encode(), joined(&b, &a).encode());
-            prop_assert_eq!(SystemState::decode(&a.encode()), Ok(a.clone()));
+            prop_assert_eq!(MetadataState::decode(&a.encode()), Ok(a.clone()));
             prop_assert_eq!(a == b, a.encode() == b.encode());
         }
 
@@ -336,11 +336,11 @@ mod tests {
             let mut bytes = history(seed)[0].encode();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            if let Ok(state) = SystemState::decode(&bytes) {
+            if let Ok(state) = MetadataState::decode(&bytes) {
                 prop_assert_eq!(state.encode(), bytes.clone());
             }
             bytes.truncate(at);
-            prop_assert!(SystemState::decode(&bytes).is_err());
+            prop_assert!(MetadataState::decode(&bytes).is_err());
         }
     }
 
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn the_view_ignores_keyspaces_and_the_fingerprint_does_not() {
-        let mut state = SystemState::default();
+        let mut state = MetadataState::default();
         let empty = state.clone();
         let record =
             KeyspaceRecord::proposed(KeyspaceName::new("k").unwrap(), spec(), NodeId(1), Marker(Hlc(1), Actor(1)));
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn the_last_store_to_announce_itself_is_the_newest_without_a_clock() {
-        let (mut a, mut b) = (SystemState::default(), SystemState::default());
+        let (mut a, mut b) = (MetadataState::default(), MetadataState::default());
         a.announce(NodeId(1), Actor(9));
         b.join(&a);
         b.announce(NodeId(1), Actor(3));
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn replacements_of_a_store_converge_in_any_order() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut formed = SystemState::default();
+        let mut formed = MetadataState::default();
         let nodes = [1, 2].map(NodeId);
         let roles = nodes.iter().map(|&node| (node, NodeRole::active("z"))).collect();
         let layout = Layout::new(
@@ -418,13 +418,13 @@ mod tests {
 
     #[test]
     fn undecodable_bytes_have_errors_that_name_the_fault() {
-        assert!(matches!(SystemState::decode(&[]), Err(StateError::Malformed { .. })));
-        assert_eq!(SystemState::decode(&[9, 1]), Err(StateError::Version { version: 9 }));
-        let long = vec![1; encoding::STATE_BYTES_MAX + 1];
-        assert_eq!(SystemState::decode(&long), Err(StateError::TooLong { bytes: long.len() }));
-        let mut trailing = SystemState::default().encode();
+        assert!(matches!(MetadataState::decode(&[]), Err(StateError::Malformed { .. })));
+        assert_eq!(MetadataState::decode(&[9, 1]), Err(StateError::Version { version: 9 }));
+        let large = vec![1; encoding::STATE_BYTES_MAX + 1];
+        assert_eq!(MetadataState::decode(&large), Err(StateError::TooLarge { bytes: large.len() }));
+        let mut trailing = MetadataState::default().encode();
         trailing.push(0);
-        assert!(matches!(SystemState::decode(&trailing), Err(StateError::Malformed { .. })));
+        assert!(matches!(MetadataState::decode(&trailing), Err(StateError::Malformed { .. })));
     }
 
     #[test]
@@ -440,16 +440,16 @@ mod tests {
         let mut keys = ClusterKeys::draw(&mut ChaCha8Rng::seed_from_u64(1));
         keys.contexts.0.clear();
         let proposal = Proposal { round: 0, layout: Layout::new(Intent::default(), BTreeMap::new()), keys };
-        let mut state = SystemState::default();
+        let mut state = MetadataState::default();
         state.founding.proposals.insert(proposal.id(), proposal);
 
         let reason = "a proposal has no context key".into();
-        assert_eq!(SystemState::decode(&state.encode()), Err(StateError::Malformed { reason }));
+        assert_eq!(MetadataState::decode(&state.encode()), Err(StateError::Malformed { reason }));
     }
 
     #[test]
     fn the_highest_store_generation_does_not_overflow() {
-        let mut state = SystemState::default();
+        let mut state = MetadataState::default();
         state.incarnations.insert(NodeId(1), LWWReg { val: Actor(1), marker: (u64::MAX, Actor(1)) });
         state.announce(NodeId(1), Actor(2));
         assert_eq!(state.incarnations[&NodeId(1)].marker, (u64::MAX, Actor(2)));

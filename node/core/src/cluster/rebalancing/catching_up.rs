@@ -12,14 +12,14 @@ use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{Refusal, ReplicaRequest};
 use shoal_storage::rules::Rule;
 
-use super::{Transition, TransitionView};
+use super::{Rebalancing, RebalancingView};
 use crate::cluster::ring::Ring;
 
-impl Transition {
+impl Rebalancing {
     /// Returns whether this node has all its data: each active layout that lists the node names its home
     /// store, or the node has caught up with it; and none of its other stores has lost anything.
-    pub(crate) fn is_synced(&self, view: &TransitionView<'_>) -> bool {
-        let (Some(rings), Some(store)) = (view.rings, view.system.store_generation()) else {
+    pub(crate) fn is_synced(&self, view: &RebalancingView<'_>) -> bool {
+        let (Some(rings), Some(store)) = (view.rings, view.metadata.store_generation()) else {
             return false;
         };
         let me = view.me;
@@ -35,13 +35,13 @@ impl Transition {
     /// even before this store has met other holders.
     pub(crate) fn check_may_serve(
         &self,
-        view: &TransitionView<'_>,
+        view: &RebalancingView<'_>,
         partition: Partition,
         request: &ReplicaRequest,
         is_repair: bool,
     ) -> Result<(), Refusal> {
         let may_be_served = match request {
-            ReplicaRequest::Apply { .. } | ReplicaRequest::Admit { .. } | ReplicaRequest::Hold { .. } => {
+            ReplicaRequest::Apply { .. } | ReplicaRequest::Validate { .. } | ReplicaRequest::StoreHint { .. } => {
                 is_repair || self.is_synced(view) || view.has_met_owners(partition)
             }
             ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Held { .. } => {
@@ -59,14 +59,14 @@ impl Transition {
     }
 
     /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
-    pub(crate) fn may_compare(&self, view: &TransitionView<'_>, partition: Partition) -> bool {
+    pub(crate) fn may_serve_anti_entropy(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
         let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
         let is_synced = (view.is_short_of_holders(partition) || self.is_synced(view)) && self.is_open(view, partition);
         is_held && (is_synced || Rule::PullsFromSynced.is_broken())
     }
 
     /// Returns whether the partition is not being dropped, and the data directory is no older copy.
-    fn is_open(&self, view: &TransitionView<'_>, partition: Partition) -> bool {
+    fn is_open(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
         !self.dropped.is_dropping(partition) && view.is_proven
     }
 }

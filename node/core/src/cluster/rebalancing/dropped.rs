@@ -15,7 +15,7 @@ use shoal_protocol::id::{NodeId, Partition};
 use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, DropId};
 
-use super::{Effect, TransitionView};
+use super::{Effect, RebalancingView};
 
 /// The partitions that this node gave away and still has rows of.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct DroppedPartitions {
 }
 
 /// Asks the stores for their partitions, to find those that this node no longer owns.
-pub(super) fn search(view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+pub(super) fn search(view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
     if view.rings.is_some_and(|rings| rings.older().is_empty() || Rule::PastOwner.is_broken()) {
         out.push(Effect::ListPartitions);
     }
@@ -37,23 +37,28 @@ pub(super) fn search(view: &TransitionView<'_>, out: &mut Vec<Effect>) {
 
 impl DroppedPartitions {
     /// Handles the list of partitions of which a store has rows.
-    pub(super) fn listed(&mut self, view: &TransitionView<'_>, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
+    pub(super) fn listed(
+        &mut self,
+        view: &RebalancingView<'_>,
+        partitions: BTreeSet<Partition>,
+        out: &mut Vec<Effect>,
+    ) {
         let given_away = partitions.into_iter().filter(|partition| view.is_given_away(*partition));
         // Without a keyspace in the partition's replication class, all its data was dropped, and there is nothing to
         // compare.
         let has_keyspaces =
-            |partition: &Partition| view.system.keyspaces().values().any(|info| info.spec.class == partition.class);
+            |partition: &Partition| view.metadata.keyspaces().values().any(|info| info.spec.class == partition.class);
         let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) =
             given_away.partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
         self.give_up(void, out);
         self.unsynced_leftovers.extend(leftovers);
-        out.push(Effect::CompareLeftovers);
+        out.push(Effect::ExchangeLeftovers);
     }
 
     /// Handles the news that this node and another one have the same content of a partition.
     pub(super) fn handed_over(
         &mut self,
-        view: &TransitionView<'_>,
+        view: &RebalancingView<'_>,
         partition: Partition,
         with: NodeId,
         out: &mut Vec<Effect>,
@@ -68,8 +73,8 @@ impl DroppedPartitions {
             self.unsynced_leftovers.remove(&partition);
             self.give_up([partition].into(), out);
         }
-        out.push(Effect::CompareLeftovers);
-        out.push(Effect::LeftoverCompared);
+        out.push(Effect::ExchangeLeftovers);
+        out.push(Effect::LeftoverExchanged);
     }
 
     /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is durable.
@@ -81,7 +86,7 @@ impl DroppedPartitions {
     }
 
     /// Deletes the rows of the partitions that were given up, because the loss is durable now.
-    pub(super) fn drop_rows(&mut self, view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+    pub(super) fn drop_rows(&mut self, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         for partition in std::mem::take(&mut self.partitions) {
             if view.is_given_away(partition) {
                 tracing::info!(?partition, "dropping a partition that this node gave away");

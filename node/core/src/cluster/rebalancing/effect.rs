@@ -1,15 +1,15 @@
-//! Effects of `Transition`, which the node performs.
+//! Effects of `Rebalancing`, which the node performs.
 
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, Partition};
 
-use crate::cluster::metadata::SystemInput;
+use crate::cluster::metadata::MetadataInput;
 
 #[derive(Debug)]
 pub(crate) enum Effect {
     /// Record a completed step in the cluster metadata.
-    Attest(SystemInput),
+    Attest(MetadataInput),
     /// Let repair pull exactly these partitions, each from its node. `Input::Pulled` or `NotPulled` follows for each.
     Pull(BTreeSet<(Partition, NodeId)>),
     /// Let repair drop all pulls, so that it repeats completed ones if they are wanted again.
@@ -19,10 +19,10 @@ pub(crate) enum Effect {
     Forget(NodeId),
     /// Ask each store for its partitions. `Input::Listed` follows for each.
     ListPartitions,
-    /// Let repair run anti-entropy on `Transition::unsynced_leftovers` with their owners.
-    CompareLeftovers,
+    /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners.
+    ExchangeLeftovers,
     /// A leftover was compared, so a leaving node may be ready to stop.
-    LeftoverCompared,
+    LeftoverExchanged,
     /// Note durably that the rows of these partitions are lost. `Input::LossNoted` follows.
     NoteLoss(BTreeSet<Partition>),
     /// Delete the rows of a partition. `Input::Dropping` follows at once, unless the store has failed.

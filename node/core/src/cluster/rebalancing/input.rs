@@ -1,4 +1,4 @@
-//! Inputs of `Transition`.
+//! Inputs of `Rebalancing`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use shoal_storage::{CellId, DropId};
 
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// The time of `Transition::next_deadline` has come.
+    /// The time of `Rebalancing::next_deadline` has come.
     Tick,
     /// The durable cluster metadata or the set of reachable nodes has changed.
     Changed,

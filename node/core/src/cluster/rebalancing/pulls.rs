@@ -177,10 +177,10 @@ impl Pulls {
         }
         self.avoided.insert(source, now + AVOIDED_FOR);
         let (partition, _) = source;
-        let is_asked = |other| self.wanted.contains(&other) || self.avoided.contains_key(&other);
+        let is_requested = |other| self.wanted.contains(&other) || self.avoided.contains_key(&other);
         self.missing.iter().any(|(purpose, pulls)| {
             let pulled = self.pulled_for(*purpose);
-            let is_left = |node: &NodeId| !is_asked((partition, *node)) && !is_from(pulled, (partition, *node));
+            let is_left = |node: &NodeId| !is_requested((partition, *node)) && !is_from(pulled, (partition, *node));
             pulls.get(&partition).is_some_and(|pull| pull.sources.iter().any(is_left))
         })
     }
@@ -199,14 +199,14 @@ const AVOIDED_FOR: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
     const NOW: Instant = Instant(1_000_000);
 
     fn partition(index: u16) -> Partition {
-        Partition { class: Class { n: 3, r: 0, w: 3 }, index }
+        Partition { class: ReplicationClass { n: 3, r: 0, w: 3 }, index }
     }
 
     /// Needs each of these partitions from one of these nodes.

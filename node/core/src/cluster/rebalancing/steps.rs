@@ -4,21 +4,21 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{Class, LayoutId, NodeId, Partition};
+use shoal_protocol::id::{LayoutId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::layout::{Layout, NodeState, StoreMark};
 use shoal_protocol::member::Liveness;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
 use super::pulls::{PartitionPull, PullPurpose, PullSource};
-use super::{Effect, Transition, TransitionView};
-use crate::cluster::metadata::{Fenced, Synced, SystemInput, SystemState};
-use crate::cluster::ring::{Evidence, Ring, Rings, TransitionStep};
+use super::{Effect, Rebalancing, RebalancingView};
+use crate::cluster::metadata::{Fenced, MetadataInput, MetadataState, Synced};
+use crate::cluster::ring::{Evidence, RebalancingStep, Ring, Rings};
 
-impl Transition {
-    pub(super) fn check(&mut self, now: Instant, view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+impl Rebalancing {
+    pub(super) fn check(&mut self, now: Instant, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         let Some(rings) = view.rings else { return };
-        let Some(store) = view.system.store_generation().map(|store| store.mark()) else { return };
+        let Some(store) = view.metadata.store_generation().map(|store| store.mark()) else { return };
         if view.is_renewing {
             return;
         }
@@ -34,10 +34,10 @@ impl Transition {
         self.recover(view, rings, store, &mut wanted);
         let is_behind = rings.target().layout().lists(view.me) && !rings.target().layout().names(view.me, store);
         if wanted.is_empty() && is_behind && self.is_synced(view) {
-            out.push(Effect::Attest(SystemInput::CaughtUp));
+            out.push(Effect::Attest(MetadataInput::CaughtUp));
         }
         for from in rings.older() {
-            self.take_in(view, TransitionStep { from, to: rings.target() }, &mut wanted, out);
+            self.take_in(view, RebalancingStep { from, to: rings.target() }, &mut wanted, out);
         }
         self.want(wanted, out);
 
@@ -63,9 +63,9 @@ impl Transition {
 
     /// Notes the newest store of each member, and restarts the pulls from stores that were replaced.
     /// Returns whether there are such stores.
-    fn know_stores(&mut self, view: &TransitionView<'_>, rings: &Rings) -> bool {
+    fn know_stores(&mut self, view: &RebalancingView<'_>, rings: &Rings) -> bool {
         let members = rings.iter().flat_map(|ring| ring.layout().members());
-        let stores = members.filter_map(|node| Some((*node, view.system.state().incarnation(*node)?))).collect();
+        let stores = members.filter_map(|node| Some((*node, view.metadata.state().incarnation(*node)?))).collect();
         self.pulls.know(stores)
     }
 
@@ -73,14 +73,14 @@ impl Transition {
     /// they are complete.
     fn recover(
         &mut self,
-        view: &TransitionView<'_>,
+        view: &RebalancingView<'_>,
         rings: &Rings,
         store: StoreMark,
         wanted: &mut BTreeSet<PullSource>,
     ) {
         let me = view.me;
         // Before it has rejoined, this store may not know all keyspaces.
-        if !view.system.state().has_rejoined(store.incarnation) {
+        if !view.metadata.state().has_rejoined(store.incarnation) {
             return;
         }
 
@@ -106,37 +106,37 @@ impl Transition {
     /// are complete.
     fn take_in(
         &mut self,
-        view: &TransitionView<'_>,
-        step: TransitionStep<'_>,
+        view: &RebalancingView<'_>,
+        step: RebalancingStep<'_>,
         wanted: &mut BTreeSet<PullSource>,
         out: &mut Vec<Effect>,
     ) {
-        let TransitionView { me, incarnation: store, .. } = *view;
+        let RebalancingView { me, incarnation: store, .. } = *view;
         let (from, to) = (step.from.layout().id(), step.to.layout().id());
         if !step.to.layout().lists(me) {
             return;
         }
-        let stores = view.system.state().stores_of(step.from.layout());
+        let stores = view.metadata.state().stores_of(step.from.layout());
         for class in view.classes() {
-            if view.system.state().synced().contains(&Synced { store, from, to, class, stores }) {
+            if view.metadata.state().synced().contains(&Synced { store, from, to, class, stores }) {
                 continue;
             }
             let pulls = step.incoming(class, me).map(|partition| self.incoming(view, step, partition)).collect();
             if self.pulls.need(PullPurpose::Incoming, pulls, |node| view.drawbacks(node), wanted) {
-                out.push(Effect::Attest(SystemInput::Synced { from, to, class, stores }));
+                out.push(Effect::Attest(MetadataInput::Synced { from, to, class, stores }));
             }
         }
     }
 
     /// Returns the pull of a partition that comes in.
-    fn incoming(&self, view: &TransitionView<'_>, step: TransitionStep<'_>, partition: Partition) -> PartitionPull {
+    fn incoming(&self, view: &RebalancingView<'_>, step: RebalancingStep<'_>, partition: Partition) -> PartitionPull {
         let me = view.me;
         let layout = step.from.layout();
         let holders = &step.from.preference(partition).primaries;
         // If this node was a holder and has lost nothing, one source less is needed.
         let is_own = holders.contains(&me) && self.has_all_of(view, layout);
         let target = step.to.layout().id();
-        let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.system.state(), node, target);
+        let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.metadata.state(), node, target);
         let is_source = |node: &&NodeId| **node != me && is_fenced(**node) && view.knows_this_store(**node);
         PartitionPull {
             partition,
@@ -147,8 +147,8 @@ impl Transition {
     }
 
     /// Returns whether this node has all data that a layout assigns to it.
-    fn has_all_of(&self, view: &TransitionView<'_>, layout: &Layout) -> bool {
-        let named = view.system.store_generation().is_some_and(|store| layout.names(view.me, store.mark()));
+    fn has_all_of(&self, view: &RebalancingView<'_>, layout: &Layout) -> bool {
+        let named = view.metadata.store_generation().is_some_and(|store| layout.names(view.me, store.mark()));
         named || self.has_caught_up(layout.id())
     }
 
@@ -163,10 +163,10 @@ impl Transition {
 
 /// Attests that this store knows all active layouts, if there are several. A store that replaced another
 /// one must first meet enough other holders, to learn what the earlier store may have promised.
-fn attest_fences(view: &TransitionView<'_>, rings: &Rings, mark: StoreMark, out: &mut Vec<Effect>) {
+fn attest_fences(view: &RebalancingView<'_>, rings: &Rings, mark: StoreMark, out: &mut Vec<Effect>) {
     let me = view.me;
     let store = mark.incarnation;
-    let fenced = view.system.state().fenced();
+    let fenced = view.metadata.state().fenced();
     let layouts: Vec<LayoutId> = rings.ids().filter(|&layout| !fenced.contains(&Fenced { store, layout })).collect();
     if rings.older().is_empty() || layouts.is_empty() || !rings.lists(me) {
         return;
@@ -175,27 +175,27 @@ fn attest_fences(view: &TransitionView<'_>, rings: &Rings, mark: StoreMark, out:
     let has_met = |ring: &Ring| {
         let layout = ring.layout();
         let is_known = !layout.lists(me) || layout.names(me, mark);
-        let has_rejoined = view.system.state().has_rejoined(store);
+        let has_rejoined = view.metadata.state().has_rejoined(store);
         is_known || has_rejoined && view.held(ring).all(|partition| view.has_met_enough(ring, partition))
     };
     if rings.iter().all(has_met) {
-        out.push(Effect::Attest(SystemInput::Fenced { layouts }));
+        out.push(Effect::Attest(MetadataInput::Fenced { layouts }));
     }
 }
 
-fn retire_layouts(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
+fn retire_layouts(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
     for from in rings.older() {
-        let step = TransitionStep { from, to: rings.target() };
-        if step.is_over(view.classes(), &evidence(view.system.state(), step)) {
+        let step = RebalancingStep { from, to: rings.target() };
+        if step.is_over(view.classes(), &evidence(view.metadata.state(), step)) {
             let (layout, successor) = (from.layout().id(), rings.target().layout().id());
             tracing::info!(%layout, %successor, "nothing depends on the older layout any more");
-            out.push(Effect::Attest(SystemInput::Retire { layout }));
+            out.push(Effect::Attest(MetadataInput::Retire { layout }));
         }
     }
 }
 
 /// Forgets members that have left all layouts and are down.
-fn forget_former_members(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
+fn forget_former_members(view: &RebalancingView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
     let intent = rings.target().layout().intent();
     let is_former = |node: &NodeId| {
         let is_leaving = intent.nodes.get(node).is_some_and(|role| role.state == NodeState::Leaving);
@@ -206,11 +206,11 @@ fn forget_former_members(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec
 }
 
 /// Returns what the cluster metadata tells of the stores of both layouts' members.
-pub(crate) fn evidence(state: &SystemState, step: TransitionStep<'_>) -> Evidence {
+pub(crate) fn evidence(state: &MetadataState, step: RebalancingStep<'_>) -> Evidence {
     let (from, to) = (step.from.layout().id(), step.to.layout().id());
     let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();
     let stores = state.stores_of(step.from.layout());
-    let synced = |class: Class| {
+    let synced = |class: ReplicationClass| {
         let has_all = move |node: &NodeId| {
             let synced = |store| state.synced().contains(&Synced { store, from, to, class, stores });
             state.incarnation(*node).is_some_and(synced)
@@ -225,7 +225,7 @@ pub(crate) fn evidence(state: &SystemState, step: TransitionStep<'_>) -> Evidenc
 }
 
 /// Returns whether the newest store of a node knows a layout durably.
-fn is_fenced(state: &SystemState, node: NodeId, layout: LayoutId) -> bool {
+fn is_fenced(state: &MetadataState, node: NodeId, layout: LayoutId) -> bool {
     let fenced = |store| state.fenced().contains(&Fenced { store, layout });
     state.incarnation(node).is_some_and(fenced)
 }

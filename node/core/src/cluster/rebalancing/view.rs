@@ -1,22 +1,22 @@
-//! The parts of the node that `Transition` reads, and the facts about holders that follow from them alone.
+//! The parts of the node that `Rebalancing` reads, and the facts about holders that follow from them alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_gossip::Gossip;
-use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_storage::is_hint_partition;
 use shoal_storage::rules::Rule;
 
 use super::pulls::{Drawbacks, PartitionPull};
-use crate::cluster::metadata::System;
+use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::ring::{Ring, Rings};
 
-pub(crate) struct TransitionView<'a> {
+pub(crate) struct RebalancingView<'a> {
     pub(crate) me: NodeId,
     /// The durable incarnation of the home store.
     pub(crate) incarnation: Actor,
-    pub(crate) system: &'a System,
+    pub(crate) metadata: &'a ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(crate) rings: Option<&'a Rings>,
     /// The newest store generation of each holder that is catching up.
@@ -32,10 +32,10 @@ pub(crate) struct TransitionView<'a> {
     pub(crate) is_proven: bool,
 }
 
-impl TransitionView<'_> {
+impl RebalancingView<'_> {
     /// Returns the replication classes of all keyspaces, also of those that are only proposed.
-    pub(super) fn classes(&self) -> BTreeSet<Class> {
-        self.system.state().classes()
+    pub(super) fn classes(&self) -> BTreeSet<ReplicationClass> {
+        self.metadata.state().classes()
     }
 
     /// Returns all partitions that this node holds under a layout.
@@ -54,7 +54,7 @@ impl TransitionView<'_> {
             PartitionPull {
                 partition,
                 needed: ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition)),
-                sources: holders.filter(|node| *node != self.me && self.system.has_met(*node)).collect(),
+                sources: holders.filter(|node| *node != self.me && self.metadata.has_met(*node)).collect(),
             }
         })
     }
@@ -62,14 +62,14 @@ impl TransitionView<'_> {
     /// Returns the number of other holders that were not given up as lost.
     pub(super) fn others_left(&self, ring: &Ring, partition: Partition) -> usize {
         let holders = ring.preference(partition).primaries.iter();
-        let state = self.system.state();
+        let state = self.metadata.state();
         holders.filter(|node| **node != self.me && !state.is_given_up(**node)).count()
     }
 
     /// Returns whether this store may pull from `source`. If it replaced another store, the source must have
     /// met it first.
     pub(super) fn knows_this_store(&self, source: NodeId) -> bool {
-        !self.replaced.contains_key(&self.me) || self.system.has_met(source)
+        !self.replaced.contains_key(&self.me) || self.metadata.has_met(source)
     }
 
     /// Returns whether this store has met enough other holders of a partition, under every active layout that
@@ -78,7 +78,7 @@ impl TransitionView<'_> {
         let Some(rings) = self.rings else { return false };
         let mut lists_me = rings.iter().filter(|ring| ring.preference(partition).is_primary(self.me));
         !self.is_renewing
-            && self.system.store_generation().is_some()
+            && self.metadata.store_generation().is_some()
             && lists_me.all(|ring| self.has_met_enough(ring, partition))
     }
 
@@ -87,7 +87,7 @@ impl TransitionView<'_> {
     /// others, and all are needed.
     pub(super) fn has_met_enough(&self, ring: &Ring, partition: Partition) -> bool {
         let others = ring.preference(partition).primaries.iter().filter(|node| **node != self.me);
-        let met = others.filter(|node| self.system.has_met(**node)).count();
+        let met = others.filter(|node| self.metadata.has_met(**node)).count();
         met >= ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition))
     }
 
@@ -96,7 +96,7 @@ impl TransitionView<'_> {
     pub(super) fn is_short_of_holders(&self, partition: Partition) -> bool {
         let is_short = |ring: &Ring| {
             let primaries = ring.preference(partition).primaries.iter();
-            let is_lost = |node: &NodeId| self.replaced.contains_key(node) || self.system.state().is_given_up(*node);
+            let is_lost = |node: &NodeId| self.replaced.contains_key(node) || self.metadata.state().is_given_up(*node);
             primaries.filter(|node| !is_lost(node)).count() < ring.numbers(partition.class).pulls_of_others()
         };
         self.rings.is_some_and(|rings| rings.iter().any(is_short))

@@ -109,8 +109,8 @@ impl<'a> Assignment<'a> {
         while let Some((stop, cost)) = search.next(|stop| self.index(stop)) {
             self.steps(stop, |next, more| search.reach(self.index(next), next, stop, cost + more));
         }
-        let with_room = (0..self.loads.len()).filter(|&node| self.loads[node] < self.shares.caps[node]);
-        let reached = with_room.filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
+        let with_capacity = (0..self.loads.len()).filter(|&node| self.loads[node] < self.shares.caps[node]);
+        let reached = with_capacity.filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
         let (_, end) = reached.min()?;
         Some(search.path(Stop::Node(end), |stop| self.index(stop)))
     }

@@ -9,7 +9,7 @@
 //! read meets one of them, and the data survives W - 1 losses.
 //! Source: docs/design/layouts.md#quorum-numbers. Random histories fail if P, F or S is lower by 1.
 
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_storage::rules::Rule;
 
 /// Quorum numbers of one replication class in one layout.
@@ -28,10 +28,10 @@ pub struct Numbers {
 impl Numbers {
     /// Computes the numbers of `class` in a layout with `nodes` holders.
     #[must_use]
-    pub fn of(class: Class, nodes: usize) -> Self {
+    pub fn of(class: ReplicationClass, nodes: usize) -> Self {
         let n = class.n.min(u8::try_from(nodes).unwrap_or(u8::MAX));
-        let asked = |count: u8| if count == 0 { n / 2 + 1 } else { count }.min(n);
-        Self { n, r: asked(class.r), w: asked(class.w), under_replicated: n < class.n }
+        let requested = |count: u8| if count == 0 { n / 2 + 1 } else { count }.min(n);
+        Self { n, r: requested(class.r), w: requested(class.w), under_replicated: n < class.n }
     }
 
     /// Returns P, the number of holders that have every acknowledged write among them.
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn numbers(n: u8, r: u8, w: u8, nodes: usize) -> (u8, u8, u8, bool) {
-        let x = Numbers::of(Class { n, r, w }, nodes);
+        let x = Numbers::of(ReplicationClass { n, r, w }, nodes);
         (x.n, x.r, x.w, x.under_replicated)
     }
 
@@ -90,9 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_of_a_transition_make_quorums_meet() {
+    fn the_numbers_during_rebalancing_make_quorums_meet() {
         for (n, r, w) in (1..=7u8).flat_map(|n| (0..=n).flat_map(move |r| (0..=n).map(move |w| (n, r, w)))) {
-            let x = Numbers::of(Class { n, r, w }, 9);
+            let x = Numbers::of(ReplicationClass { n, r, w }, 9);
             let [n, r, w] = [x.n, x.r, x.w].map(usize::from);
             assert!(x.pulls() + w > n, "a pull meets every write");
             assert!(x.fences() + r > n && x.fences() + w > n && 2 * x.fences() > n && x.fences() >= w);

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::{Class, NodeId};
+use shoal_protocol::id::{NodeId, ReplicationClass};
 use shoal_protocol::layout::Intent;
 
 use super::assignment::Assignment;
@@ -44,7 +44,7 @@ pub struct Placement {
 impl Placement {
     /// Computes the lists with `class.n` replicas, or as many as there are nodes.
     #[must_use]
-    pub fn compute(intent: &Intent, class: Class, partitions_count: u16) -> Self {
+    pub fn compute(intent: &Intent, class: ReplicationClass, partitions_count: u16) -> Self {
         let nodes = intent.holders();
         let zones: BTreeSet<&str> = nodes.iter().map(|(_, role)| role.zone.as_str()).collect();
         let zone_index = |zone: &str| zones.iter().take_while(|&&z| z < zone).count();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     fn compute(intent: &Intent, n: u8) -> Placement {
-        Placement::compute(intent, Class { n, r: 0, w: 0 }, Q)
+        Placement::compute(intent, ReplicationClass { n, r: 0, w: 0 }, Q)
     }
 
     fn loads(placement: &Placement) -> BTreeMap<NodeId, usize> {

@@ -1,7 +1,7 @@
 //! The rebalancing from an older layout to the target: which node pulls which partition, and when the older
 //! layout can be retired.
 //!
-//! Shape: `TransitionStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
+//! Shape: `RebalancingStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
 //! quorum under the other, and nothing moves. Otherwise each new holder pulls the partition from P old ones.
 //! The older layout can be retired when, for every partition, F old holders are fenced and S new ones are
 //! synced (see `Numbers`). Also, a majority of its members must be fenced: then the node that retires it
@@ -12,13 +12,13 @@
 
 use std::collections::BTreeSet;
 
-use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 
 use super::Ring;
 
 /// The rebalancing from an older layout to the target.
 #[derive(Clone, Copy, Debug)]
-pub struct TransitionStep<'a> {
+pub struct RebalancingStep<'a> {
     /// Ring of the older layout.
     pub from: &'a Ring,
     /// Ring of the target.
@@ -31,7 +31,7 @@ pub struct Evidence {
     /// Nodes that know the target durably.
     pub fenced: BTreeSet<NodeId>,
     /// Nodes that have pulled everything of a replication class that they must hold, from the older layout.
-    pub synced: BTreeSet<(NodeId, Class)>,
+    pub synced: BTreeSet<(NodeId, ReplicationClass)>,
     /// Nodes whose store is lost for ever. No count waits for them.
     pub gone: BTreeSet<NodeId>,
 }
@@ -45,7 +45,7 @@ impl Evidence {
     }
 }
 
-impl TransitionStep<'_> {
+impl RebalancingStep<'_> {
     /// Returns whether the new holders must pull a partition.
     #[must_use]
     pub fn moves(&self, partition: Partition) -> bool {
@@ -59,13 +59,13 @@ impl TransitionStep<'_> {
     }
 
     /// Returns the partitions of a replication class that a node must pull.
-    pub fn incoming(&self, class: Class, node: NodeId) -> impl Iterator<Item = Partition> + '_ {
+    pub fn incoming(&self, class: ReplicationClass, node: NodeId) -> impl Iterator<Item = Partition> + '_ {
         partitions(class)
             .filter(move |partition| self.to.preference(*partition).is_primary(node) && self.moves(*partition))
     }
 
     /// Returns whether the older layout can be retired, given the replication classes of all keyspaces.
-    pub fn is_over(&self, classes: impl IntoIterator<Item = Class>, evidence: &Evidence) -> bool {
+    pub fn is_over(&self, classes: impl IntoIterator<Item = ReplicationClass>, evidence: &Evidence) -> bool {
         let layout = self.from.layout();
         // If two nodes are given weight 0 at the same time, the target can be empty. Then the older layout
         // stays.
@@ -83,7 +83,7 @@ impl TransitionStep<'_> {
     }
 }
 
-fn partitions(class: Class) -> impl Iterator<Item = Partition> {
+fn partitions(class: ReplicationClass) -> impl Iterator<Item = Partition> {
     (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+    const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
 
     /// Creates a layout of nodes 1 to `count`. Each store has the number of its node, except the store of
     /// `renewed`.
@@ -107,7 +107,7 @@ mod tests {
         Ring::new(Layout::new(Intent { nodes }, (1..=count).map(|n| (NodeId(n), store(n))).collect()))
     }
 
-    fn is_over(step: TransitionStep<'_>, fenced: &[u64], synced: &[u64]) -> bool {
+    fn is_over(step: RebalancingStep<'_>, fenced: &[u64], synced: &[u64]) -> bool {
         step.is_over([CLASS], &evidence(fenced, synced, &[]))
     }
 
@@ -122,21 +122,21 @@ mod tests {
     #[test]
     fn only_partitions_moved_by_a_join_are_pulled() {
         let (three, four) = (ring(3, None), ring(4, None));
-        let step = TransitionStep { from: &three, to: &four };
+        let step = RebalancingStep { from: &three, to: &four };
         let moved: Vec<usize> = (1..=4).map(|n| step.incoming(CLASS, NodeId(n)).count()).collect();
         // Each partition that the fourth node takes over is pulled by all three of its new holders, so that a
         // quorum has it.
         let fourth = moved[3];
         assert!((150..=220).contains(&fourth), "{moved:?}");
         assert_eq!(moved.iter().sum::<usize>(), 3 * fourth);
-        let same = TransitionStep { from: &three, to: &three };
+        let same = RebalancingStep { from: &three, to: &three };
         assert!((1..=3).all(|n| same.incoming(CLASS, NodeId(n)).next().is_none()));
     }
 
     #[test]
     fn a_layout_is_retired_when_enough_old_holders_are_fenced_and_enough_new_ones_synced() {
         let (three, four) = (ring(3, None), ring(4, None));
-        let step = TransitionStep { from: &three, to: &four };
+        let step = RebalancingStep { from: &three, to: &four };
         assert!(!is_over(step, &[1], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 2], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 3], &[1, 2, 4]), "any one holder may be missing");
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_renewed_store_pulls_again_and_retiring_a_layout_without_keyspaces_needs_a_majority() {
         let (before, after) = (ring(3, None), ring(3, Some(2)));
-        let step = TransitionStep { from: &before, to: &after };
+        let step = RebalancingStep { from: &before, to: &after };
         let holders: BTreeSet<u64> =
             (1..=3).filter(|n| step.incoming(CLASS, NodeId(*n)).count() == usize::from(PARTITIONS_COUNT)).collect();
         assert_eq!(holders, BTreeSet::from([1, 2, 3]));
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn lost_stores_are_not_waited_for() {
         let (three, two) = (ring(3, None), ring(2, None));
-        let step = TransitionStep { from: &three, to: &two };
+        let step = RebalancingStep { from: &three, to: &two };
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[])));
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[3])), "two holders are left");
         assert!(step.is_over([CLASS], &evidence(&[1], &[1], &[2, 3])));

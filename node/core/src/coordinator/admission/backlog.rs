@@ -5,7 +5,7 @@
 //! takes one request from every client, over and over. So a client that sends little waits for one iteration at
 //! most, however much the others send.
 //! If an input keeps the event loop busy for long, iterations get short. Requests of a client that is throttled
-//! (`crate::admission::Pauses`) wait until its throttle has ended.
+//! (`crate::admission::Throttles`) wait until its throttle has ended.
 //! Invariants: requests of one client start in the order in which they came. A tick that comes `SWEEP_EVERY` after the
 //! deadline of a request leaves that request nowhere in a queue.
 
@@ -34,17 +34,17 @@ pub(crate) struct PendingCall<T> {
 pub(crate) struct Backlog<T> {
     queues: BTreeMap<PrincipalId, VecDeque<PendingCall<T>>>,
     /// The clients that are throttled, each with the end of its throttle and its waiting requests.
-    pausing: BTreeMap<PrincipalId, (Instant, VecDeque<PendingCall<T>>)>,
+    throttled: BTreeMap<PrincipalId, (Instant, VecDeque<PendingCall<T>>)>,
     /// Number of requests in `queues`.
     count: usize,
     /// The client whose request started last.
     last: Option<PrincipalId>,
     /// The `now` of the current loop iteration.
-    turn: Instant,
+    iteration: Instant,
     /// The cost of the requests that this loop iteration has started.
     spent: usize,
     /// The cost of the requests that a loop iteration may start.
-    turn_cost_max: usize,
+    iteration_cost_max: usize,
     /// When expired requests were last removed.
     swept_at: Instant,
 }
@@ -53,19 +53,19 @@ impl<T: Copy> Backlog<T> {
     pub(crate) fn new() -> Self {
         Self {
             queues: BTreeMap::new(),
-            pausing: BTreeMap::new(),
+            throttled: BTreeMap::new(),
             count: 0,
             last: None,
-            turn: Instant(0),
+            iteration: Instant(0),
             spent: 0,
-            turn_cost_max: TURN_COST,
+            iteration_cost_max: ITERATION_COST,
             swept_at: Instant(0),
         }
     }
 
     /// Returns the number of waiting requests.
     pub(crate) fn len(&self) -> usize {
-        self.count + self.pausing.values().map(|(_, queue)| queue.len()).sum::<usize>()
+        self.count + self.throttled.values().map(|(_, queue)| queue.len()).sum::<usize>()
     }
 
     /// Returns whether a request waits for the next loop iteration. Requests of throttled clients wait for longer.
@@ -75,7 +75,7 @@ impl<T: Copy> Backlog<T> {
 
     /// Returns whether a new request may start at once. If so, its cost is counted.
     pub(crate) fn admits(&mut self, now: Instant, call: &Call) -> bool {
-        let admits = self.count == 0 && self.has_time(now) && !self.pausing.contains_key(&call.account.id());
+        let admits = self.count == 0 && self.has_time(now) && !self.throttled.contains_key(&call.account.id());
         if admits {
             self.started(call);
         }
@@ -85,7 +85,7 @@ impl<T: Copy> Backlog<T> {
     pub(crate) fn push(&mut self, late: PendingCall<T>) {
         late.call.account.began(false);
         let principal = late.call.account.id();
-        if let Some((_, queue)) = self.pausing.get_mut(&principal) {
+        if let Some((_, queue)) = self.throttled.get_mut(&principal) {
             queue.push_back(late);
         } else {
             self.queues.entry(principal).or_default().push_back(late);
@@ -95,7 +95,7 @@ impl<T: Copy> Backlog<T> {
 
     /// Removes and returns the request that starts next; `None` if this loop iteration is used up.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<PendingCall<T>> {
-        self.end_pauses(now);
+        self.end_throttles(now);
         if self.count == 0 || !self.has_time(now) {
             return None;
         }
@@ -118,20 +118,20 @@ impl<T: Copy> Backlog<T> {
 
     /// Adapts the loop iterations to the time that the last input has taken.
     pub(crate) fn took(&mut self, time: Duration) {
-        self.turn_cost_max = if time < LONG_INPUT { (2 * self.turn_cost_max).min(TURN_COST) } else { 1 };
+        self.iteration_cost_max = if time < LONG_INPUT { (2 * self.iteration_cost_max).min(ITERATION_COST) } else { 1 };
     }
 
-    pub(crate) fn pause(&mut self, principal: PrincipalId, until: Instant) {
+    pub(crate) fn throttle(&mut self, principal: PrincipalId, until: Instant) {
         let queue = self.queues.remove(&principal).unwrap_or_default();
         self.count -= queue.len();
-        let pause = self.pausing.entry(principal).or_default();
-        pause.0 = until;
-        pause.1.extend(queue);
+        let throttle = self.throttled.entry(principal).or_default();
+        throttle.0 = until;
+        throttle.1.extend(queue);
     }
 
     /// Returns the end of a client's throttle; a time in the past if it has none.
-    pub(crate) fn paused_until(&self, principal: PrincipalId) -> Instant {
-        self.pausing.get(&principal).map_or(Instant(0), |(until, _)| *until)
+    pub(crate) fn throttled_until(&self, principal: PrincipalId) -> Instant {
+        self.throttled.get(&principal).map_or(Instant(0), |(until, _)| *until)
     }
 
     /// Drops the requests of callers that have gone.
@@ -150,7 +150,7 @@ impl<T: Copy> Backlog<T> {
 
     fn take_if(&mut self, is_taken: impl Fn(&PendingCall<T>) -> bool) -> Vec<PendingCall<T>> {
         let mut taken = Vec::new();
-        for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {
+        for queue in self.queues.values_mut().chain(self.throttled.values_mut().map(|(_, queue)| queue)) {
             if queue.iter().any(&is_taken) {
                 let mut all = Vec::from(std::mem::take(queue));
                 taken.extend(all.extract_if(.., |late| is_taken(late)));
@@ -165,9 +165,9 @@ impl<T: Copy> Backlog<T> {
 
     /// Returns when the next waiting request can start.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let next_turn = (self.count > 0).then(|| self.turn + Duration::from_micros(1));
-        let ends = self.pausing.values().filter(|(_, queue)| !queue.is_empty()).map(|(until, _)| *until);
-        ends.chain(next_turn).min()
+        let next_iteration = (self.count > 0).then(|| self.iteration + Duration::from_micros(1));
+        let ends = self.throttled.values().filter(|(_, queue)| !queue.is_empty()).map(|(until, _)| *until);
+        ends.chain(next_iteration).min()
     }
 
     /// Counts the cost of a request that starts now.
@@ -176,8 +176,8 @@ impl<T: Copy> Backlog<T> {
         self.last = Some(call.account.id());
     }
 
-    fn end_pauses(&mut self, now: Instant) {
-        for (principal, (_, queue)) in self.pausing.extract_if(.., |_, (until, _)| *until <= now) {
+    fn end_throttles(&mut self, now: Instant) {
+        for (principal, (_, queue)) in self.throttled.extract_if(.., |_, (until, _)| *until <= now) {
             self.count += queue.len();
             if !queue.is_empty() {
                 self.queues.insert(principal, queue);
@@ -187,15 +187,15 @@ impl<T: Copy> Backlog<T> {
 
     /// Returns whether the loop iteration has time for another request. A new `now` begins a new iteration.
     fn has_time(&mut self, now: Instant) -> bool {
-        if std::mem::replace(&mut self.turn, now) != now {
+        if std::mem::replace(&mut self.iteration, now) != now {
             self.spent = 0;
         }
-        self.spent < self.turn_cost_max
+        self.spent < self.iteration_cost_max
     }
 
     pub(crate) fn audit(&self, audit: &mut Audit) {
-        for late in self.queues.values().chain(self.pausing.values().map(|(_, queue)| queue)).flatten() {
-            audit.add_reservation(&late.reply.held);
+        for late in self.queues.values().chain(self.throttled.values().map(|(_, queue)| queue)).flatten() {
+            audit.add_reservation(&late.reply.reservation);
             audit.add_request(&late.call.account);
         }
     }
@@ -203,7 +203,7 @@ impl<T: Copy> Backlog<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         ensure_count("requests of the backlog", self.count, self.queues.values().map(VecDeque::len).sum())?;
         let is_ready =
-            self.queues.iter().all(|(principal, queue)| !queue.is_empty() && !self.pausing.contains_key(principal));
+            self.queues.iter().all(|(principal, queue)| !queue.is_empty() && !self.throttled.contains_key(principal));
         ensure("each queue of the backlog can start a request", is_ready)
     }
 }
@@ -223,7 +223,7 @@ pub(crate) fn decoded_bytes(request: &DataRequest) -> usize {
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// Cost of the requests that one loop iteration may start. They take about a millisecond, measured with gets and small
 /// puts. An iteration must be short, because a request waits for several iterations of several nodes.
-const TURN_COST: usize = 32;
+const ITERATION_COST: usize = 32;
 /// Bytes of a value that cost as much as a small request. Guess: half of what was measured, because replicas
 /// read them, too.
 const BYTES_PER_COST: usize = 16 << 10;

@@ -14,57 +14,62 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
 use crate::admission::Audit;
-use crate::admission::Hold;
+use crate::admission::Reservation;
 use crate::coordinator::op::Op;
 use crate::coordinator::{ClusterView, Coordinator, Effect, OVERLOADED};
 
 #[derive(Debug, Default)]
-pub(crate) struct DeferredAnswers {
+pub(crate) struct DeferredResponses {
     /// The responses of each client that has any.
-    lines: BTreeMap<PrincipalId, VecDeque<DeferredAnswer>>,
+    queues: BTreeMap<PrincipalId, VecDeque<DeferredResponse>>,
     served_at: Instant,
 }
 
 #[derive(Debug)]
-struct DeferredAnswer {
+struct DeferredResponse {
     arrived: Instant,
-    ask: RequestId,
+    request_id: RequestId,
     response: PeerResponse,
     work_bytes: usize,
-    held: Hold,
+    reservation: Reservation,
 }
 
-impl DeferredAnswers {
+impl DeferredResponses {
     pub(crate) fn audit(&self, audit: &mut Audit) {
-        for deferred in self.lines.values().flatten() {
-            audit.add_reservation(&deferred.held);
+        for deferred in self.queues.values().flatten() {
+            audit.add_reservation(&deferred.reservation);
         }
     }
 }
 
 impl<T: Copy> Coordinator<T> {
     /// Lets a response wait if it must. Otherwise returns it, or a refusal if its client has no memory for the wait.
-    pub(crate) fn defer(&mut self, now: Instant, ask: RequestId, response: PeerResponse) -> Option<PeerResponse> {
+    pub(crate) fn defer(
+        &mut self,
+        now: Instant,
+        request_id: RequestId,
+        response: PeerResponse,
+    ) -> Option<PeerResponse> {
         let bytes = response.shown_bytes();
-        if let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get_mut(&asked.op))
+        if let Some(entry) = self.in_flight.get(&request_id).and_then(|sent| self.ops.get_mut(&sent.op))
             && let work_bytes = entry.op.work_bytes(&response)
             && work_bytes > CHEAP_BYTES
             && matches!(entry.op, Op::Read(_) | Op::Scan(_) | Op::Watch(_))
-            && let principal = entry.held.account().id()
-            && (self.backlog.paused_until(principal) > now || self.deferred.lines.contains_key(&principal))
+            && let principal = entry.reservation.account().id()
+            && (self.backlog.throttled_until(principal) > now || self.deferred.queues.contains_key(&principal))
         {
-            if !entry.held.grow_to(bytes) || entry.held.account().is_far_above_limit() {
+            if !entry.reservation.grow_to(bytes) || entry.reservation.account().is_far_above_limit() {
                 return Some(PeerResponse::Refused(Refusal::Request(OVERLOADED)));
             }
             // This may exceed the share, because reads and scans have filled it with reserves for these very responses.
-            let mut held = entry.held.account().hold();
-            held.set(bytes);
-            self.deferred.lines.entry(principal).or_default().push_back(DeferredAnswer {
+            let mut reservation = entry.reservation.account().reservation();
+            reservation.set(bytes);
+            self.deferred.queues.entry(principal).or_default().push_back(DeferredResponse {
                 arrived: now,
-                ask,
+                request_id,
                 response,
                 work_bytes,
-                held,
+                reservation,
             });
             return None;
         }
@@ -75,30 +80,30 @@ impl<T: Copy> Coordinator<T> {
     pub(crate) fn serve_deferred(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let now = around.now.instant;
         let Some((_, principal)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
-        let Some(mut line) = self.deferred.lines.remove(&principal) else { return };
+        let Some(mut queue) = self.deferred.queues.remove(&principal) else { return };
         self.deferred.served_at = now;
         // The operations of some responses have ended meanwhile.
-        line.retain(|answer| self.asks.get(&answer.ask).is_some());
+        queue.retain(|deferred| self.in_flight.get(&deferred.request_id).is_some());
         let mut bytes = 0;
-        while let Some(answer) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
-            let DeferredAnswer { arrived, ask, response, work_bytes, held } = answer;
+        while let Some(deferred) = queue.pop_front_if(|_| bytes < PORTION_BYTES) {
+            let DeferredResponse { arrived, request_id, response, work_bytes, reservation } = deferred;
             // The replica was not slow.
-            self.asks.get_mut(&ask).into_iter().for_each(|asked| asked.at = asked.at + now.since(arrived));
+            self.in_flight.get_mut(&request_id).into_iter().for_each(|sent| sent.at = sent.at + now.since(arrived));
             bytes += work_bytes;
-            drop(held);
-            self.answered_one(around, ask, response, out);
+            drop(reservation);
+            self.apply_response(around, request_id, response, out);
         }
-        self.deferred.lines.extend((!line.is_empty()).then_some((principal, line)));
+        self.deferred.queues.extend((!queue.is_empty()).then_some((principal, queue)));
     }
 
     /// Returns whether responses wait only for the next loop iteration.
-    pub(crate) fn has_due_answers(&self) -> bool {
+    pub(crate) fn has_due_responses(&self) -> bool {
         self.next_deferred().is_some_and(|(at, _)| at <= self.deferred.served_at + Duration::from_micros(1))
     }
 
     /// Returns when the next waiting response can be handled, and its client.
     pub(crate) fn next_deferred(&self) -> Option<(Instant, PrincipalId)> {
-        let ends = self.deferred.lines.keys().map(|principal| (self.backlog.paused_until(*principal), *principal));
+        let ends = self.deferred.queues.keys().map(|principal| (self.backlog.throttled_until(*principal), *principal));
         ends.min().map(|(at, principal)| (at.max(self.deferred.served_at + Duration::from_micros(1)), principal))
     }
 }

@@ -30,11 +30,11 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Counts the objects in the response of a replica as work for the client of the operation `id`.
-    pub(crate) fn weigh_answer(&mut self, id: OpId, response: &PeerResponse) {
+    pub(crate) fn weigh_response(&mut self, id: OpId, response: &PeerResponse) {
         if let Some(entry) = self.ops.get(&id)
             && let bytes @ 1.. = entry.op.work_bytes(response)
         {
-            self.heaviest.note(entry.held.account().id(), bytes);
+            self.heaviest.note(entry.reservation.account().id(), bytes);
         }
     }
 }

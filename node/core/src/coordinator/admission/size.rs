@@ -3,37 +3,39 @@
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 
-use crate::admission::Hold;
+use crate::admission::Reservation;
 use crate::coordinator::op::Op;
 use crate::coordinator::overloaded;
 use crate::coordinator::step::Step;
 
-/// Counts the bytes of a step's result in `held`. If there is no capacity for them, a read is refused; the second
-/// value tells whether this has happened.
-pub(crate) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
+/// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
+/// second value tells whether this has happened.
+pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
-        Step::Answer(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
-        // The open replica requests of a scan take over its memory (`unanswered`).
-        Step::Answer(_) if matches!(op, Op::Scan(_)) => 0,
-        Step::Answer(_) => return (step, false),
+        Step::Respond(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
+        // The open replica requests of a scan take over its memory (`abandoned`).
+        Step::Respond(_) if matches!(op, Op::Scan(_)) => 0,
+        Step::Respond(_) => return (step, false),
     };
     match op {
         // Never refused: there was capacity for each item, and the client must learn the results of its writes.
-        Op::Batch(_) => held.set(needed),
+        Op::Batch(_) => reservation.set(needed),
         // Never refused, because a replica may have the write. The client's next reads are refused instead.
-        Op::Write(_) if needed > held.bytes() => held.set(needed),
+        Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
         Op::Proposing(proposing) if proposing.is_write() => {}
         // Otherwise one large row could keep a backup from passing it while another client holds the budget.
-        Op::Scan(_) if matches!(step, Step::Answer(_)) && held.overdraw_to(needed) => held.set(needed),
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {
+        Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_)
+            if !reservation.grow_to(needed) =>
+        {
             return (overloaded(), true);
         }
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) => {
             // The response can be smaller than all that replicas have shown.
-            if matches!(step, Step::Answer(_)) {
-                held.set(needed);
+            if matches!(step, Step::Respond(_)) {
+                reservation.set(needed);
             }
         }
     }
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_context_in_the_answer_to_a_write_is_counted() {
+    fn the_context_in_the_response_to_a_write_is_counted() {
         let context = EncodedContext(vec![0; 500].into());
         let written = Written {
             acks: 1,

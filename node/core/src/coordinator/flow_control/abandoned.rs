@@ -11,17 +11,17 @@ use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 
 use crate::admission::Audit;
-use crate::admission::Hold;
+use crate::admission::Reservation;
 use crate::coordinator::op::Op;
-use crate::coordinator::{Ask, Coordinator, RunningOp};
+use crate::coordinator::{Coordinator, OutgoingRequest, RunningOp};
 
 /// The pages that replicas still read for scans that were given up, each with the time until which it counts.
 #[derive(Debug, Default)]
-pub(crate) struct AbandonedPages(BTreeMap<RequestId, (Instant, Hold)>);
+pub(crate) struct AbandonedPages(BTreeMap<RequestId, (Instant, Reservation)>);
 
 impl AbandonedPages {
-    pub(crate) fn answered(&mut self, ask: RequestId) {
-        self.0.remove(&ask);
+    pub(crate) fn on_response(&mut self, request_id: RequestId) {
+        self.0.remove(&request_id);
     }
 
     pub(crate) fn tick(&mut self, now: Instant) {
@@ -41,38 +41,42 @@ impl AbandonedPages {
 
 impl<T: Copy> Coordinator<T> {
     /// Gives up the open replica requests of an operation that has ended.
-    pub(crate) fn give_up_questions(&mut self, now: Instant, ended: &RunningOp<T>) {
+    pub(crate) fn abandon_requests(&mut self, now: Instant, ended: &RunningOp<T>) {
         let is_late = ended.deadline <= now && !ended.op.is_watch();
         let is_abandoned = is_late || ended.origin.is_some();
 
-        let open: Vec<_> = ended.asked.iter().filter_map(|ask| Some((*ask, self.asks.remove(ask)?))).collect();
-        let page_bytes = self.budget.merged_answer_bytes() / open.len().max(1);
-        for (ask, asked) in open {
-            self.figures.of(asked.to).late += u64::from(is_late);
+        let open: Vec<_> = ended
+            .request_ids
+            .iter()
+            .filter_map(|request_id| Some((*request_id, self.in_flight.remove(request_id)?)))
+            .collect();
+        let page_bytes = self.budget.merged_response_bytes() / open.len().max(1);
+        for (request_id, sent) in open {
+            self.metrics.of(sent.to).late += u64::from(is_late);
             if let Op::Watch(watch) = &ended.op
-                && asked.waits_for_changes
+                && sent.waits_for_changes
             {
                 self.next_id += 1;
-                let request = watch.cancellation(ask);
-                let ask = RequestId(self.next_id);
-                self.unsent.push_back(Ask {
-                    to: asked.to,
-                    ask,
+                let request = watch.cancellation(request_id);
+                let request_id = RequestId(self.next_id);
+                self.unsent.push_back(OutgoingRequest {
+                    to: sent.to,
+                    request_id,
                     deadline: now,
                     request,
                     partition: None,
                     principal: None,
-                    horizon: asked.horizon,
+                    horizon: sent.horizon,
                     caller: ended.caller,
                 });
-            } else if ended.op.is_watch() && self.flow.withdraw(asked.to, ask) {
-                self.shows.withdrawn(ask);
+            } else if ended.op.is_watch() && self.flow.withdraw(sent.to, request_id) {
+                self.shows.withdrawn(request_id);
             } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_)) {
-                self.flow.withdraw(asked.to, ask);
-            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(asked.to, ask) {
-                let mut page = ended.held.account().hold();
+                self.flow.withdraw(sent.to, request_id);
+            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(sent.to, request_id) {
+                let mut page = ended.reservation.account().reservation();
                 page.set(page_bytes);
-                self.abandoned.0.insert(ask, (now + PAGE_WITHIN, page));
+                self.abandoned.0.insert(request_id, (now + PAGE_WITHIN, page));
             }
         }
     }

@@ -7,28 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::id::{PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
 
-use super::{Ask, delta_bytes};
+use super::{OutgoingRequest, delta_bytes};
 
 #[derive(Debug)]
-pub(super) struct AskQueue<T> {
+pub(super) struct RequestQueue<T> {
     /// Each request, with the number at which it is due.
-    asks: BTreeMap<RequestId, (u64, Ask<T>)>,
+    requests: BTreeMap<RequestId, (u64, OutgoingRequest<T>)>,
     /// The order of the requests of each client that has any.
     orders: BTreeMap<Option<PrincipalId>, BTreeSet<(u64, RequestId)>>,
     delta_bytes: usize,
 }
 
-impl<T> AskQueue<T> {
+impl<T> RequestQueue<T> {
     pub(super) const fn new() -> Self {
-        Self { asks: BTreeMap::new(), orders: BTreeMap::new(), delta_bytes: 0 }
+        Self { requests: BTreeMap::new(), orders: BTreeMap::new(), delta_bytes: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.asks.is_empty()
+        self.requests.is_empty()
     }
 
-    pub(super) fn contains(&self, ask: RequestId) -> bool {
-        self.asks.contains_key(&ask)
+    pub(super) fn contains(&self, request_id: RequestId) -> bool {
+        self.requests.contains_key(&request_id)
     }
 
     pub(super) fn has_client(&self, principal: Option<PrincipalId>) -> bool {
@@ -40,33 +40,40 @@ impl<T> AskQueue<T> {
         self.delta_bytes
     }
 
-    pub(super) fn push(&mut self, due: u64, ask: Ask<T>) {
-        self.delta_bytes += delta_bytes(&ask.request);
-        self.orders.entry(ask.principal).or_default().insert((due, ask.ask));
-        self.asks.insert(ask.ask, (due, ask));
+    pub(super) fn push(&mut self, due: u64, request: OutgoingRequest<T>) {
+        self.delta_bytes += delta_bytes(&request.request);
+        self.orders.entry(request.principal).or_default().insert((due, request.request_id));
+        self.requests.insert(request.request_id, (due, request));
     }
 
     /// Looks at the first request of each client, and returns the selected one that is due first.
-    pub(super) fn first_among(&self, is_selected: impl Fn(&Ask<T>) -> bool) -> Option<&Ask<T>> {
-        let firsts = self.orders.values().filter_map(|order| self.asks.get(&order.first()?.1));
-        firsts.filter(|(_, ask)| is_selected(ask)).min_by_key(|(due, ask)| (*due, ask.ask)).map(|(_, ask)| ask)
+    pub(super) fn first_among(&self, is_selected: impl Fn(&OutgoingRequest<T>) -> bool) -> Option<&OutgoingRequest<T>> {
+        let firsts = self.orders.values().filter_map(|order| self.requests.get(&order.first()?.1));
+        firsts
+            .filter(|(_, request)| is_selected(request))
+            .min_by_key(|(due, request)| (*due, request.request_id))
+            .map(|(_, request)| request)
     }
 
-    pub(super) fn remove(&mut self, id: RequestId) -> Option<Ask<T>> {
-        let (due, ask) = self.asks.remove(&id)?;
-        self.delta_bytes -= delta_bytes(&ask.request);
-        if let Some(order) = self.orders.get_mut(&ask.principal)
+    pub(super) fn remove(&mut self, id: RequestId) -> Option<OutgoingRequest<T>> {
+        let (due, request) = self.requests.remove(&id)?;
+        self.delta_bytes -= delta_bytes(&request.request);
+        if let Some(order) = self.orders.get_mut(&request.principal)
             && order.remove(&(due, id))
             && order.is_empty()
         {
-            self.orders.remove(&ask.principal);
+            self.orders.remove(&request.principal);
         }
-        Some(ask)
+        Some(request)
     }
 
     pub(super) fn drop_expired(&mut self, now: Instant) {
-        let expired: Vec<_> =
-            self.asks.values().filter(|(_, ask)| ask.deadline < now).map(|(_, ask)| ask.ask).collect();
+        let expired: Vec<_> = self
+            .requests
+            .values()
+            .filter(|(_, request)| request.deadline < now)
+            .map(|(_, request)| request.request_id)
+            .collect();
         expired.into_iter().for_each(|id| _ = self.remove(id));
     }
 }

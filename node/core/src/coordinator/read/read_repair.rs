@@ -7,11 +7,11 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 
 use super::{Merged, Read};
-use crate::coordinator::StepContext;
+use crate::coordinator::OpContext;
 
 impl Read {
     /// Sends each replica that showed less than the merged object what it lacks.
-    pub(super) fn repair(&mut self, cx: &mut StepContext<'_>) {
+    pub(super) fn repair(&mut self, cx: &mut OpContext<'_>) {
         let first = self.replies.values().next().copied();
         if self.replies.values().all(|digest| Some(*digest) == first) {
             return;
@@ -28,7 +28,7 @@ impl Read {
         for (node, shown) in self.replies.iter_mut() {
             if *shown != digest {
                 let held = known.iter().find(|(known, _)| known == shown);
-                if held.is_some_and(|(_, held)| merged.is_forgotten_by(held, self.horizon)) {
+                if held.is_some_and(|(_, held)| merged.is_purged_by(held, self.horizon)) {
                     continue;
                 }
                 let delta = held.map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held)).encode();

@@ -18,9 +18,9 @@ fn while_clocks_agree_a_put_reads_nothing() {
 fn while_clocks_differ_a_put_is_dated_after_a_value_that_only_other_replicas_hold() {
     let mut scene = Scene { clocks_differ: true, ..Scene::new() };
     scene.start(blind_put());
-    scene.answer(1, scene.state(&Object::default()));
-    let (_, other) = *scene.asks.last().unwrap();
-    scene.answer(other.0, scene.state(&put(1)));
+    scene.respond(1, scene.state(&Object::default()));
+    let (_, other) = *scene.requests.last().unwrap();
+    scene.respond(other.0, scene.state(&put(1)));
     assert!(scene.trace.ends_with("request 1 mint after 1\n"), "{}", scene.trace);
 }
 
@@ -38,9 +38,9 @@ fn a_removal_takes_content_that_only_other_replicas_hold() {
         let mut scene = Scene::new();
         let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
         scene.start(DataRequest::Operate(operate));
-        scene.answer(1, scene.state(&Object::default()));
-        let (_, other) = *scene.asks.last().unwrap();
-        scene.answer(other.0, scene.state(&put(1)));
+        scene.respond(1, scene.state(&Object::default()));
+        let (_, other) = *scene.requests.last().unwrap();
+        scene.respond(other.0, scene.state(&put(1)));
         assert!(scene.trace.ends_with("request 1 mint over 1 actors\n"), "{}", scene.trace);
     }
 }

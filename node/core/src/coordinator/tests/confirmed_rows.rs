@@ -19,29 +19,29 @@ impl Scene {
         let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
         let Call { account, deadline, .. } = self.call(());
         let found = Unconfirmed { keyspace: place().keyspace, deadline, response: ClientResponse::Page(page) };
-        let reply = ReplySlot { origin: Origin::Outside(9), caller: 9, held: account.hold() };
+        let reply = ReplySlot { origin: Origin::Outside(9), caller: 9, reservation: account.reservation() };
         self.run(|coordinator, around, out| coordinator.confirm(around, reply, found, out));
     }
 }
 
 #[test]
-fn many_answers_of_one_client_are_confirmed_with_few_reads_at_a_time() {
+fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
     let mut scene = Scene::new();
     (0..100).for_each(|_| scene.confirm_page());
     assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
-    assert!(scene.asks.len() < 100, "the reads are served round robin: {}", scene.asks.len());
+    assert!(scene.requests.len() < 100, "the reads are served round robin: {}", scene.requests.len());
 
-    let mut answers_count = 0;
+    let mut responses_count = 0;
     let mut reads_count = 0;
     while scene.coordinator.in_flight() > 0 {
-        for (ask, _) in std::mem::take(&mut scene.asks) {
+        for (request_id, _) in std::mem::take(&mut scene.requests) {
             reads_count += 1;
             let current = PeerResponse::Current { object: put(1).encode() };
-            scene.run(|coordinator, around, out| coordinator.answered(around, ask, current, out));
-            answers_count += usize::from(scene.answered.take().map(Result::unwrap).is_some());
+            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, current, out));
+            responses_count += usize::from(scene.response.take().map(Result::unwrap).is_some());
         }
         scene.now.instant = scene.now.instant + Duration::from_micros(1);
         scene.wait(0);
     }
-    assert_eq!((answers_count, reads_count), (100, 100 * CONFIRMED_ROWS_MAX));
+    assert_eq!((responses_count, reads_count), (100, 100 * CONFIRMED_ROWS_MAX));
 }

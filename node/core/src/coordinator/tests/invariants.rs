@@ -25,9 +25,9 @@ fn a_quorum_that_counts_a_silent_replica_is_reported() {
     let miscount = |coordinator: &mut Coordinator<u8>| {
         let op = &mut coordinator.ops.get_mut(&OpId(1)).unwrap().op;
         if let Op::Read(read) = op {
-            read.tally.answer(NodeId(3));
+            read.tally.count_response(NodeId(3));
         } else if let Op::Write(write) = op {
-            write.tally.answer(NodeId(3));
+            write.tally.count_response(NodeId(3));
         }
     };
     assert_eq!(broken(get(None), miscount), "R counts the replies that were merged");

@@ -6,24 +6,24 @@ use super::*;
 fn read(scene: &mut Scene) -> Vec<u64> {
     scene.start(get(None));
     let fresh = scene.state(&put(1));
-    scene.answer(1, fresh);
-    scene.asks.iter().map(|(_, node)| node.0).filter(|node| *node != 1).collect()
+    scene.respond(1, fresh);
+    scene.requests.iter().map(|(_, node)| node.0).filter(|node| *node != 1).collect()
 }
 
 #[test]
-fn a_read_asks_the_nearest_replica_and_hedges_to_the_far_one() {
+fn a_read_goes_to_the_nearest_replica_and_hedges_to_the_far_one() {
     for (near, far) in [(2, 3), (3, 2)] {
         let mut scene = Scene::new();
         scene.far = [(near, 20), (far, 80)].map(|(n, ms)| (NodeId(n), Distance::of(Duration::from_millis(ms)))).into();
         scene.in_other_zones.insert(NodeId(near));
         assert_eq!(read(&mut scene), [near]);
         scene.wait(50);
-        assert_eq!(scene.asks.last().map(|(_, node)| *node), Some(NodeId(far)));
+        assert_eq!(scene.requests.last().map(|(_, node)| *node), Some(NodeId(far)));
     }
 }
 
 #[test]
-fn of_equally_near_replicas_a_read_asks_the_one_in_its_own_zone() {
+fn of_equally_near_replicas_a_read_goes_to_the_one_in_its_own_zone() {
     for (inside, outside) in [(2, 3), (3, 2)] {
         let mut scene = Scene::new();
         scene.in_other_zones.insert(NodeId(outside));
@@ -32,23 +32,24 @@ fn of_equally_near_replicas_a_read_asks_the_one_in_its_own_zone() {
 }
 
 #[test]
-fn reads_of_all_keys_ask_the_same_one_of_equal_replicas() {
+fn reads_of_all_keys_go_to_the_same_one_of_equal_replicas() {
     for key in ["a", "b", "c", "d"] {
         let mut scene = Scene::new();
         scene.start(BatchItem::Get(Get { place: Place { key: key.into(), ..place() }, r: None, min_ctx: None }));
-        scene.answer(1, scene.state(&put(1)));
-        assert_eq!(scene.asks.last().map(|(_, node)| *node), Some(NodeId(2)), "{key}");
+        scene.respond(1, scene.state(&put(1)));
+        assert_eq!(scene.requests.last().map(|(_, node)| *node), Some(NodeId(2)), "{key}");
     }
 }
 
 #[test]
 fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
-    for (error, asked_count) in [(RequestError::Unavailable { replied: 1, needed: 2 }, 2), (RequestError::DiskFull, 1)]
+    for (error, requests_count) in
+        [(RequestError::Unavailable { replied: 1, needed: 2 }, 2), (RequestError::DiskFull, 1)]
     {
         let mut scene = Scene::new();
         scene.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
         scene.start(get(None));
-        scene.answer(scene.asks[0].1.0, PeerResponse::Refused(Refusal::Request(error)));
-        assert_eq!(scene.asks.len(), asked_count, "{}", scene.trace);
+        scene.respond(scene.requests[0].1.0, PeerResponse::Refused(Refusal::Request(error)));
+        assert_eq!(scene.requests.len(), requests_count, "{}", scene.trace);
     }
 }

@@ -26,33 +26,33 @@ impl Scene {
         (primaries, numbers(&list.fallbacks))
     }
 
-    fn missed_count(&self) -> usize {
+    fn handoffs_count(&self) -> usize {
         self.trace.matches("hands off to").count()
     }
 }
 
 #[test]
-fn a_missed_write_is_delivered_by_one_primary_that_acknowledged_it() {
+fn a_pending_handoff_is_delivered_by_one_primary_that_acknowledged_it() {
     let mut scene = Scene::new();
     scene.down(3);
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied());
     // The coordinator waits for a slow replica after it has responded to the client. The pending handoff is noted at
     // the deadline.
     scene.alive.insert(NodeId(3));
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied());
     assert_eq!(scene.coordinator.in_flight(), 0, "it has its response");
     scene.wait(1_000);
     insta::assert_snapshot!(scene.trace);
 }
 
 #[test]
-fn if_no_ack_reaches_the_coordinator_the_replicas_compare_what_they_hold() {
+fn if_no_ack_reaches_the_coordinator_the_replicas_run_anti_entropy() {
     let mut scene = Scene::new();
     scene.start(write(None));
     scene.wait(1_000);
@@ -78,41 +78,41 @@ fn a_write_with_a_short_deadline_still_waits_for_its_acks() {
     scene.start(write(None));
     scene.wait(2);
     assert!(scene.trace.contains("unknown"), "{}", scene.trace);
-    scene.answer(1, PeerResponse::Admitted);
-    [1, 2, 3].into_iter().for_each(|node| scene.answer(node, applied()));
+    scene.respond(1, PeerResponse::Validated);
+    [1, 2, 3].into_iter().for_each(|node| scene.respond(node, applied()));
     scene.wait(1_000);
     assert!(!scene.trace.contains("hands off") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
-    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.asks.is_empty());
+    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.in_flight.is_empty());
 }
 
 #[test]
-fn a_write_is_not_missed_if_all_primaries_acknowledge_it_before_its_deadline() {
+fn a_write_needs_no_handoff_if_all_primaries_acknowledge_it_before_its_deadline() {
     let mut scene = Scene::new();
     scene.start(write(None));
-    scene.answer(1, PeerResponse::Admitted);
-    scene.answer(1, applied());
-    scene.answer(2, applied());
+    scene.respond(1, PeerResponse::Validated);
+    scene.respond(1, applied());
+    scene.respond(2, applied());
     scene.wait(500);
-    scene.answer(3, applied());
+    scene.respond(3, applied());
     scene.wait(1_000);
-    assert_eq!(scene.missed_count(), 0, "{}", scene.trace);
-    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.asks.is_empty());
+    assert_eq!(scene.handoffs_count(), 0, "{}", scene.trace);
+    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.in_flight.is_empty());
 }
 
 #[test]
-fn a_sloppy_write_asks_one_fallback_for_each_primary_it_cannot_do_without() {
+fn a_sloppy_write_uses_one_fallback_for_each_primary_it_cannot_do_without() {
     let mut scene = scene_of(5, QuorumMode::Sloppy);
     let (primaries, fallbacks) = scene.preference();
     scene.down(primaries[1]);
     scene.down(primaries[2]);
     scene.start(write(None));
-    scene.answer(primaries[0], PeerResponse::Admitted);
+    scene.respond(primaries[0], PeerResponse::Validated);
     assert!(scene.trace.contains(&format!("request {} store hint for", fallbacks[0])), "{}", scene.trace);
-    scene.answer(primaries[0], applied());
-    scene.answer(fallbacks[0], applied());
+    scene.respond(primaries[0], applied());
+    scene.respond(fallbacks[0], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
     // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it from a change feed.
-    assert_eq!((scene.trace.matches("store hint for").count(), scene.missed_count()), (1, 1), "{}", scene.trace);
+    assert_eq!((scene.trace.matches("store hint for").count(), scene.handoffs_count()), (1, 1), "{}", scene.trace);
 }
 
 #[test]
@@ -135,11 +135,11 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);
 
     scene.start(sloppy.clone());
-    fallbacks[..2].iter().for_each(|node| scene.answer(*node, applied()));
+    fallbacks[..2].iter().for_each(|node| scene.respond(*node, applied()));
     assert!(scene.trace.contains("written with 2, 2 by fallbacks"), "{}", scene.trace);
 
     scene.start(sloppy.clone());
-    fallbacks.iter().for_each(|node| scene.answer(*node, PeerResponse::Refused(Refusal::Full)));
+    fallbacks.iter().for_each(|node| scene.respond(*node, PeerResponse::Refused(Refusal::Full)));
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
 
     let operation = Operation::CounterAdd { by: 1 };
@@ -147,7 +147,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     scene.trace.clear();
     scene.start(DataRequest::Operate(operate));
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);
-    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.asks.is_empty());
+    assert!(scene.coordinator.ops.is_empty() && scene.coordinator.in_flight.is_empty());
 }
 
 #[test]
@@ -156,16 +156,16 @@ fn a_write_that_full_primaries_refuse_does_not_become_a_hint() {
     let (primaries, _) = scene.preference();
     scene.down(primaries[2]);
     scene.start(write(None));
-    primaries[..2].iter().for_each(|node| scene.answer(*node, PeerResponse::Refused(Refusal::Full)));
+    primaries[..2].iter().for_each(|node| scene.respond(*node, PeerResponse::Refused(Refusal::Full)));
     assert!(scene.trace.contains("disk_full") && !scene.trace.contains("store hint for"), "{}", scene.trace);
 }
 
 #[test]
-fn if_most_primaries_are_full_another_one_admits_no_write_for_them() {
+fn if_most_primaries_are_full_another_one_validates_no_write_for_them() {
     let mut scene = Scene::new();
-    let refuse = |scene: &mut Scene| [2, 3].map(|node| scene.answer(node, PeerResponse::Refused(Refusal::Full)));
+    let refuse = |scene: &mut Scene| [2, 3].map(|node| scene.respond(node, PeerResponse::Refused(Refusal::Full)));
     scene.start(write(Some(1)));
-    scene.answer(1, applied());
+    scene.respond(1, applied());
     refuse(&mut scene);
 
     scene.trace.clear();
@@ -179,20 +179,20 @@ fn if_most_primaries_are_full_another_one_admits_no_write_for_them() {
 }
 
 #[test]
-fn a_slow_primary_gets_a_stand_in_after_the_hedge_delay_and_its_own_ack_still_counts() {
+fn a_slow_primary_gets_a_fallback_after_the_hedge_delay_and_its_own_ack_still_counts() {
     let mut scene = scene_of(5, QuorumMode::Sloppy);
     let (primaries, fallbacks) = scene.preference();
     scene.start(write(None));
-    scene.answer(primaries[0], PeerResponse::Admitted);
-    scene.answer(primaries[0], applied());
+    scene.respond(primaries[0], PeerResponse::Validated);
+    scene.respond(primaries[0], applied());
     assert!(!scene.trace.contains("store hint for"), "{}", scene.trace);
     scene.wait(50);
     assert_eq!(scene.trace.matches("store hint for").count(), 1, "{}", scene.trace);
-    scene.answer(primaries[1], applied());
+    scene.respond(primaries[1], applied());
     assert!(scene.trace.contains("written with 2\n"), "{}", scene.trace);
-    scene.answer(fallbacks[0], applied());
-    scene.answer(primaries[2], applied());
-    assert_eq!(scene.missed_count(), 0);
+    scene.respond(fallbacks[0], applied());
+    scene.respond(primaries[2], applied());
+    assert_eq!(scene.handoffs_count(), 0);
 }
 
 #[test]
@@ -202,24 +202,24 @@ fn a_delta_that_a_primary_has_checked_and_refused_is_not_given_to_fallbacks() {
         let (primaries, _) = scene.preference();
         scene.start(write(None));
         for node in primaries {
-            scene.answer(node, PeerResponse::Refused(refusal.clone()));
+            scene.respond(node, PeerResponse::Refused(refusal.clone()));
         }
         assert!(!scene.trace.contains("store hint for") && scene.trace.contains("unavailable"), "{}", scene.trace);
     }
 }
 
 #[test]
-fn a_stand_in_whose_store_is_replaced_does_not_count() {
+fn a_fallback_whose_store_is_replaced_does_not_count() {
     let mut scene = scene_of(5, QuorumMode::Sloppy);
     let (primaries, fallbacks) = scene.preference();
     scene.down(primaries[1]);
     scene.down(primaries[2]);
     scene.replaced.insert(NodeId(fallbacks[0]), store_generation(2));
     scene.start(write(None));
-    scene.answer(primaries[0], PeerResponse::Admitted);
-    scene.answer(primaries[0], applied());
-    scene.answer(fallbacks[0], applied());
+    scene.respond(primaries[0], PeerResponse::Validated);
+    scene.respond(primaries[0], applied());
+    scene.respond(fallbacks[0], applied());
     assert!(!scene.trace.contains("written"), "{}", scene.trace);
-    scene.answer(fallbacks[1], applied());
+    scene.respond(fallbacks[1], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
 }

@@ -13,7 +13,7 @@ impl Scene {
         Self { coordinator: Coordinator::new(0, Budget::new(bytes)), ..Self::new() }
     }
 
-    fn ask_as(&mut self, principal: &'static str, request: impl Into<DataRequest>) {
+    fn request_as(&mut self, principal: &'static str, request: impl Into<DataRequest>) {
         self.principal = principal;
         self.start(request);
     }
@@ -32,7 +32,7 @@ impl Scene {
 
     /// Returns the error code of the last response; empty if it was a success, or if there was none.
     fn refusal(&mut self) -> &'static str {
-        self.answered.take().and_then(Result::err).map_or("", |error| error.code())
+        self.response.take().and_then(Result::err).map_or("", |error| error.code())
     }
 }
 
@@ -60,11 +60,11 @@ fn a_small_client_gets_a_page_of_any_rows_while_another_one_holds_the_budget() {
     for (lengths, rows_count) in [(vec![(4 << 20) - 1_000, 4 << 20], 1), (vec![12 << 20], 1), (vec![1 << 20; 2], 2)] {
         let mut scene = Scene::new();
         let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
-        scene.ask_as("backup", scan());
+        scene.request_as("backup", scan());
         let row = |(key, length)| ("c".into(), vec![key].into(), value(length).encode());
         let page = PeerResponse::Rows { rows: (0..).zip(lengths).map(row).collect(), finished: true };
-        for (ask, _) in std::mem::take(&mut scene.asks) {
-            scene.run(|coordinator, around, out| coordinator.answered(around, ask, page.clone(), out));
+        for (request_id, _) in std::mem::take(&mut scene.requests) {
+            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, page.clone(), out));
         }
         assert!(scene.trace.ends_with(&format!("response 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
     }
@@ -82,7 +82,7 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     scene.coordinator.forget(now, |caller| caller == 9);
     assert_eq!(scene.coordinator.in_flight(), 2);
     scene.trace.clear();
-    scene.answer(1, applied());
+    scene.respond(1, applied());
     assert!(scene.trace.contains("request 2 apply") && !scene.trace.contains("response"), "{}", scene.trace);
     scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
@@ -100,7 +100,7 @@ fn a_removal_that_still_reads_its_key_ends_when_its_client_leaves() {
 }
 
 #[test]
-fn short_removals_count_with_the_context_that_they_have_read() {
+fn small_removals_count_with_the_context_that_they_have_read() {
     let context: Context = (1..2_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
     let (context_bytes, object) = (context.weight(), Object::of_context(context));
     let mut scene = Scene::with_budget(20 * context_bytes);
@@ -115,9 +115,9 @@ fn short_removals_count_with_the_context_that_they_have_read() {
             w: None,
             quorum: None,
         }));
-        while let Some((ask, _)) = scene.asks.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
+        while let Some((request_id, _)) = scene.requests.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
             let state = scene.state(&object);
-            scene.run(|coordinator, around, out| coordinator.answered(around, ask, state, out));
+            scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, state, out));
         }
         refusals.push(scene.refusal());
     }
@@ -126,15 +126,15 @@ fn short_removals_count_with_the_context_that_they_have_read() {
 }
 
 #[test]
-fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
+fn scans_wait_for_capacity_and_the_client_that_holds_least_comes_first() {
     // Capacity for two pages.
     let mut scene = Scene::with_budget(256 << 10);
-    (0..4).for_each(|_| scene.ask_as("hog", scan()));
-    scene.ask_as("bob", scan());
+    (0..4).for_each(|_| scene.request_as("hog", scan()));
+    scene.request_as("bob", scan());
     assert_eq!(scene.trace.matches("request 1 scan").count(), 2);
-    let first: Vec<RequestId> = scene.asks.iter().take(2).map(|(ask, _)| *ask).collect();
-    for ask in first {
-        scene.run(|coordinator, around, out| coordinator.answered(around, ask, rows(), out));
+    let first: Vec<RequestId> = scene.requests.iter().take(2).map(|(request_id, _)| *request_id).collect();
+    for request_id in first {
+        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, rows(), out));
     }
     assert_eq!(scene.trace.matches("request 1 scan").count(), 3, "bob's has begun");
     scene.wait(1_000);
@@ -144,10 +144,10 @@ fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
 }
 
 #[test]
-fn a_scan_that_ends_while_it_waits_for_room_leaves_nothing_behind() {
+fn a_scan_that_ends_while_it_waits_for_capacity_leaves_nothing_behind() {
     let mut scene = Scene::with_budget(256 << 10);
     let _taken = scene.coordinator.budget.account("hog").reserve(256 << 10).unwrap();
-    scene.ask_as("hog", scan());
+    scene.request_as("hog", scan());
     assert!(!scene.coordinator.waiting.is_empty());
     scene.coordinator.forget(scene.now.instant, |_| true);
     assert!(scene.coordinator.waiting.is_empty());
@@ -162,8 +162,8 @@ fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
     assert_eq!(scene.refusal(), "unavailable");
     assert!((1..=reserved).contains(&scene.held()), "{} bytes of {reserved}", scene.held());
 
-    for (ask, _) in scene.asks.clone() {
-        scene.run(|coordinator, around, out| coordinator.answered(around, ask, rows(), out));
+    for (request_id, _) in scene.requests.clone() {
+        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, rows(), out));
     }
     assert_eq!(scene.held(), 0);
 }
@@ -173,28 +173,28 @@ fn a_large_object_is_refused_without_memory_for_it_and_small_ones_of_other_clien
     let mut scene = Scene::with_budget(1 << 20);
     let all = scene.coordinator.budget.account("hog").reserve((1 << 20) - 2_000).unwrap();
     let [large, small] = [value(10_000), value(10)].map(|object| scene.state(&object));
-    scene.ask_as("hog", get(Some(1)));
-    scene.answer(1, large.clone());
+    scene.request_as("hog", get(Some(1)));
+    scene.respond(1, large.clone());
     assert_eq!(scene.refusal(), "overloaded");
-    scene.ask_as("bob", get(Some(1)));
-    scene.answer(1, small);
+    scene.request_as("bob", get(Some(1)));
+    scene.respond(1, small);
     assert_eq!(scene.refusal(), "");
     drop(all);
-    scene.ask_as("hog", get(Some(1)));
-    scene.answer(1, large);
+    scene.request_as("hog", get(Some(1)));
+    scene.respond(1, large);
     assert_eq!((scene.refusal(), scene.held()), ("", 0));
 }
 
 #[test]
-fn a_batch_reads_no_more_than_an_answer_carries() {
+fn a_batch_reads_no_more_than_a_response_carries() {
     let mut scene = Scene::with_budget(4 << 20);
     let large = value(200_000);
     scene.start_batch(vec![get(Some(1)); 8]);
-    for ask in scene.asks.clone() {
+    for request_id in scene.requests.clone() {
         let shown = scene.state(&large);
-        scene.run(|coordinator, around, out| coordinator.answered(around, ask.0, shown, out));
+        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id.0, shown, out));
     }
-    let Some(Ok(ClientResponse::Batch(results))) = scene.answered.take() else { panic!("no batch") };
+    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("no batch") };
     let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map_or("", RequestError::code)).collect();
     assert_eq!(codes, ["", "limit", "limit", "limit", "limit", "limit", "limit", "limit"]);
     assert_eq!(scene.held(), 0);
@@ -205,32 +205,32 @@ fn one_client_can_have_all_watches_without_locking_out_others() {
     let mut scene = Scene::new();
     let place = Place { key: Bytes::new(), ..place() };
     let watch = || DataRequest::Watch(watch::Watch { place: place.clone(), cursor: None, partition: None });
-    (0..WATCHES_MAX).for_each(|_| scene.ask_as("hog", watch()));
+    (0..WATCHES_MAX).for_each(|_| scene.request_as("hog", watch()));
     scene.start_all();
     assert_eq!(scene.refusal(), "");
-    scene.ask_as("hog", watch());
+    scene.request_as("hog", watch());
     scene.start_all();
     assert_eq!(scene.refusal(), "overloaded");
-    scene.ask_as("bob", watch());
+    scene.request_as("bob", watch());
     scene.start_all();
     assert_eq!(scene.refusal(), "");
 }
 
 #[test]
-fn a_client_that_asks_for_much_at_once_lets_others_wait_for_one_turn_only() {
+fn a_client_that_requests_much_at_once_lets_others_wait_for_one_iteration_only() {
     let mut scene = Scene::new();
     scene.principal = "hog";
     (0..3).for_each(|_| scene.start_batch(vec![get(Some(1)); 1_000]));
-    let at_once = scene.asks.len();
+    let at_once = scene.requests.len();
     assert!((1..1_000).contains(&at_once), "{at_once}");
-    scene.ask_as("bob", get(Some(1)));
-    assert_eq!(scene.asks.len(), at_once, "the quantum is used up");
+    scene.request_as("bob", get(Some(1)));
+    assert_eq!(scene.requests.len(), at_once, "the quantum is used up");
     let waiting = scene.coordinator.in_flight();
     scene.trace.clear();
     scene.now.instant = scene.coordinator.next_deadline().unwrap();
     scene.run(Coordinator::tick);
     assert_eq!(scene.coordinator.in_flight(), waiting);
-    let bobs = scene.coordinator.ops.select(|_, entry| &**entry.held.account().name() == "bob").len();
+    let bobs = scene.coordinator.ops.select(|_, entry| &**entry.reservation.account().name() == "bob").len();
     assert_eq!(bobs, 1, "bob's request has started");
 
     let now = scene.now.instant;
@@ -240,12 +240,12 @@ fn a_client_that_asks_for_much_at_once_lets_others_wait_for_one_turn_only() {
 }
 
 #[test]
-fn the_requests_of_a_pausing_client_wait_and_those_of_others_start() {
+fn the_requests_of_a_throttled_client_wait_and_those_of_others_start() {
     let mut scene = Scene::new();
     let end = scene.now.instant + Duration::from_millis(160);
-    scene.coordinator.pause(scene.coordinator.budget.account("hog").id(), end);
+    scene.coordinator.throttle(scene.coordinator.budget.account("hog").id(), end);
     for principal in ["hog", "bob"] {
-        (0..5).for_each(|_| scene.ask_as(principal, get(Some(1))));
+        (0..5).for_each(|_| scene.request_as(principal, get(Some(1))));
         assert_eq!(scene.coordinator.backlog.len(), 5, "{principal}");
     }
     assert!(!scene.coordinator.has_backlog(), "the event loop can rest until the throttle ends");
@@ -257,27 +257,27 @@ fn the_requests_of_a_pausing_client_wait_and_those_of_others_start() {
 }
 
 #[test]
-fn the_client_with_the_longest_request_or_answer_pays_for_an_input() {
+fn the_client_with_the_largest_request_or_response_pays_for_an_input() {
     let mut scene = Scene::new();
     let hog = Some(scene.coordinator.budget.account("hog").id());
     let payer = |scene: &mut Scene| {
-        scene.ask_as("bob", get(Some(1)));
+        scene.request_as("bob", get(Some(1)));
         scene.coordinator.took(Duration::ZERO).map(|(_, principal)| principal)
     };
-    scene.ask_as("hog", get(Some(1)));
-    let (ask, _) = scene.asks[0];
+    scene.request_as("hog", get(Some(1)));
+    let (request_id, _) = scene.requests[0];
     assert_ne!(payer(&mut scene), hog, "of equal requests, the last one counts");
 
     let shown = scene.state(&value(5_000));
-    scene.run(|coordinator, around, out| coordinator.answered(around, ask, shown, out));
+    scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, shown, out));
     assert_eq!(payer(&mut scene), hog);
 
-    scene.ask_as("hog", write(None));
+    scene.request_as("hog", write(None));
     assert_eq!(payer(&mut scene), hog);
 }
 
 #[test]
-fn after_a_costly_request_each_turn_starts_one_until_requests_are_short_again() {
+fn after_a_costly_request_each_iteration_starts_one_until_requests_are_small_again() {
     let mut scene = Scene::new();
     (0..1_000).for_each(|_| scene.start(get(Some(1))));
     let started = |scene: &mut Scene, took: Duration| {
@@ -294,15 +294,15 @@ fn after_a_costly_request_each_turn_starts_one_until_requests_are_short_again() 
 }
 
 #[test]
-fn a_batch_whose_answer_is_full_starts_no_more_reads_and_all_its_writes() {
+fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
     let mut scene = Scene::with_budget(64 << 20);
     let large = value(1_000_000);
     let items = [vec![get(Some(1)); 999], vec![write(None)]].concat();
     scene.start_batch(items);
-    let first = std::mem::take(&mut scene.asks);
-    for (ask, _) in &first {
+    let first = std::mem::take(&mut scene.requests);
+    for (request_id, _) in &first {
         let shown = scene.state(&large);
-        scene.run(|coordinator, around, out| coordinator.answered(around, *ask, shown, out));
+        scene.run(|coordinator, around, out| coordinator.on_response(around, *request_id, shown, out));
     }
     scene.trace.clear();
     scene.start_all();
@@ -310,10 +310,10 @@ fn a_batch_whose_answer_is_full_starts_no_more_reads_and_all_its_writes() {
 }
 
 #[test]
-fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
+fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
     let mut scene = Scene::new();
     (0..1_000).for_each(|_| scene.start(get(Some(1))));
-    scene.ask_as("bob", write(None));
+    scene.request_as("bob", write(None));
     scene.trace.clear();
     scene.wait(1_000);
     assert!(!scene.trace.contains("apply") && !scene.trace.contains("validate"), "{}", scene.trace);
@@ -324,7 +324,7 @@ fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
 fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     let mut scene = Scene::new();
     let start = scene.now.instant;
-    scene.coordinator.pause(scene.coordinator.budget.account(scene.principal).id(), start + Duration::from_secs(60));
+    scene.coordinator.throttle(scene.coordinator.budget.account(scene.principal).id(), start + Duration::from_secs(60));
     // The first request has the later deadline.
     scene.now.instant = start + Duration::from_secs(30);
     scene.start(get(Some(1)));
@@ -332,7 +332,7 @@ fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     scene.start_batch(vec![get(Some(1)), write(None)]);
 
     scene.wait(2_000);
-    let Some(Ok(ClientResponse::Batch(results))) = scene.answered.take() else { panic!("{}", scene.trace) };
+    let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("{}", scene.trace) };
     assert_eq!(results, [Err(OVERLOADED), Err(OVERLOADED)]);
     assert_eq!(scene.coordinator.backlog.len(), 1);
 }
@@ -358,7 +358,7 @@ fn a_client_with_an_open_request_can_scan_while_another_one_holds_the_whole_budg
     let mut scene = Scene::with_budget(256 << 20);
     let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
     let _request = scene.coordinator.budget.account("bob").reserve(100).unwrap();
-    scene.ask_as("bob", scan());
+    scene.request_as("bob", scan());
     assert!(scene.trace.contains("request 1 scan"), "{}", scene.trace);
 }
 
@@ -388,22 +388,22 @@ fn a_write_that_goes_on_after_its_deadline_counts_with_its_content() {
 }
 
 #[test]
-fn answered_writes_do_not_pile_up_for_a_slow_replica_and_are_noted_as_missed() {
+fn completed_writes_do_not_pile_up_for_a_slow_replica_and_become_pending_handoffs() {
     let mut scene = Scene::new();
     let BatchItem::Write(small) = write(Some(1)) else { unreachable!() };
-    let long = client::Write { delta: value(1 << 20).encode(), ..small };
+    let large = client::Write { delta: value(1 << 20).encode(), ..small };
     for _ in 0..100 {
-        scene.start(DataRequest::Write(long.clone()));
+        scene.start(DataRequest::Write(large.clone()));
         scene.start_all();
-        scene.answer(1, applied());
+        scene.respond(1, applied());
     }
     let kept_count = scene.coordinator.lingering_count();
     assert!(kept_count < 40, "{kept_count} MiB are in flight or wait");
     assert_eq!(scene.trace.matches("1 hands off to 2").count(), 100 - kept_count);
 
     // The replica responds again, and gets only the writes that were kept.
-    while let Some((ask, _)) = scene.asks.pop() {
-        scene.run(|coordinator, around, out| coordinator.answered(around, ask, applied(), out));
+    while let Some((request_id, _)) = scene.requests.pop() {
+        scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, applied(), out));
     }
     assert_eq!(scene.trace.matches("request 2 apply").count(), kept_count);
 }

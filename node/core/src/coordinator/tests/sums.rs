@@ -16,7 +16,7 @@ fn bound(actor: Actor, operation: &Operation, observed: &Object) -> Object {
 fn counter_with_sum_and_no_floor() -> Object {
     let whole = bound(Actor::incarnation(1).until(SUMMED), &Operation::CounterAdd { by: 5 }, &Object::default());
     let mut summed = whole.clone();
-    summed.forget(SUMMED);
+    summed.purge(SUMMED);
     merge(&whole, &bound(Actor::session(20_000, 2), &Operation::CounterReset, &summed))
 }
 

@@ -18,29 +18,29 @@ impl Scene {
     /// Returns a cursor with the mark 10 for every replica.
     fn cursor(&mut self) -> Option<Bytes> {
         self.watch(None);
-        (1..=3).for_each(|node| self.answer(node, changed(&[], 10, true)));
+        (1..=3).for_each(|node| self.respond(node, changed(&[], 10, true)));
         let cursor = self.changes().cursor;
         self.trace.clear();
         cursor
     }
 
     fn changes(&mut self) -> Changes {
-        match self.answered.take() {
+        match self.response.take() {
             Some(Ok(ClientResponse::Changes(changes))) => changes,
             other => panic!("{other:?} is not a response to a watch"),
         }
     }
 
     /// Gives `node`'s response to all open replica requests to it. Returns the rows that watches got.
-    fn answer_all(&mut self, node: u64, response: &PeerResponse) -> Vec<Row> {
-        let (asks, others) = self.asks.drain(..).partition::<Vec<_>, _>(|(_, to)| to.0 == node);
-        self.asks = others;
+    fn respond_to_all(&mut self, node: u64, response: &PeerResponse) -> Vec<Row> {
+        let (requests, others) = self.requests.drain(..).partition::<Vec<_>, _>(|(_, to)| to.0 == node);
+        self.requests = others;
         let mut rows = Vec::new();
-        for (ask, _) in asks {
+        for (request_id, _) in requests {
             self.run(|coordinator, around, out| {
-                coordinator.answered(around, ask, response.clone(), out);
+                coordinator.on_response(around, request_id, response.clone(), out);
                 for effect in out {
-                    if let Effect::Answer { result: Ok(ClientResponse::Changes(changes)), .. } = effect {
+                    if let Effect::Respond { result: Ok(ClientResponse::Changes(changes)), .. } = effect {
                         rows.extend_from_slice(&changes.rows);
                     }
                 }
@@ -53,23 +53,23 @@ impl Scene {
     fn watch_tenfold(&mut self) -> usize {
         self.deadline = Duration::from_secs(20);
         let cursor = self.cursor();
-        self.asks.clear();
+        self.requests.clear();
         (0..10).for_each(|_| self.watch(cursor.clone()));
-        self.answer_all(1, &changed(&[("k", 11)], 11, false));
-        self.asks.clear();
+        self.respond_to_all(1, &changed(&[("k", 11)], 11, false));
+        self.requests.clear();
         self.wait(5);
-        self.asks.len()
+        self.requests.len()
     }
 }
 
 /// Returns a replica's report of changed keys. It has reported everything up to `through`.
 fn changed(keys: &[(&'static str, u64)], through: u64, is_gap: bool) -> PeerResponse {
     let keys = keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect();
-    PeerResponse::Watch(WatchAnswer::Changed { keys, through: mark(through), is_gap, collections: Vec::new() })
+    PeerResponse::Watch(WatchResponse::Changed { keys, through: mark(through), is_gap, collections: Vec::new() })
 }
 
 fn shown(object: &Object, lsn: u64) -> PeerResponse {
-    PeerResponse::Watch(WatchAnswer::Shown {
+    PeerResponse::Watch(WatchResponse::Shown {
         key: "k".into(),
         object: object.encode(),
         at: mark(lsn),
@@ -86,10 +86,10 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    scene.answer(1, changed(&[("k", 11)], 11, false));
+    scene.respond(1, changed(&[("k", 11)], 11, false));
     scene.wait(5);
-    scene.answer(1, shown(&put(1), 11));
-    scene.answer(2, shown(&Object::default(), 0));
+    scene.respond(1, shown(&put(1), 11));
+    scene.respond(2, shown(&Object::default(), 0));
     let Changes { rows, cursor, .. } = scene.changes();
     assert_eq!(rows.iter().map(|row| Object::decode(&row.object).unwrap()).collect::<Vec<_>>(), [put(1)]);
     assert!(cursor.is_some());
@@ -100,10 +100,10 @@ fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    scene.answer(2, PeerResponse::Refused(Refusal::Overloaded));
-    assert_eq!(scene.answered, None);
-    scene.answer(3, PeerResponse::Refused(Refusal::Overloaded));
-    assert!(matches!(scene.answered, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.answered);
+    scene.respond(2, PeerResponse::Refused(Refusal::Overloaded));
+    assert_eq!(scene.response, None);
+    scene.respond(3, PeerResponse::Refused(Refusal::Overloaded));
+    assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
 }
 
 #[test]
@@ -111,10 +111,10 @@ fn a_watch_is_overloaded_if_too_many_replicas_refuse_to_show_a_key() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    (1..=3).for_each(|node| scene.answer(node, changed(&[("k", 11)], 11, false)));
+    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
     scene.wait(5);
-    scene.answer(1, PeerResponse::Refused(Refusal::Overloaded));
-    assert!(matches!(scene.answered, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.answered);
+    scene.respond(1, PeerResponse::Refused(Refusal::Overloaded));
+    assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
 }
 
 /// Returns the number of buffers that the objects of these rows take.
@@ -126,81 +126,85 @@ fn buffers_count(rows: &[Row]) -> usize {
 fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
     let mut scene = Scene::new();
     assert_eq!(scene.watch_tenfold(), 3, "one request to each replica");
-    assert_eq!(scene.answer_all(1, &shown(&put(1), 11)), []);
-    let rows = scene.answer_all(2, &shown(&put(2), 7));
+    assert_eq!(scene.respond_to_all(1, &shown(&put(1), 11)), []);
+    let rows = scene.respond_to_all(2, &shown(&put(2), 7));
     assert_eq!(Object::decode(&rows[0].object).unwrap(), merge(&put(1), &put(2)));
     assert_eq!((rows.len(), buffers_count(&rows)), (10, 1));
 }
 
 #[test]
-fn the_watches_of_a_pausing_client_merge_nothing_until_the_pause_has_ended() {
+fn the_watches_of_a_throttled_client_merge_nothing_until_the_throttle_has_ended() {
     let mut scene = Scene::new();
     scene.watch_tenfold();
     let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let object = bind(&Operation::Put { value: Value::json("1".repeat(1_000)) }, &mint, &Object::default()).unwrap();
-    assert_eq!([1, 2].map(|node| scene.answer_all(node, &shown(&object, 11)).len()), [0, 0]);
+    assert_eq!([1, 2].map(|node| scene.respond_to_all(node, &shown(&object, 11)).len()), [0, 0]);
     scene.wait(10);
     assert_eq!(scene.changes().rows.len(), 1);
 }
 
 /// Starts five watches to which replica 1 shows different large objects. They share the one open request, to replica 2.
-fn show_different_long_objects(scene: &mut Scene) {
+fn show_different_large_objects(scene: &mut Scene) {
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();
-    let mut shared_ask = None;
+    let mut shared_request = None;
     for n in 2..7 {
         scene.watch(cursor.clone());
-        scene.answer(1, changed(&[("k", 11)], 11, false));
-        scene.asks.clear();
+        scene.respond(1, changed(&[("k", 11)], 11, false));
+        scene.requests.clear();
         scene.wait(5);
-        shared_ask = shared_ask.or(scene.asks.iter().find(|(_, to)| *to == NodeId(2)).map(|(ask, _)| *ask));
+        shared_request = shared_request.or(scene
+            .requests
+            .iter()
+            .find(|(_, to)| *to == NodeId(2))
+            .map(|(request_id, _)| *request_id));
         let mint = Mint { dot: Dot { actor: SESSION, n }, prev: n - 1, hlc: Hlc(1), total: None };
-        let long = Operation::AddSibling { value: Value::json("1".repeat(50_000)) };
-        scene.answer(1, shown(&bind(&long, &mint, &Object::default()).unwrap(), 11));
+        let large = Operation::AddSibling { value: Value::json("1".repeat(50_000)) };
+        scene.respond(1, shown(&bind(&large, &mint, &Object::default()).unwrap(), 11));
     }
-    scene.asks = vec![(shared_ask.unwrap(), NodeId(2))];
+    scene.requests = vec![(shared_request.unwrap(), NodeId(2))];
 }
 
 #[test]
-fn watches_that_share_no_row_merge_their_long_objects_in_different_turns() {
+fn watches_that_share_no_row_merge_their_large_objects_in_different_iterations() {
     let mut scene = Scene::new();
-    show_different_long_objects(&mut scene);
-    scene.answer(2, shown(&put(1), 11));
-    for answers_count in 2..=5 {
-        assert_eq!(scene.trace.matches("response 9").count(), answers_count, "{}", scene.trace);
+    show_different_large_objects(&mut scene);
+    scene.respond(2, shown(&put(1), 11));
+    for responses_count in 2..=5 {
+        assert_eq!(scene.trace.matches("response 9").count(), responses_count, "{}", scene.trace);
         scene.wait(1);
     }
 }
 
 #[test]
-fn a_short_answer_begins_no_merge_of_long_objects_for_the_watches_of_a_pausing_client() {
+fn a_small_response_begins_no_merge_of_large_objects_for_the_watches_of_a_throttled_client() {
     let mut scene = Scene::new();
-    show_different_long_objects(&mut scene);
+    show_different_large_objects(&mut scene);
     let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
-    assert_eq!(scene.answer_all(2, &shown(&put(1), 11)), []);
+    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
+    assert_eq!(scene.respond_to_all(2, &shown(&put(1), 11)), []);
     scene.wait(10);
     assert_eq!(scene.trace.matches("response 9").count(), 1, "{}", scene.trace);
 }
 
 #[test]
-fn each_answer_that_waits_for_the_end_of_a_pause_counts_in_the_budget() {
+fn each_response_that_waits_for_the_end_of_a_throttle_counts_in_the_budget() {
     const KEYS: [&str; 4] = ["a", "b", "c", "d"];
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    scene.answer(1, changed(&KEYS.map(|key| (key, 11)), 11, false));
-    scene.asks.clear();
+    scene.respond(1, changed(&KEYS.map(|key| (key, 11)), 11, false));
+    scene.requests.clear();
     scene.wait(5);
     let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let object = bind(&Operation::Put { value: Value::json("1".repeat(10_000)) }, &mint, &Object::default()).unwrap();
-    scene.answer_all(2, &shown(&object, 11));
+    scene.respond_to_all(2, &shown(&object, 11));
 
     assert!(scene.coordinator.budget.held() >= KEYS.len() * object.encode().len(), "{}", scene.trace);
 }
@@ -210,21 +214,21 @@ fn an_object_that_all_replicas_show_is_passed_on_as_it_is() {
     let mut scene = Scene::new();
     scene.watch_tenfold();
     let first = shown(&put(1), 11);
-    scene.answer_all(1, &first);
-    let rows = scene.answer_all(2, &shown(&put(1), 7));
-    let PeerResponse::Watch(WatchAnswer::Shown { object, .. }) = first else { unreachable!("made above") };
+    scene.respond_to_all(1, &first);
+    let rows = scene.respond_to_all(2, &shown(&put(1), 7));
+    let PeerResponse::Watch(WatchResponse::Shown { object, .. }) = first else { unreachable!("made above") };
     assert_eq!((rows.len(), buffers_count(&rows), rows[0].object.as_ptr()), (10, 1, object.as_ptr()));
 }
 
 #[test]
-fn a_watch_goes_on_without_one_replica_and_begins_anew_without_two() {
+fn a_watch_goes_on_without_one_replica_and_restarts_without_two() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor.clone());
     // Replicas 3 and 2 report gaps, because their stores were replaced. Too few are left that were followed
     // without a gap.
-    scene.answer(3, changed(&[], 1, true));
-    scene.answer(2, changed(&[], 1, true));
+    scene.respond(3, changed(&[], 1, true));
+    scene.respond(2, changed(&[], 1, true));
     assert_eq!(scene.changes(), Changes { rows: Vec::new(), cursor: None, horizon: Day::NONE });
     scene.watch(cursor.clone());
     scene.down(3);
@@ -232,7 +236,7 @@ fn a_watch_goes_on_without_one_replica_and_begins_anew_without_two() {
     assert!(scene.changes().cursor.is_some(), "nothing has changed, and that is a response");
     scene.down(2);
     scene.watch(cursor);
-    assert!(matches!(scene.answered, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 }))));
+    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 }))));
 }
 
 #[test]
@@ -245,12 +249,13 @@ fn a_cursor_of_another_place_and_damaged_ones_are_refused() {
 }
 
 #[test]
-fn the_open_questions_of_a_watch_are_cancelled_when_its_client_leaves() {
+fn the_open_requests_of_a_watch_are_cancelled_when_its_client_leaves() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
-    scene.asks.clear();
+    scene.requests.clear();
     scene.watch(cursor);
-    let expected: Vec<_> = scene.asks.iter().map(|(ask, to)| format!("request {} cancel {}", to.0, ask.0)).collect();
+    let expected: Vec<_> =
+        scene.requests.iter().map(|(request_id, to)| format!("request {} cancel {}", to.0, request_id.0)).collect();
     assert_eq!(expected.len(), 3);
 
     scene.trace.clear();
@@ -259,56 +264,56 @@ fn the_open_questions_of_a_watch_are_cancelled_when_its_client_leaves() {
 }
 
 #[test]
-fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
+fn a_large_object_is_requested_again_once_for_all_its_watches() {
     let mut scene = Scene::new();
     scene.watch_tenfold();
-    scene.answer_all(1, &shown(&put(1), 11));
-    scene.answer_all(2, &PeerResponse::TooLong { key: "k".into(), bytes: 800_000, collection: Bytes::new() });
+    scene.respond_to_all(1, &shown(&put(1), 11));
+    scene.respond_to_all(2, &PeerResponse::TooLarge { key: "k".into(), bytes: 800_000, collection: Bytes::new() });
     assert_eq!(scene.trace.matches("request 2 an object of up to 900000 bytes").count(), 1);
-    assert_eq!(scene.answer_all(2, &shown(&put(1), 11)).len(), 10);
+    assert_eq!(scene.respond_to_all(2, &shown(&put(1), 11)).len(), 10);
 }
 
 #[test]
-fn an_answer_has_the_first_of_many_long_objects_and_leaves_the_others_to_the_next_request() {
+fn a_response_has_the_first_of_many_large_objects_and_leaves_the_others_to_the_next_request() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor.clone());
-    (1..=3).for_each(|node| scene.answer(node, changed(&[("k", 11)], 11, false)));
-    (1..=3).for_each(|node| scene.answer(node, shown(&put(1), 11)));
+    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
+    (1..=3).for_each(|node| scene.respond(node, shown(&put(1), 11)));
     let only_first = scene.changes();
 
     scene.watch(cursor);
     let keys = [("k", 11), ("l", 12), ("m", 13)];
-    (1..=3).for_each(|node| scene.answer(node, changed(&keys, 13, false)));
-    let asks = std::mem::take(&mut scene.asks);
-    for ((key, _), asks) in keys.into_iter().rev().zip(asks.rchunks(3)) {
-        scene.asks = asks.to_vec();
-        scene.answer(2, PeerResponse::TooLong { key: key.into(), bytes: 4_000_000, collection: Bytes::new() });
+    (1..=3).for_each(|node| scene.respond(node, changed(&keys, 13, false)));
+    let requests = std::mem::take(&mut scene.requests);
+    for ((key, _), requests) in keys.into_iter().rev().zip(requests.rchunks(3)) {
+        scene.requests = requests.to_vec();
+        scene.respond(2, PeerResponse::TooLarge { key: key.into(), bytes: 4_000_000, collection: Bytes::new() });
     }
     assert_eq!(scene.trace.matches("an object of up to 4500000 bytes").count(), 1, "{}", scene.trace);
 
-    (1..=3).for_each(|node| scene.answer(node, shown(&put(1), 13)));
+    (1..=3).for_each(|node| scene.respond(node, shown(&put(1), 13)));
     assert_eq!(scene.changes(), only_first);
 }
 
 #[test]
-fn a_watch_asks_for_itself_if_the_principal_that_it_follows_is_refused_for_its_load() {
+fn a_watch_sends_its_own_request_if_the_principal_that_it_follows_is_refused_for_its_load() {
     let mut scene = Scene::new();
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();
-    scene.asks.clear();
+    scene.requests.clear();
     for principal in ["costly", "costly", "modest"] {
         scene.principal = principal;
         scene.watch(cursor.clone());
     }
-    scene.answer_all(1, &changed(&[("k", 11)], 11, false));
-    scene.asks.clear();
+    scene.respond_to_all(1, &changed(&[("k", 11)], 11, false));
+    scene.requests.clear();
     scene.wait(5);
 
     for node in [1, 2] {
-        scene.answer_all(node, &PeerResponse::Refused(Refusal::Overloaded));
+        scene.respond_to_all(node, &PeerResponse::Refused(Refusal::Overloaded));
     }
-    assert_eq!([1, 2].map(|node| scene.answer_all(node, &shown(&put(1), 11)).len()), [0, 1], "{}", scene.trace);
+    assert_eq!([1, 2].map(|node| scene.respond_to_all(node, &shown(&put(1), 11)).len()), [0, 1], "{}", scene.trace);
 }
 
 #[test]
@@ -319,61 +324,61 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
         DataRequest::Watch(watch::Watch { place, cursor, partition: Some(7) })
     };
     scene.start(watch(None));
-    (1..=3).for_each(|node| scene.answer(node, changed(&[], 10, true)));
+    (1..=3).for_each(|node| scene.respond(node, changed(&[], 10, true)));
     let cursor = scene.changes().cursor;
 
     scene.start(watch(cursor));
     let (keys, collections) = (vec![("k".into(), Lsn(11)), ("k".into(), Lsn(12))], vec!["z".into(), "a".into()]);
-    let report = PeerResponse::Watch(WatchAnswer::Changed { keys, through: mark(12), is_gap: false, collections });
-    (1..=3).for_each(|node| scene.answer(node, report.clone()));
-    let asks = std::mem::take(&mut scene.asks);
-    let shows = &asks[asks.len() - 6..];
-    for (collection, asks) in ["z", "a"].into_iter().zip(shows.chunks(3)) {
-        scene.asks = asks.to_vec();
+    let report = PeerResponse::Watch(WatchResponse::Changed { keys, through: mark(12), is_gap: false, collections });
+    (1..=3).for_each(|node| scene.respond(node, report.clone()));
+    let requests = std::mem::take(&mut scene.requests);
+    let shows = &requests[requests.len() - 6..];
+    for (collection, requests) in ["z", "a"].into_iter().zip(shows.chunks(3)) {
+        scene.requests = requests.to_vec();
         let object = put(1).encode();
-        let shown = WatchAnswer::Shown { key: "k".into(), object, at: mark(12), collection: collection.into() };
-        (1..=3).for_each(|node| scene.answer(node, PeerResponse::Watch(shown.clone())));
+        let shown = WatchResponse::Shown { key: "k".into(), object, at: mark(12), collection: collection.into() };
+        (1..=3).for_each(|node| scene.respond(node, PeerResponse::Watch(shown.clone())));
     }
     let collections: Vec<Bytes> = scene.changes().rows.into_iter().map(|row| row.collection).collect();
     assert_eq!(collections, ["z", "a"]);
 }
 
 #[test]
-fn a_thousand_watches_of_one_key_get_its_object_over_several_turns() {
+fn a_thousand_watches_of_one_key_get_its_object_over_several_iterations() {
     let mut scene = Scene::new();
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();
-    scene.asks.clear();
+    scene.requests.clear();
     for _ in 0..1_000 {
         scene.watch(cursor.clone());
         scene.wait(1);
     }
-    scene.answer_all(1, &changed(&[("k", 11)], 11, false));
-    scene.asks.clear();
+    scene.respond_to_all(1, &changed(&[("k", 11)], 11, false));
+    scene.requests.clear();
     scene.wait(5);
 
-    (1..=3).for_each(|node| _ = scene.answer_all(node, &shown(&put(1), 11)));
-    let answers_count = |scene: &Scene| scene.trace.matches("response 9").count();
-    assert!(answers_count(&scene) <= 256 && scene.coordinator.has_backlog());
+    (1..=3).for_each(|node| _ = scene.respond_to_all(node, &shown(&put(1), 11)));
+    let responses_count = |scene: &Scene| scene.trace.matches("response 9").count();
+    assert!(responses_count(&scene) <= 256 && scene.coordinator.has_backlog());
     while scene.coordinator.has_backlog() {
         scene.wait(1);
     }
-    assert_eq!(answers_count(&scene), 1_000);
+    assert_eq!(responses_count(&scene), 1_000);
 }
 
 #[test]
-fn the_waiting_questions_of_watches_that_have_ended_are_not_sent() {
+fn the_waiting_requests_of_watches_that_have_ended_are_not_sent() {
     let mut scene = Scene::new();
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();
-    let is_sent = |scene: &Scene| scene.asks.iter().any(|(_, to)| *to == NodeId(2));
+    let is_sent = |scene: &Scene| scene.requests.iter().any(|(_, to)| *to == NodeId(2));
     // Each watch reads another key, until the window of the link is full.
     for number in 0.. {
         scene.watch(cursor.clone());
         let keys = vec![(number.to_string().into(), Lsn(11))];
-        let report = WatchAnswer::Changed { keys, through: mark(11), is_gap: false, collections: Vec::new() };
-        scene.answer(1, PeerResponse::Watch(report));
-        scene.asks.clear();
+        let report = WatchResponse::Changed { keys, through: mark(11), is_gap: false, collections: Vec::new() };
+        scene.respond(1, PeerResponse::Watch(report));
+        scene.requests.clear();
         scene.now.instant = scene.now.instant + Duration::from_millis(5);
         scene.run(Coordinator::tick);
         if !is_sent(&scene) {

@@ -6,27 +6,27 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
     match request {
         ReplicaRequest::Apply { cause, .. } => format!("apply ({cause:?})"),
         ReplicaRequest::Get { bytes_max: Some(bytes), .. }
-        | ReplicaRequest::Watch(WatchAsk::Show { bytes_max: Some(bytes), .. })
+        | ReplicaRequest::Watch(WatchRequest::Show { bytes_max: Some(bytes), .. })
             if *bytes > flow_control::MEDIUM_BYTES =>
         {
             format!("an object of up to {bytes} bytes")
         }
         ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
         ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
-        ReplicaRequest::Admit { .. } => "validate".into(),
+        ReplicaRequest::Validate { .. } => "validate".into(),
         ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => format!("mint after {}", dated_after.0),
         ReplicaRequest::Mint { observed: Some(seen), .. } => format!("mint over {} actors", seen.actors().count()),
         ReplicaRequest::Mint { .. } => "mint".into(),
         ReplicaRequest::Bind { .. } => "bind".into(),
-        ReplicaRequest::Hold { target, .. } => format!("store hint for {}", target.0),
+        ReplicaRequest::StoreHint { target, .. } => format!("store hint for {}", target.0),
         ReplicaRequest::Propose(_) => "propose".into(),
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
-        ReplicaRequest::Watch(WatchAsk::Changes { after, .. } | WatchAsk::PartitionChanges { after, .. }) => {
+        ReplicaRequest::Watch(WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
-        ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),
-        ReplicaRequest::Watch(WatchAsk::Show { .. }) => "show".into(),
+        ReplicaRequest::Watch(WatchRequest::Cancel { watch_number, .. }) => format!("cancel {watch_number}"),
+        ReplicaRequest::Watch(WatchRequest::Show { .. }) => "show".into(),
     }
 }
 
@@ -34,23 +34,23 @@ pub(super) fn said(response: &PeerResponse) -> String {
     match response {
         PeerResponse::Refused(refusal) => format!("refused: {refusal}"),
         PeerResponse::Applied(_) => "applied".into(),
-        PeerResponse::Admitted => "validated".into(),
+        PeerResponse::Validated => "validated".into(),
         PeerResponse::Minted { .. } => "minted".into(),
         PeerResponse::Bound { .. } => "bound".into(),
         PeerResponse::Same => "same".into(),
-        PeerResponse::TooLong { bytes, .. } => format!("{bytes} bytes"),
+        PeerResponse::TooLarge { bytes, .. } => format!("{bytes} bytes"),
         PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => "nothing".into(),
         PeerResponse::State { .. } => "an object".into(),
         PeerResponse::Rows { rows, finished } => format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" }),
-        PeerResponse::Watch(WatchAnswer::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
-        PeerResponse::Watch(WatchAnswer::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
-        PeerResponse::System { .. }
+        PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
+        PeerResponse::Watch(WatchResponse::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
+        PeerResponse::Metadata { .. }
         | PeerResponse::Voted(_)
         | PeerResponse::Current { .. }
         | PeerResponse::Decided(_)
         | PeerResponse::Leases { .. }
         | PeerResponse::Members(_)
-        | PeerResponse::Owed
+        | PeerResponse::HandoffNoted
         | PeerResponse::Report(_)
         | PeerResponse::Repair(_) => panic!("no replica responds with this: {response:?}"),
     }

@@ -7,13 +7,13 @@ use shoal_storage::invariants::Violation;
 use super::cursor::Marks;
 use super::{Watch, WatchStage};
 use crate::coordinator::quorum::Tally;
-use crate::coordinator::{ClusterView, StepContext};
+use crate::coordinator::{ClusterView, OpContext};
 
 impl Watch {
     /// Returns a tally that needs enough replicas of each active layout to include one with every
     /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
     /// of these reads must ask one of the replicas that the cursor has a mark for.
-    pub(super) fn quorum(&self, cx: &StepContext<'_>) -> Tally {
+    pub(super) fn quorum(&self, cx: &OpContext<'_>) -> Tally {
         let layout = |ring: &crate::cluster::ring::Ring| {
             let numbers = ring.numbers(self.partition.class);
             let met_by_reads = if self.seen.is_none() { numbers.n - numbers.r + 1 } else { 0 };
@@ -25,7 +25,7 @@ impl Watch {
 
     /// Returns whether, in some layout, enough replicas were followed without a gap to report every
     /// acknowledged write.
-    pub(super) fn leads_on(&self, cx: &StepContext<'_>, marks: &Marks) -> bool {
+    pub(super) fn leads_on(&self, cx: &OpContext<'_>, marks: &Marks) -> bool {
         cx.around.rings.iter().any(|ring| {
             let primaries = &ring.preference(self.partition).primaries;
             let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
@@ -34,9 +34,9 @@ impl Watch {
     }
 
     /// Returns whether the watch waits for changes, and an acknowledged write could be missing at all its replicas but `node`.
-    pub(super) fn would_miss_changes_without(&self, cx: &StepContext<'_>, node: NodeId) -> bool {
-        let (asked, needed) = self.quorum(cx).reach(|other| *other != node && self.waiting.contains(other));
-        self.stage == WatchStage::Waiting && self.seen.is_some() && asked < needed
+    pub(super) fn would_miss_changes_without(&self, cx: &OpContext<'_>, node: NodeId) -> bool {
+        let (requested, needed) = self.quorum(cx).reach(|other| *other != node && self.waiting.contains(other));
+        self.stage == WatchStage::Waiting && self.seen.is_some() && requested < needed
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
@@ -45,7 +45,7 @@ impl Watch {
 }
 
 /// Returns the replicas that can be read from now.
-pub(super) fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
+pub(super) fn readable_replicas(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     let mut owners = around.rings.owners(partition);
     owners.retain(|node| around.alive.contains(node) && !around.replaced.contains_key(node));
     owners

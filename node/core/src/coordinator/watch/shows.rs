@@ -18,7 +18,7 @@ use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
-use crate::coordinator::{Ask, ClusterView, Coordinator, Effect};
+use crate::coordinator::{ClusterView, Coordinator, Effect, OutgoingRequest};
 
 /// The requests for changed objects that have no response yet.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Shows {
     /// The requests that other principals follow, by the time at which these ask again.
     followed: BTreeSet<(Instant, RequestId)>,
     /// The responses that some followers have not got yet. They are served round robin.
-    due: VecDeque<(SharedAnswer, VecDeque<RequestId>)>,
+    due: VecDeque<(SharedResponse, VecDeque<RequestId>)>,
     /// The current loop iteration, and the followers that it has served.
     served: (Instant, usize),
 }
@@ -47,7 +47,7 @@ struct OpenShow {
 
 /// The response to a request that has followers.
 #[derive(Clone, Debug)]
-struct SharedAnswer {
+struct SharedResponse {
     place: Place,
     /// The principal that the replica has responded to.
     principal: Option<PrincipalId>,
@@ -61,13 +61,13 @@ impl Shows {
     pub(crate) fn is_first<T>(
         &mut self,
         now: Instant,
-        question: &Ask<T>,
+        outgoing: &OutgoingRequest<T>,
         place: &Place,
         is_waiting: impl Fn(RequestId) -> bool,
     ) -> bool {
-        let Ask { to, ask, deadline, principal, .. } = *question;
-        let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;
-        let first = self.leading.insert((to, place.clone()), ask);
+        let OutgoingRequest { to, request_id, deadline, principal, .. } = *outgoing;
+        let is_live = |open: &OpenShow| open.deadline >= now + TIME_LEFT_MIN;
+        let first = self.leading.insert((to, place.clone()), request_id);
         let mut followers = Vec::new();
         let is_stuck = |first: &RequestId| {
             self.open.get(first).is_some_and(|open| open.principal != principal) && is_waiting(*first)
@@ -77,7 +77,7 @@ impl Shows {
         {
             if is_live(open) || (now < deadline && deadline <= open.deadline) {
                 self.leading.insert((to, place.clone()), first);
-                self.follow(now, first, (ask, principal));
+                self.follow(now, first, (request_id, principal));
                 return false;
             }
             followers = self.remove(first).map(|open| open.followers).unwrap_or_default();
@@ -86,13 +86,13 @@ impl Shows {
         // Drop expired requests whenever the table has doubled.
         if self.open.len() >= OPEN_COUNT_MIN && self.open.len().is_power_of_two() {
             self.open.retain(|_, open| is_live(open) || open.followed_until.is_some());
-            self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
+            self.leading.retain(|_, first| *first == request_id || self.open.contains_key(first));
         }
 
         let open =
             OpenShow { to, place: place.clone(), principal, deadline, followers: Vec::new(), followed_until: None };
-        self.open.insert(ask, open);
-        followers.into_iter().for_each(|follower| self.follow(now, ask, follower));
+        self.open.insert(request_id, open);
+        followers.into_iter().for_each(|follower| self.follow(now, request_id, follower));
         true
     }
 
@@ -104,10 +104,10 @@ impl Shows {
         }
     }
 
-    fn remove(&mut self, ask: RequestId) -> Option<OpenShow> {
-        let open = self.open.remove(&ask)?;
+    fn remove(&mut self, request_id: RequestId) -> Option<OpenShow> {
+        let open = self.open.remove(&request_id)?;
         if let Some(until) = open.followed_until {
-            self.followed.remove(&(until, ask));
+            self.followed.remove(&(until, request_id));
         }
         Some(open)
     }
@@ -120,60 +120,60 @@ impl Shows {
             open.followed_until = None;
             self.leading.remove(&(open.to, open.place.clone()));
             let others = open.followers.extract_if(.., |(_, principal)| *principal != open.principal);
-            let answer = SharedAnswer { place: open.place.clone(), principal: open.principal, response: None };
-            self.due.push_back((answer, others.map(|(ask, _)| ask).collect()));
+            let shared = SharedResponse { place: open.place.clone(), principal: open.principal, response: None };
+            self.due.push_back((shared, others.map(|(request_id, _)| request_id).collect()));
         }
     }
 
-    /// Keeps the response to `ask` for the requests that follow it.
-    pub(crate) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
-        self.end(ask, Some(response));
+    /// Keeps the response to `request_id` for the requests that follow it.
+    pub(crate) fn on_response(&mut self, request_id: RequestId, response: &PeerResponse) {
+        self.end(request_id, Some(response));
     }
 
-    /// Lets the followers of `ask` ask again, because it will not be sent.
-    pub(crate) fn withdrawn(&mut self, ask: RequestId) {
-        self.end(ask, None);
+    /// Lets the followers of `request_id` ask again, because it will not be sent.
+    pub(crate) fn withdrawn(&mut self, request_id: RequestId) {
+        self.end(request_id, None);
     }
 
-    fn end(&mut self, ask: RequestId, response: Option<&PeerResponse>) {
-        let Some(open) = self.remove(ask) else { return };
+    fn end(&mut self, request_id: RequestId, response: Option<&PeerResponse>) {
+        let Some(open) = self.remove(request_id) else { return };
         let object = (open.to, open.place);
-        if self.leading.get(&object) == Some(&ask) {
+        if self.leading.get(&object) == Some(&request_id) {
             self.leading.remove(&object);
         }
         if !open.followers.is_empty() {
-            let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.cloned() };
-            self.due.push_back((answer, open.followers.into_iter().map(|(ask, _)| ask).collect()));
+            let shared = SharedResponse { place: object.1, principal: open.principal, response: response.cloned() };
+            self.due.push_back((shared, open.followers.into_iter().map(|(request_id, _)| request_id).collect()));
         }
     }
 
     /// Returns a response with some of its followers; `None` if this loop iteration has served enough of them.
-    fn next_portion(&mut self, now: Instant) -> Option<(SharedAnswer, Vec<RequestId>)> {
+    fn next_portion(&mut self, now: Instant) -> Option<(SharedResponse, Vec<RequestId>)> {
         self.release_followers(now);
         let served_count = if self.served.0 == now { self.served.1 } else { 0 };
-        let (answer, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
+        let (shared, mut followers) = self.due.pop_front_if(|_| served_count < QUANTUM_COUNT)?;
         let portion: Vec<_> = followers.drain(..followers.len().min(PORTION_COUNT)).collect();
         self.served = (now, served_count + portion.len());
         if !followers.is_empty() {
-            self.due.push_back((answer.clone(), followers));
+            self.due.push_back((shared.clone(), followers));
         }
-        Some((answer, portion))
+        Some((shared, portion))
     }
 
     /// Takes back the rest of a portion, and serves no further one in this loop iteration.
-    fn end_turn(&mut self, answer: SharedAnswer, followers: VecDeque<RequestId>) {
-        self.served.1 = TURN_COUNT;
-        self.due.push_back((answer, followers));
+    fn end_quantum(&mut self, shared: SharedResponse, followers: VecDeque<RequestId>) {
+        self.served.1 = QUANTUM_COUNT;
+        self.due.push_back((shared, followers));
     }
 
     /// Returns whether followers wait only for the next loop iteration.
-    pub(crate) fn has_due_answers(&self) -> bool {
+    pub(crate) fn has_due_responses(&self) -> bool {
         !self.due.is_empty()
     }
 
     /// Returns when further followers get their responses.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let due = self.has_due_answers().then(|| self.served.0 + Duration::from_micros(1));
+        let due = self.has_due_responses().then(|| self.served.0 + Duration::from_micros(1));
         due.or(self.followed.first().map(|(until, _)| *until))
     }
 
@@ -188,49 +188,49 @@ impl<T: Copy> Coordinator<T> {
     /// Gives followers their responses, as far as this loop iteration has time for them.
     pub(crate) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         // Followers that were shown different objects share no row.
-        let work_bytes_max = self.shared_rows.work_bytes() + TURN_BYTES;
-        while let Some((answer, followers)) = self.shows.next_portion(around.now.instant) {
+        let work_bytes_max = self.shared_rows.work_bytes() + QUANTUM_BYTES;
+        while let Some((shared, followers)) = self.shows.next_portion(around.now.instant) {
             let mut followers = VecDeque::from(followers);
             while let Some(follower) = followers.pop_front_if(|_| self.shared_rows.work_bytes() < work_bytes_max) {
-                self.serve_follower(around, follower, &answer, out);
+                self.serve_follower(around, follower, &shared, out);
             }
             if !followers.is_empty() {
-                self.shows.end_turn(answer, followers);
+                self.shows.end_quantum(shared, followers);
             }
         }
-        self.shared_rows.end_input(self.shows.has_due_answers());
+        self.shared_rows.end_input(self.shows.has_due_responses());
     }
 
     fn serve_follower(
         &mut self,
         around: ClusterView<'_>,
         follower: RequestId,
-        answer: &SharedAnswer,
+        shared: &SharedResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        let Some(asked) = self.asks.get(&follower).copied() else { return };
-        let principal = self.ops.get(&asked.op).map(|entry| entry.held.account().id());
+        let Some(sent) = self.in_flight.get(&follower).copied() else { return };
+        let principal = self.ops.get(&sent.op).map(|entry| entry.reservation.account().id());
         let is_meant = |response: &PeerResponse| {
-            *response != PeerResponse::Refused(Refusal::Overloaded) || principal == answer.principal
+            *response != PeerResponse::Refused(Refusal::Overloaded) || principal == shared.principal
         };
-        let Some(response) = answer.response.clone().filter(is_meant) else {
-            self.asks.remove(&follower);
-            return self.step(around, asked.op, out, |op, cx| op.show_again(cx, asked.to, &answer.place));
+        let Some(response) = shared.response.clone().filter(is_meant) else {
+            self.in_flight.remove(&follower);
+            return self.step(around, sent.op, out, |op, cx| op.show_again(cx, sent.to, &shared.place));
         };
         if let Some(response) = self.defer(around.now.instant, follower, response) {
-            self.answered_one(around, follower, response, out);
+            self.apply_response(around, follower, response, out);
         }
     }
 }
 
 /// Followers that get a response in one loop iteration. Guess: about a millisecond.
-const TURN_COUNT: usize = 256;
+const QUANTUM_COUNT: usize = 256;
 /// Bytes of objects that are merged for followers, after which their loop iteration ends.
-const TURN_BYTES: usize = 32 << 10;
+const QUANTUM_BYTES: usize = 32 << 10;
 /// Followers that get a response before the next response is served.
 const PORTION_COUNT: usize = 64;
 /// Time that a request must have until its deadline so that others can follow it. Guess.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+const TIME_LEFT_MIN: Duration = Duration::from_secs(1);
 /// Longest time that a request follows that of another principal. Guess: more than a round trip around the world.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Expired requests are removed only when at least this many requests are open.
@@ -242,23 +242,23 @@ mod tests {
     use shoal_protocol::id::KeyspaceId;
     use shoal_protocol::peer::ReplicaRequest;
     use shoal_protocol::time::Day;
-    use shoal_protocol::watch::WatchAsk;
+    use shoal_protocol::watch::WatchRequest;
 
     use super::*;
 
-    fn followers(shows: &mut Shows, ask: u64) -> Vec<RequestId> {
-        shows.answered(RequestId(ask), &PeerResponse::Same);
+    fn followers(shows: &mut Shows, request_id: u64) -> Vec<RequestId> {
+        shows.on_response(RequestId(request_id), &PeerResponse::Same);
         shows.next_portion(Instant(0)).map(|(_, followers)| followers).unwrap_or_default()
     }
 
-    fn show(to: NodeId, ask: RequestId, deadline: Instant) -> Ask<()> {
+    fn show(to: NodeId, request_id: RequestId, deadline: Instant) -> OutgoingRequest<()> {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
-        Ask {
+        OutgoingRequest {
             to,
-            ask,
+            request_id,
             deadline,
             horizon: Day::NONE,
-            request: ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max: None }),
+            request: ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max: None }),
             partition: None,
             principal: None,
             caller: (),
@@ -266,74 +266,79 @@ mod tests {
     }
 
     #[test]
-    fn the_same_object_is_asked_for_once_until_it_is_shown() {
+    fn the_same_object_is_requested_once_until_it_is_shown() {
         let place = |key: &'static str| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: key.into() };
         let mut shows = Shows::default();
         let late = Instant(60_000_000);
-        let ask = |shows: &mut Shows, node, key, number| {
+        let send = |shows: &mut Shows, node, key, number| {
             shows.is_first(Instant(0), &show(NodeId(node), RequestId(number), late), &place(key), |_| false)
         };
-        assert!(ask(&mut shows, 1, "a", 1) && ask(&mut shows, 2, "a", 2) && ask(&mut shows, 1, "b", 3));
-        assert!(!ask(&mut shows, 1, "a", 4) && !ask(&mut shows, 1, "a", 5));
+        assert!(send(&mut shows, 1, "a", 1) && send(&mut shows, 2, "a", 2) && send(&mut shows, 1, "b", 3));
+        assert!(!send(&mut shows, 1, "a", 4) && !send(&mut shows, 1, "a", 5));
         assert_eq!(followers(&mut shows, 1), [4, 5].map(RequestId));
         assert_eq!(followers(&mut shows, 1), []);
-        assert!(ask(&mut shows, 1, "a", 6), "it may have changed since");
+        assert!(send(&mut shows, 1, "a", 6), "it may have changed since");
         shows.lost(NodeId(1));
-        assert!(ask(&mut shows, 1, "a", 7) && !ask(&mut shows, 2, "a", 8));
+        assert!(send(&mut shows, 1, "a", 7) && !send(&mut shows, 2, "a", 8));
     }
 
     #[test]
-    fn a_question_follows_that_of_another_principal_only_if_it_was_sent() {
+    fn a_request_follows_that_of_another_principal_only_if_it_was_sent() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         let mut shows = Shows::default();
-        let mut ask = |number, principal| {
-            let question = Ask {
+        let mut send = |number, principal| {
+            let outgoing = OutgoingRequest {
                 principal: Some(PrincipalId(principal)),
                 ..show(NodeId(1), RequestId(number), Instant(60_000_000))
             };
-            shows.is_first(Instant(0), &question, &place, |first| first == RequestId(1))
+            shows.is_first(Instant(0), &outgoing, &place, |first| first == RequestId(1))
         };
-        assert_eq!([ask(1, 7), ask(2, 7), ask(3, 8), ask(4, 9)], [true, false, true, false]);
+        assert_eq!([send(1, 7), send(2, 7), send(3, 8), send(4, 9)], [true, false, true, false]);
         assert_eq!([1, 3].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(4)]]);
     }
 
     #[test]
-    fn a_question_follows_a_slow_one_of_another_principal_only_for_a_short_time() {
+    fn a_request_follows_a_slow_one_of_another_principal_only_for_a_short_time() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let ask = |shows: &mut Shows, now, number, principal| {
-            let question = show(NodeId(1), RequestId(number), Instant(60_000_000));
-            shows.is_first(now, &Ask { principal: Some(PrincipalId(principal)), ..question }, &place, |_| false)
+        let send = |shows: &mut Shows, now, number, principal| {
+            let outgoing = show(NodeId(1), RequestId(number), Instant(60_000_000));
+            shows.is_first(
+                now,
+                &OutgoingRequest { principal: Some(PrincipalId(principal)), ..outgoing },
+                &place,
+                |_| false,
+            )
         };
         let mut shows = Shows::default();
-        let asked = [(1, 7), (2, 7), (3, 8)].map(|(number, principal)| ask(&mut shows, Instant(0), number, principal));
-        assert_eq!(asked, [true, false, false]);
+        let sent = [(1, 7), (2, 7), (3, 8)].map(|(number, principal)| send(&mut shows, Instant(0), number, principal));
+        assert_eq!(sent, [true, false, false]);
 
         let later = Instant(0) + PATIENCE;
         assert_eq!(shows.next_deadline(), Some(later));
-        let (answer, released) = shows.next_portion(later).unwrap();
-        assert_eq!((answer.response, released), (None, vec![RequestId(3)]));
-        assert!(ask(&mut shows, later, 4, 8) && !ask(&mut shows, later, 5, 9));
+        let (shared, released) = shows.next_portion(later).unwrap();
+        assert_eq!((shared.response, released), (None, vec![RequestId(3)]));
+        assert!(send(&mut shows, later, 4, 8) && !send(&mut shows, later, 5, 9));
         assert_eq!([1, 4].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(5)]]);
         assert_eq!(shows.next_deadline(), None);
     }
 
     #[test]
-    fn a_question_without_an_answer_holds_up_no_later_one() {
+    fn a_request_without_a_response_holds_up_no_later_one() {
         let place =
             |number: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
         let mut shows = Shows::default();
         let late = Instant(60_000_000);
-        let mut ask =
+        let mut send =
             |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0), |_| false);
-        assert!(ask(0, 1) && !ask(1, 2));
-        assert!(ask(late.0, 3), "the first may never get a response");
+        assert!(send(0, 1) && !send(1, 2));
+        assert!(send(late.0, 3), "the first may never get a response");
         assert_eq!(followers(&mut shows, 1), []);
         assert_eq!(followers(&mut shows, 3), [RequestId(2)]);
 
         for number in 0..10 * OPEN_COUNT_MIN {
             let now = Instant(number as u64 * 1_000_000);
-            let ask = RequestId(number as u64);
-            assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number), |_| false));
+            let request_id = RequestId(number as u64);
+            assert!(shows.is_first(now, &show(NodeId(1), request_id, now), &place(number), |_| false));
         }
         assert!(shows.open.len() <= OPEN_COUNT_MIN && shows.leading.len() <= OPEN_COUNT_MIN);
     }

@@ -123,26 +123,26 @@ mod tests {
     proptest! {
         #[test]
         fn the_order_of_the_acks_decides_nothing_and_a_void_one_stays_void(
-            answers in prop::collection::vec((0u64..3, 0u64..3, 0u32..2, 0u64..3, 0u64..3, 0u32..2), 1..4)
+            responses in prop::collection::vec((0u64..3, 0u64..3, 0u32..2, 0u64..3, 0u64..3, 0u32..2), 1..4)
         ) {
-            let take = |acks: &mut WriteAcks, answer: &(u64, u64, u32, u64, u64, u32)| {
-                let (from, generation, refill, of, later, again) = *answer;
+            let take = |acks: &mut WriteAcks, response: &(u64, u64, u32, u64, u64, u32)| {
+                let (from, generation, refill, of, later, again) = *response;
                 let known = vec![(NodeId(of), store_generation(later, later, again))];
                 acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
             };
             // Each replica responds once.
-            let mut answers = answers;
-            answers.sort_unstable();
-            answers.dedup_by_key(|answer| answer.0);
+            let mut responses = responses;
+            responses.sort_unstable();
+            responses.dedup_by_key(|response| response.0);
             let (mut forward, mut backward) = (WriteAcks::default(), WriteAcks::default());
             let mut before = Vec::new();
-            for answer in &answers {
-                take(&mut forward, answer);
+            for response in &responses {
+                take(&mut forward, response);
                 let now = void(&forward, &[]);
                 prop_assert!(before.iter().all(|node| now.contains(node)));
                 before = now;
             }
-            answers.iter().rev().for_each(|answer| take(&mut backward, answer));
+            responses.iter().rev().for_each(|response| take(&mut backward, response));
             prop_assert_eq!(before, void(&backward, &[]));
         }
     }

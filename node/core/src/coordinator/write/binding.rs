@@ -18,7 +18,7 @@ use shoal_protocol::time::Hlc;
 
 use super::{Write, WriteStage, validate};
 use crate::coordinator::write::payload::Payload;
-use crate::coordinator::{ClusterView, Step, StepContext};
+use crate::coordinator::{ClusterView, OpContext, Step};
 
 impl Write {
     /// Creates a write from an operation that no session has bound.
@@ -74,7 +74,7 @@ impl Write {
 
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
     /// But a removal whose client has no capacity for the object has none for its context either.
-    pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
+    pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.start(cx);
         };
@@ -86,7 +86,7 @@ impl Write {
             }
             (Err(error @ RequestError::Overloaded { .. }), false) => {
                 self.stage = WriteStage::Settled;
-                return Step::Answer(Err(error));
+                return Step::Respond(Err(error));
             }
             (Ok(_) | Err(_), _) => {}
         }
@@ -108,11 +108,11 @@ impl Write {
     }
 
     /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
-    pub(super) fn bound_by(&mut self, cx: &mut StepContext<'_>, node: NodeId, delta: Bytes) -> Step {
+    pub(super) fn bound_by(&mut self, cx: &mut OpContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
         self.bound = Some((object.context().clone(), object.hlc_max()));
         self.payload = Payload::Bound { delta, visitor: None };
-        self.admitters.open(node);
+        self.validators.open(node);
         self.spread(cx);
         self.decide(cx)
     }
@@ -120,7 +120,7 @@ impl Write {
     /// Handles the late response of a replica that was asked to bind the operation, after another one has bound
     /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
     /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
-    pub(super) fn bound_late(&mut self, cx: &mut StepContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
+    pub(super) fn bound_late(&mut self, cx: &mut OpContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
         if let PeerResponse::Bound { delta, author } = response
             && let Ok(unused) = Object::decode(delta)
         {

@@ -27,11 +27,11 @@ pub(crate) enum WriteRole {
     /// Bind the operation, and apply nothing yet.
     Bind,
     /// Check the delta against the stored object, then apply it.
-    Admit,
+    Validate,
     /// Apply the delta without a check.
     Apply,
     /// Keep the delta as a hint for a primary that cannot be reached.
-    Hold { target: NodeId },
+    StoreHint { target: NodeId },
 }
 
 impl Payload {
@@ -52,9 +52,11 @@ impl Payload {
             Self::Bound { delta, visitor } => {
                 let delta = delta.clone();
                 Some(match role {
-                    WriteRole::Bind | WriteRole::Admit => ReplicaRequest::Admit { place, delta, visitor: *visitor },
+                    WriteRole::Bind | WriteRole::Validate => {
+                        ReplicaRequest::Validate { place, delta, visitor: *visitor }
+                    }
                     WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
-                    WriteRole::Hold { target } => ReplicaRequest::Hold { target, place, delta },
+                    WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
                 })
             }
             Self::Unbound { operation, observed, expires_at, dated_after } => {
@@ -64,7 +66,7 @@ impl Payload {
                 let observed = observed.clone();
                 Some(match role {
                     WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after },
-                    WriteRole::Admit | WriteRole::Apply | WriteRole::Hold { .. } => {
+                    WriteRole::Validate | WriteRole::Apply | WriteRole::StoreHint { .. } => {
                         ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after }
                     }
                 })

@@ -5,19 +5,19 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::NodeId;
 
-use super::super::{MissedWrite, StepContext};
+use super::super::{OpContext, PendingHandoff};
 use super::payload::Payload;
 use super::{Write, WriteStage};
 
 impl Write {
     /// Notes the primaries that missed a completed write, once no more acks are expected. Until then, frees the delta
     /// if possible. `is_over` says that the time to wait for acks has ended.
-    pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
-        if self.stage != WriteStage::Answered {
+    pub(super) fn settle(&mut self, cx: &mut OpContext<'_>, is_over: bool) {
+        if self.stage != WriteStage::Responded {
             return;
         }
 
-        if self.behind.is_empty() && self.binders.is_empty() && self.admitters.at().is_none() {
+        if self.behind.is_empty() && self.binders.is_empty() && self.validators.at().is_none() {
             self.payload = Payload::Sent;
             self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
             self.bound = None;
@@ -33,24 +33,29 @@ impl Write {
         let can_give = |node: &NodeId| has(node) && cx.around.alive.contains(node);
         let by = self.primaries.iter().copied().find(can_give).or_else(|| self.primaries.iter().copied().find(has));
         let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
-            return self.compare_replicas(cx);
+            return self.request_anti_entropy(cx);
         };
 
         let lsn = Some(lsn);
-        for target in self.primaries.iter().copied().filter(|node| !has(node) && !self.stand_ins.holds_for(*node)) {
-            cx.note_missed_write(MissedWrite { target, partition: self.partition, by, lsn });
+        for target in self.primaries.iter().copied().filter(|node| !has(node) && !self.fallbacks.has_hint_for(*node)) {
+            cx.note_pending_handoff(PendingHandoff { target, partition: self.partition, by, lsn });
         }
     }
 
     /// Lets every pair of replicas run anti-entropy on the partition, if no replica has acknowledged the write and any
     /// of them may have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
-    fn compare_replicas(&self, cx: &mut StepContext<'_>) {
+    fn request_anti_entropy(&self, cx: &mut OpContext<'_>) {
         if !self.may_apply() {
             return;
         }
         for (index, by) in self.primaries.iter().enumerate() {
             for target in &self.primaries[index + 1..] {
-                cx.note_missed_write(MissedWrite { target: *target, partition: self.partition, by: *by, lsn: None });
+                cx.note_pending_handoff(PendingHandoff {
+                    target: *target,
+                    partition: self.partition,
+                    by: *by,
+                    lsn: None,
+                });
             }
         }
     }

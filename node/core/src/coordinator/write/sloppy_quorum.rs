@@ -14,18 +14,18 @@ use crate::coordinator::ClusterView;
 
 /// The fallbacks of one write.
 #[derive(Debug, Default)]
-pub(crate) struct StandIns {
+pub(crate) struct Fallbacks {
     /// Fallbacks that were not asked yet.
     fallbacks: VecDeque<NodeId>,
     /// The fallbacks that were asked, each with its primary.
-    asked: BTreeMap<NodeId, NodeId>,
+    chosen: BTreeMap<NodeId, NodeId>,
     /// The fallbacks that have stored the write.
     holding: BTreeSet<NodeId>,
     /// Whether a fallback refused because its hint store is full.
     is_full: bool,
 }
 
-impl StandIns {
+impl Fallbacks {
     /// Creates the fallbacks of a sloppy write from the nodes that can be asked, in order.
     pub(crate) fn new(fallbacks: impl IntoIterator<Item = NodeId>) -> Self {
         Self { fallbacks: fallbacks.into_iter().collect(), ..Self::default() }
@@ -36,9 +36,9 @@ impl StandIns {
         match mode {
             QuorumMode::Strict => Self::default(),
             QuorumMode::Sloppy => {
-                let can_be_asked = |node: &NodeId| around.alive.contains(node) && !primaries.contains(node);
+                let is_available = |node: &NodeId| around.alive.contains(node) && !primaries.contains(node);
                 let fallbacks = &around.rings.target().preference(partition).fallbacks;
-                Self::new(fallbacks.iter().copied().filter(can_be_asked))
+                Self::new(fallbacks.iter().copied().filter(is_available))
             }
         }
     }
@@ -50,13 +50,13 @@ impl StandIns {
 
     /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a fallback already, or
     /// if no fallback is left.
-    pub(crate) fn ask(&mut self, primary: NodeId, can_be_asked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        if self.stands_in(primary) {
+    pub(crate) fn choose(&mut self, primary: NodeId, is_available: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        if self.covers(primary) {
             return None;
         }
         while let Some(fallback) = self.fallbacks.pop_front() {
-            if can_be_asked(fallback) {
-                self.asked.insert(fallback, primary);
+            if is_available(fallback) {
+                self.chosen.insert(fallback, primary);
                 return Some(fallback);
             }
         }
@@ -65,21 +65,21 @@ impl StandIns {
 
     /// Returns the primary that `node` was asked to stand in for.
     pub(crate) fn primary_of(&self, node: NodeId) -> Option<NodeId> {
-        self.asked.get(&node).copied()
+        self.chosen.get(&node).copied()
     }
 
     /// Returns whether `primary` has a fallback that has not refused.
-    pub(crate) fn stands_in(&self, primary: NodeId) -> bool {
-        self.asked.values().any(|of| *of == primary)
+    pub(crate) fn covers(&self, primary: NodeId) -> bool {
+        self.chosen.values().any(|of| *of == primary)
     }
 
     /// Returns the number of fallbacks that have not responded yet.
     pub(crate) fn open_count(&self) -> usize {
-        self.asked.len() - self.holding.len()
+        self.chosen.len() - self.holding.len()
     }
 
     /// Notes that `node` has stored the write; returns its primary.
-    pub(crate) fn hold(&mut self, node: NodeId) -> Option<NodeId> {
+    pub(crate) fn note_stored(&mut self, node: NodeId) -> Option<NodeId> {
         let primary = self.primary_of(node)?;
         self.holding.insert(node);
         Some(primary)
@@ -88,12 +88,12 @@ impl StandIns {
     /// Removes the fallback `node`, which has refused or is lost; returns its primary.
     pub(crate) fn lose(&mut self, node: NodeId) -> Option<NodeId> {
         self.holding.remove(&node);
-        self.asked.remove(&node)
+        self.chosen.remove(&node)
     }
 
     /// Returns whether a fallback has stored the write for `primary`.
-    pub(crate) fn holds_for(&self, primary: NodeId) -> bool {
-        self.holding.iter().any(|node| self.asked.get(node) == Some(&primary))
+    pub(crate) fn has_hint_for(&self, primary: NodeId) -> bool {
+        self.holding.iter().any(|node| self.chosen.get(node) == Some(&primary))
     }
 
     /// Notes that a fallback's hint store is full.
@@ -112,15 +112,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_primary_gets_one_stand_in_and_each_fallback_stands_in_once() {
-        let mut stand_ins = StandIns::new([7, 8, 9].map(NodeId));
+    fn each_primary_gets_one_fallback_and_each_fallback_is_used_once() {
+        let mut fallbacks = Fallbacks::new([7, 8, 9].map(NodeId));
         let can = |node: NodeId| node != NodeId(7);
-        assert_eq!(stand_ins.ask(NodeId(1), can), Some(NodeId(8)));
-        assert_eq!(stand_ins.ask(NodeId(1), can), None, "node 8 is its fallback");
-        assert_eq!(stand_ins.ask(NodeId(2), can), Some(NodeId(9)));
-        assert_eq!((stand_ins.hold(NodeId(9)), stand_ins.hold(NodeId(7))), (Some(NodeId(2)), None));
-        assert!(stand_ins.holds_for(NodeId(2)) && !stand_ins.holds_for(NodeId(1)));
-        assert_eq!(stand_ins.lose(NodeId(8)), Some(NodeId(1)));
-        assert_eq!((stand_ins.ask(NodeId(1), can), stand_ins.open_count()), (None, 0), "no fallback is left");
+        assert_eq!(fallbacks.choose(NodeId(1), can), Some(NodeId(8)));
+        assert_eq!(fallbacks.choose(NodeId(1), can), None, "node 8 is its fallback");
+        assert_eq!(fallbacks.choose(NodeId(2), can), Some(NodeId(9)));
+        assert_eq!((fallbacks.note_stored(NodeId(9)), fallbacks.note_stored(NodeId(7))), (Some(NodeId(2)), None));
+        assert!(fallbacks.has_hint_for(NodeId(2)) && !fallbacks.has_hint_for(NodeId(1)));
+        assert_eq!(fallbacks.lose(NodeId(8)), Some(NodeId(1)));
+        assert_eq!((fallbacks.choose(NodeId(1), can), fallbacks.open_count()), (None, 0), "no fallback is left");
     }
 }

@@ -3,8 +3,8 @@
 //! A *validating replica* is one that was asked to check the write against the stored
 //! object.
 //! Shape: the write waits for one validating replica at a time. If a validating replica on another node does not
-//! respond within `ADMIT_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still validate the
-//! write.
+//! respond within `VALIDATE_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still validate
+//! the write.
 //! Invariant: if several replicas validate the write, only the first response causes it to be sent to the others.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::coordinator::ClusterView;
 
 /// The validating replicas of one write that is not validated yet.
 #[derive(Debug)]
-pub(crate) struct Admitters {
+pub(crate) struct Validators {
     /// Replicas that were not asked yet, the preferred ones first.
     candidates: Vec<NodeId>,
     /// The replica that must respond next.
@@ -43,7 +43,7 @@ impl FullReplicas {
     }
 }
 
-impl Admitters {
+impl Validators {
     /// Returns the reachable ones of `primaries` as candidates, this node's own replica first.
     pub(crate) fn of(around: ClusterView<'_>, primaries: &[NodeId]) -> Self {
         let mut candidates: Vec<NodeId> =
@@ -84,7 +84,7 @@ impl Admitters {
             self.at = Some(self.candidates.remove(0)).filter(|node| around.alive.contains(node));
         }
         // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
-        self.until = self.at.filter(|node| *node != around.me).map(|_| around.now.instant + ADMIT_TIMEOUT);
+        self.until = self.at.filter(|node| *node != around.me).map(|_| around.now.instant + VALIDATE_TIMEOUT);
         self.at
     }
 
@@ -134,6 +134,6 @@ impl Admitters {
 /// How long a replica may take to validate a write before the next one is asked as well. Guess: longer than a
 /// busy disk takes, and short enough that a write ends within half a second if its first replica has just
 /// died.
-const ADMIT_TIMEOUT: Duration = Duration::from_millis(200);
+const VALIDATE_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a replica counts as full after a refusal. Guess: the writes that slip through afterwards take little space.
 const FULL_MEMORY: Duration = Duration::from_secs(600);

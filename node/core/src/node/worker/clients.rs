@@ -15,48 +15,54 @@ use super::WorkerRun;
 use crate::admission::{Account, Budget, admits, is_small};
 use crate::coordinator::Call;
 use crate::decommission::DRAINING;
-use crate::node::clients::{RETRY_AFTER_MS, answer};
-use crate::node::work::{PassedWork, Turn};
+use crate::node::clients::{RETRY_AFTER_MS, respond};
+use crate::node::work::{PassedWork, StepContext};
 use crate::node::{Caller, ClientTag, ConnectionId};
 
 impl WorkerRun<'_> {
     /// Handles a client's request.
-    pub(super) fn client_called(&mut self, turn: &mut Turn<'_>, tag: ClientTag, caller: &Caller, call: ClientCall) {
+    pub(super) fn client_called(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        tag: ClientTag,
+        caller: &Caller,
+        call: ClientCall,
+    ) {
         self.state.requests_count += 1;
-        match self.admit_call(turn.now, caller, call) {
-            Ok(call) if self.node.names_unknown(&call.request) => turn.pass(PassedWork::ClientCall(tag, call)),
-            Ok(call) => self.begin(turn, tag, call),
-            Err(error) => answer(tag, Err(error), turn.out),
+        match self.admit_call(cx.now, caller, call) {
+            Ok(call) if self.node.names_unknown(&call.request) => cx.pass(PassedWork::ClientCall(tag, call)),
+            Ok(call) => self.begin(cx, tag, call),
+            Err(error) => respond(tag, Err(error), cx.out),
         }
     }
 
     /// Carries out a request whose keyspaces were looked up, or passes it on.
-    pub(in crate::node) fn begin(&mut self, turn: &mut Turn<'_>, tag: ClientTag, call: Call<ClientRequest>) {
+    pub(in crate::node) fn begin(&mut self, cx: &mut StepContext<'_>, tag: ClientTag, call: Call<ClientRequest>) {
         let (client, request) = call.split();
         match request {
-            ClientRequest::Data(request) => self.run_coordinator(turn, |coordinator, view, effects| {
+            ClientRequest::Data(request) => self.run_coordinator(cx, |coordinator, view, effects| {
                 coordinator.start(view, tag, client.with(request), effects);
             }),
-            ClientRequest::Batch(items) => self.run_coordinator(turn, |coordinator, view, effects| {
+            ClientRequest::Batch(items) => self.run_coordinator(cx, |coordinator, view, effects| {
                 coordinator.start_batch(view, tag, client.with(items), effects);
             }),
             // Each operation over HTTP begins with this request.
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
-                answer(tag, self.node.show_keyspace(name), turn.out);
+                respond(tag, self.node.show_keyspace(name), cx.out);
             }
             ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
-                turn.pass(PassedWork::ClientCall(tag, client.with(request)));
+                cx.pass(PassedWork::ClientCall(tag, client.with(request)));
             }
         }
     }
 
     /// Ends the requests of clients that have gone.
-    pub(super) fn clients_gone(&mut self, turn: &mut Turn<'_>, connections: BTreeSet<ConnectionId>) {
-        let now = turn.now.instant;
+    pub(super) fn clients_gone(&mut self, cx: &mut StepContext<'_>, connections: BTreeSet<ConnectionId>) {
+        let now = cx.now.instant;
         let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
-        self.run_coordinator(turn, |coordinator, _, _| coordinator.forget(now, is_gone));
+        self.run_coordinator(cx, |coordinator, _, _| coordinator.forget(now, is_gone));
         if self.node.lookups.len() + self.node.gatherings.len() > 0 {
-            turn.pass(PassedWork::ClientsGone(connections));
+            cx.pass(PassedWork::ClientsGone(connections));
         }
     }
 
@@ -65,7 +71,7 @@ impl WorkerRun<'_> {
         let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
         let refusal = self.node.permit(now, &caller.principal, &call.request).err();
         let account = self.state.accounts.of(&self.node.budget, &caller.principal.name);
-        self.state.pauses.asked(now.instant, account.id());
+        self.state.throttles.note_request(now.instant, account.id());
         let rights = caller.principal.rights.clone();
         let call = Call { session: caller.session, rights, account, deadline, request: call.request };
         refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
@@ -75,7 +81,7 @@ impl WorkerRun<'_> {
     fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
         let Call { account, request, rights, .. } = call;
         if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
-            && !self.state.quick_answers.admit(now.instant, account.name())
+            && !self.state.quick_responses.admit(now.instant, account.name())
         {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
@@ -87,7 +93,7 @@ impl WorkerRun<'_> {
             return Some(self.node.not_serving());
         }
         let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
-        if self.node.departure.is_draining()
+        if self.node.decommission.is_draining()
             && matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_))
             && !is_watch
         {
@@ -108,13 +114,13 @@ impl WorkerRun<'_> {
     /// Checks that a client may begin one more request.
     pub(in crate::node) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
         let node = self.node;
-        let waiting = node.lookups.len() + node.gatherings.len() + node.routing.system_calls.changes.len();
-        let under_way = self.state.open_requests_count() + self.state.others.requests_count + waiting;
+        let waiting = node.lookups.len() + node.gatherings.len() + node.routing.metadata_calls.changes.len();
+        let in_flight = self.state.open_requests_count() + self.state.others.requests_count + waiting;
         let (count_max, own) = (node.config.limits.requests_max, account.requests_count());
         // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
         // bounds the requests of many small clients.
-        let has_room = is_small(count_max, own + 1) || admits(count_max, under_way, own, 1);
-        if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
+        let has_capacity = is_small(count_max, own + 1) || admits(count_max, in_flight, own, 1);
+        if has_capacity { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
     }
 }
 
@@ -139,26 +145,26 @@ impl Accounts {
 /// The requests about the cluster that were admitted in this iteration of the event loop, by principal. They need a
 /// limit of their own, because they do not pass the coordinator, which shares the node's time between clients.
 #[derive(Debug, Default)]
-pub(super) struct QuickAnswers {
-    turn: Instant,
+pub(super) struct QuickResponses {
+    iteration: Instant,
     counts: BTreeMap<Arc<str>, usize>,
 }
 
-impl QuickAnswers {
+impl QuickResponses {
     /// Counts a request, unless its client has sent too many in this loop iteration.
     fn admit(&mut self, now: Instant, principal: &Arc<str>) -> bool {
-        if std::mem::replace(&mut self.turn, now) != now {
+        if std::mem::replace(&mut self.iteration, now) != now {
             self.counts.clear();
         }
         let count = self.counts.entry(Arc::clone(principal)).or_default();
         *count += 1;
-        *count <= QUICK_ANSWERS_MAX
+        *count <= QUICK_RESPONSES_MAX
     }
 }
 
 /// Requests about the cluster that a client can send in one loop iteration. Together they take about 5 ms. Many clients
 /// with one credential may connect at the same time.
-const QUICK_ANSWERS_MAX: usize = 128;
+const QUICK_RESPONSES_MAX: usize = 128;
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
@@ -187,18 +193,18 @@ mod tests {
                 request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
             };
             rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
-            rig.answers.pop().is_none()
+            rig.client_responses.pop().is_none()
         };
         assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
     }
 
     #[test]
-    fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {
-        let mut answers = QuickAnswers::default();
+    fn cluster_requests_are_limited_for_each_client_in_each_iteration() {
+        let mut responses = QuickResponses::default();
         let [ada, bob] = ["ada", "bob"].map(Arc::from);
-        let admitted = (0..1_000).filter(|_| answers.admit(Instant(5), &ada)).count();
-        assert_eq!(admitted, QUICK_ANSWERS_MAX);
-        assert!(answers.admit(Instant(5), &bob));
-        assert!(answers.admit(Instant(6), &ada));
+        let admitted = (0..1_000).filter(|_| responses.admit(Instant(5), &ada)).count();
+        assert_eq!(admitted, QUICK_RESPONSES_MAX);
+        assert!(responses.admit(Instant(5), &bob));
+        assert!(responses.admit(Instant(6), &ada));
     }
 }

@@ -9,27 +9,27 @@ use shoal_storage::hint_partition;
 
 use super::WorkerRun;
 use crate::admission::admits;
-use crate::node::calls::{CallId, Owner, PeerAnswer};
-use crate::node::work::{PassedWork, Turn};
-use crate::node::{Asker, PeerTag};
+use crate::node::calls::{CallId, Owner, ReceivedResponse};
+use crate::node::work::{PassedWork, StepContext};
+use crate::node::{PeerTag, Requester};
 use crate::paxos::ProposerInput;
-use crate::replica::{Question, Replica};
+use crate::replica::{IncomingRequest, Replica};
 
 impl WorkerRun<'_> {
     /// Handles a request of another node.
-    pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
-        if !self.node.admits_call(turn, peer, &call, self.is_full_for(call.principal)) {
+    pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
+        if !self.node.admits_call(cx, peer, &call, self.is_full_for(call.principal)) {
             return;
         }
-        let (principal, asker) = (call.principal, peer.asker(&call));
-        let PeerRequest::Replica(request) = call.request else { return turn.pass(PassedWork::PeerCall(peer, call)) };
+        let (principal, requester) = (call.principal, peer.requester(&call));
+        let PeerRequest::Replica(request) = call.request else { return cx.pass(PassedWork::PeerCall(peer, call)) };
 
-        let now = turn.now.instant;
+        let now = cx.now.instant;
         let left = self.write_space();
         match principal.map(|of| self.node.writers.admit_replicated(now, of, &request, left)) {
-            Some(Err(why)) => self.refuse(turn, asker, why),
+            Some(Err(why)) => self.refuse(cx, requester, why),
             Some(Ok(())) | None => {
-                self.serve(turn, asker, now + Duration::from_millis(u64::from(call.deadline_ms)), request);
+                self.serve(cx, requester, now + Duration::from_millis(u64::from(call.deadline_ms)), request);
             }
         }
     }
@@ -45,55 +45,65 @@ impl WorkerRun<'_> {
 
     /// Serves a request for data. Hints need the whole node, and so does a request for another worker's cell, whose keyspace
     /// was unknown when it arrived.
-    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        from: Requester,
+        deadline: Instant,
+        request: ReplicaRequest,
+    ) {
         match self.node.partition_of(&request) {
-            Err(why) => self.refuse(turn, from, why),
+            Err(why) => self.refuse(cx, from, why),
             Ok(partition)
-                if self.node.worker_of(partition) == self.id && !matches!(request, ReplicaRequest::Hold { .. }) =>
+                if self.node.worker_of(partition) == self.id
+                    && !matches!(request, ReplicaRequest::StoreHint { .. }) =>
             {
-                self.serve_question(turn, Question { from, deadline, partition, principal: from.principal(), request });
+                self.dispatch_request(
+                    cx,
+                    IncomingRequest { from, deadline, partition, principal: from.principal(), request },
+                );
             }
-            Ok(_) => turn.pass(PassedWork::Serve { from, deadline, request }),
+            Ok(_) => cx.pass(PassedWork::Serve { from, deadline, request }),
         }
     }
 
     /// Passes a request to the proposer, or to the cell of its partition. Hints have partitions of their own.
-    pub(in crate::node) fn serve_question(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
-        let Question { from, deadline, partition, .. } = question;
-        if let ReplicaRequest::Propose(proposal) = question.request {
-            self.run_proposer(turn, self.proposed(from, deadline, partition, proposal));
-        } else if matches!(question.request, ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. }) {
-            self.ask_cell(turn, Question { partition: hint_partition(partition), ..question });
+    pub(in crate::node) fn dispatch_request(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+        let IncomingRequest { from, deadline, partition, .. } = incoming;
+        if let ReplicaRequest::Propose(proposal) = incoming.request {
+            self.run_proposer(cx, self.proposed(from, deadline, partition, proposal));
+        } else if matches!(incoming.request, ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. }) {
+            self.send_to_cell(cx, IncomingRequest { partition: hint_partition(partition), ..incoming });
         } else {
-            self.serve_partition(turn, question);
+            self.serve_partition(cx, incoming);
         }
     }
 
     /// Passes a request for data to its cell, if the keyspace exists and this node may serve the partition.
-    pub(super) fn serve_partition(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
-        match self.node.check_holder(&question) {
-            Ok(()) => self.ask_cell(turn, question),
-            Err(why) => self.refuse(turn, question.from, why),
+    pub(super) fn serve_partition(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
+        match self.node.check_holder(&incoming) {
+            Ok(()) => self.send_to_cell(cx, incoming),
+            Err(why) => self.refuse(cx, incoming.from, why),
         }
     }
 
     /// Passes another node's response to the coordinator or the proposer, if one of them has asked.
-    pub(super) fn peer_answered(&mut self, turn: &mut Turn<'_>, answer: PeerAnswer) {
-        let PeerAnswer { from, request, response } = answer;
+    pub(super) fn on_peer_response(&mut self, cx: &mut StepContext<'_>, received: ReceivedResponse) {
+        let ReceivedResponse { from, request, response } = received;
         match CallId::read(request) {
             Some(CallId { owner: Owner::Coordinator, .. }) => {
                 if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &response {
                     self.note_ack(from, applied);
                 }
-                self.answer_asker(turn, Asker::Coordinator { ask: request, principal: None }, response);
+                self.respond_to(cx, Requester::Coordinator { request_id: request, principal: None }, response);
             }
             Some(CallId { owner: Owner::Proposer, number }) => {
                 if let PeerResponse::Voted(voted) = &response {
                     self.note_ack(from, &voted.applied);
                 }
-                self.run_proposer(turn, ProposerInput::Answered { ask: RequestId(number), response });
+                self.run_proposer(cx, ProposerInput::Response { request_id: RequestId(number), response });
             }
-            Some(id) => turn.pass(PassedWork::PeerAnswer(id, PeerAnswer { from, request, response })),
+            Some(id) => cx.pass(PassedWork::PeerResponse(id, ReceivedResponse { from, request, response })),
             None => {}
         }
     }
@@ -114,7 +124,7 @@ mod tests {
     use crate::node::rig::{Rig, config, place_in};
 
     #[test]
-    fn the_waiting_reads_of_one_client_leave_room_for_those_of_another_one() {
+    fn the_waiting_reads_of_one_client_leave_capacity_for_those_of_another_one() {
         let mut config = config();
         config.limits.replica_requests_max = 4_000;
         let mut rig = Rig::with(config, 1);

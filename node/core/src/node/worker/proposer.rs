@@ -9,51 +9,51 @@ use shoal_protocol::time::Instant;
 
 use super::{WorkerRun, WorkerWork};
 use crate::node::calls::{CallId, Owner};
-use crate::node::work::{PassedWork, Turn, Work};
-use crate::node::{Asker, Effect};
-use crate::paxos::{ProposalRequest, ProposerEffect, ProposerInput, VoteQuestion};
-use crate::replica::Question;
+use crate::node::work::{PassedWork, StepContext, Work};
+use crate::node::{Effect, Requester};
+use crate::paxos::{OutgoingVoteRequest, ProposalRequest, ProposerEffect, ProposerInput};
+use crate::replica::IncomingRequest;
 
 impl WorkerRun<'_> {
     /// Passes an input to the proposer, and adds the effects to the step's queue.
-    pub(in crate::node) fn run_proposer(&mut self, turn: &mut Turn<'_>, input: ProposerInput<Asker>) {
-        let Some(view) = self.node.cluster.view(self.node.config.node, turn.now) else { return };
+    pub(in crate::node) fn run_proposer(&mut self, cx: &mut StepContext<'_>, input: ProposerInput<Requester>) {
+        let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let mut effects = Vec::new();
         self.state.proposer.handle(view, input, &mut effects);
-        turn.work.extend(effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))));
+        cx.work.extend(effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))));
     }
 
-    pub(super) fn route_proposer(&mut self, turn: &mut Turn<'_>, effect: ProposerEffect<Asker>) {
+    pub(super) fn route_proposer(&mut self, cx: &mut StepContext<'_>, effect: ProposerEffect<Requester>) {
         match effect {
-            ProposerEffect::Ask(question) => self.ask_for_vote(turn, question),
-            ProposerEffect::Answer { to, response } => self.answer_asker(turn, to, response),
-            ProposerEffect::MissedWrite(missed) => self.write_missed(turn, missed),
-            ProposerEffect::Exchange { with } => turn.pass_now(PassedWork::Differs(with)),
+            ProposerEffect::Request(outgoing) => self.request_vote(cx, outgoing),
+            ProposerEffect::Respond { to, response } => self.respond_to(cx, to, response),
+            ProposerEffect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
+            ProposerEffect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
         }
     }
 
-    fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
-        let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
+    fn request_vote(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingVoteRequest) {
+        let OutgoingVoteRequest { to, request_id, deadline, partition, principal, request } = outgoing;
         let principal = Some(principal);
         if to == self.node.config.node {
             self.count_own_write(principal, &request);
-            let from = Asker::Proposer { ask, principal };
-            self.serve_partition(turn, Question { from, deadline, partition, principal, request });
+            let from = Requester::Proposer { request_id, principal };
+            self.serve_partition(cx, IncomingRequest { from, deadline, partition, principal, request });
         } else {
-            let call = self.node.with_view(deadline.since(turn.now.instant), PeerRequest::Replica(request));
-            let request = CallId { owner: Owner::Proposer, number: ask.0 }.into();
-            turn.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
+            let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
+            let request = CallId { owner: Owner::Proposer, number: request_id.0 }.into();
+            cx.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
         }
     }
 
     /// Returns the input for a coordinator's request.
     pub(super) fn proposed(
         &self,
-        from: Asker,
+        from: Requester,
         deadline: Instant,
         partition: Partition,
         proposal: Proposal,
-    ) -> ProposerInput<Asker> {
+    ) -> ProposerInput<Requester> {
         let principal = from.principal().unwrap_or(PrincipalId(0));
         let may_only_remove =
             proposal.write.is_some() && self.node.writers.may_only_remove(principal, self.write_space());
@@ -68,7 +68,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
     use shoal_protocol::conditional::{
-        Change, Condition, ConditionalWrite, Outcome, Stamp, Ticket, VERSIONED_BYTES_MAX,
+        Change, Condition, ConditionalWrite, IdempotencyKey, Outcome, Stamp, VERSIONED_BYTES_MAX,
     };
     use shoal_protocol::error::RequestError;
     use shoal_protocol::id::KeyspaceId;
@@ -79,12 +79,12 @@ mod tests {
     use crate::node::rig::{Rig, now};
 
     fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &'static str, change: Change) -> Result<Outcome, RequestError> {
-        let ticket = Ticket { lane: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
+        let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
         let place = Place { keyspace, collection: "".into(), key: key.into() };
-        let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
-        let answer =
-            rig.ask(ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false })))?;
-        let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?}") };
+        let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let response =
+            rig.request(ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false })))?;
+        let ClientResponse::Decided(outcome) = response else { panic!("{response:?}") };
         Ok(outcome)
     }
 

@@ -8,13 +8,13 @@ use shoal_protocol::time::Now;
 
 use super::{WorkerRun, WorkerState};
 use crate::admission::InputTime;
-use crate::node::work::Turn;
-use crate::node::{Asker, Effect, PeerTag};
+use crate::node::work::StepContext;
+use crate::node::{Effect, PeerTag, Requester};
 use crate::replica::Replica;
 
 impl WorkerState {
     /// Takes the processor time of the last input, and throttles its client if that was long.
-    pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Asker>], now: Now, time: Duration) {
+    pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Requester>], now: Now, time: Duration) {
         let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
         let coordinated = self.coordinator.took(time);
         let is_outweighed = |bytes, principal| {
@@ -22,37 +22,38 @@ impl WorkerState {
         };
         let heavy = heaviest.filter(|&(bytes, principal)| bytes >= HEAVY_BYTES && !is_outweighed(bytes, principal));
         // A client also uses the node while its earlier requests go on.
-        coordinated.into_iter().for_each(|(_, principal)| self.pauses.asked(now.instant, principal));
-        self.coordinator.set_shared(self.pauses.is_shared(now.instant));
+        coordinated.into_iter().for_each(|(_, principal)| self.throttles.note_request(now.instant, principal));
+        self.coordinator.set_shared(self.throttles.is_shared(now.instant));
         if let Some((_, principal)) = heavy.or(coordinated).or(heaviest)
-            && let Some(until) = self.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
+            && let Some(until) =
+                self.throttles.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
         {
-            self.coordinator.pause(principal, until);
-            cells.iter_mut().for_each(|cell| cell.pause(now.instant, principal, until));
+            self.coordinator.throttle(principal, until);
+            cells.iter_mut().for_each(|cell| cell.throttle(now.instant, principal, until));
         }
     }
 }
 
 impl WorkerRun<'_> {
     /// Handles a request of another node, or lets it wait while its client is throttled.
-    pub(super) fn peer_called(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
-        let (now, pauses) = (turn.now.instant, &mut self.state.pauses);
-        call.principal.into_iter().for_each(|principal| pauses.asked(now, principal));
-        match call.principal.filter(|principal| pauses.is_pausing(now, *principal) && may_wait(&call.request)) {
-            Some(principal) => turn.out.extend(pauses.push(now, principal, (peer, call)).err().map(|_| refuse(peer))),
-            None => self.peer_call(turn, peer, call),
+    pub(super) fn peer_called(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
+        let (now, throttles) = (cx.now.instant, &mut self.state.throttles);
+        call.principal.into_iter().for_each(|principal| throttles.note_request(now, principal));
+        match call.principal.filter(|principal| throttles.is_throttled(now, *principal) && may_wait(&call.request)) {
+            Some(principal) => cx.out.extend(throttles.push(now, principal, (peer, call)).err().map(|_| refuse(peer))),
+            None => self.peer_call(cx, peer, call),
         }
     }
 
     /// Refuses the requests that have waited too long, and serves one whose throttle has ended.
-    pub(super) fn resume_paused(&mut self, turn: &mut Turn<'_>) {
-        while let Some((peer, _)) = self.state.pauses.pop_overdue(turn.now.instant) {
-            turn.out.push(refuse(peer));
+    pub(super) fn resume_throttled(&mut self, cx: &mut StepContext<'_>) {
+        while let Some((peer, _)) = self.state.throttles.pop_overdue(cx.now.instant) {
+            cx.out.push(refuse(peer));
         }
-        if let Some((waited, (peer, call))) = self.state.pauses.pop(turn.now.instant) {
+        if let Some((waited, (peer, call))) = self.state.throttles.pop(cx.now.instant) {
             match call.deadline_ms.checked_sub(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX)) {
-                Some(deadline_ms) => self.peer_call(turn, peer, PeerCall { deadline_ms, ..call }),
-                None => turn.out.push(refuse(peer)),
+                Some(deadline_ms) => self.peer_call(cx, peer, PeerCall { deadline_ms, ..call }),
+                None => cx.out.push(refuse(peer)),
             }
         }
     }
@@ -73,7 +74,7 @@ const fn may_wait(request: &PeerRequest) -> bool {
 }
 
 fn refuse(peer: PeerTag) -> Effect {
-    peer.answer(PeerResponse::Refused(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })))
+    peer.respond(PeerResponse::Refused(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })))
 }
 
 /// From this size of a request with its object on, the time of an input is taken for the request's own. Guess: four
@@ -84,7 +85,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
+    use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
     use shoal_protocol::id::PrincipalId;
 
     use super::*;
@@ -92,10 +93,10 @@ mod tests {
     use crate::node::{Input, WorkerId};
 
     #[test]
-    fn a_costly_client_of_another_node_pauses_at_the_replica_and_others_are_served() {
+    fn a_costly_client_of_another_node_is_throttled_at_the_replica_and_others_are_served() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
-        let ask = |rig: &mut Rig, principal, took| {
+        let send = |rig: &mut Rig, principal, took| {
             let get = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
             rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
@@ -103,29 +104,30 @@ mod tests {
             // The rig reads no rows, so each request that has reached the replica waits there.
             rig.node.cells.waiting_count()
         };
-        assert_eq!(ask(&mut rig, 1, Duration::ZERO), 1);
-        assert_eq!(ask(&mut rig, 2, Duration::from_millis(20)), 2);
-        assert_eq!(ask(&mut rig, 2, Duration::ZERO), 2);
-        assert_eq!(ask(&mut rig, 1, Duration::ZERO), 3);
+        assert_eq!(send(&mut rig, 1, Duration::ZERO), 1);
+        assert_eq!(send(&mut rig, 2, Duration::from_millis(20)), 2);
+        assert_eq!(send(&mut rig, 2, Duration::ZERO), 2);
+        assert_eq!(send(&mut rig, 1, Duration::ZERO), 3);
 
-        let end = Now { instant: rig.node.workers.get_mut(WorkerId::FIRST).pauses.next_deadline().unwrap(), ..now() };
+        let end =
+            Now { instant: rig.node.workers.get_mut(WorkerId::FIRST).throttles.next_deadline().unwrap(), ..now() };
         rig.node.handle(end, Input::Tick, &mut Vec::new());
         assert_eq!((rig.node.cells.waiting_count(), rig.refusals), (4, vec![]));
     }
 
     #[test]
-    fn the_vote_of_a_pausing_client_reaches_the_replica() {
+    fn the_vote_of_a_throttled_client_reaches_the_replica() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.consistent_keyspace(), 0, 1);
-        let ask = |rig: &mut Rig, principal| {
-            let ask = VoteAsk::Prepare { epoch: Epoch(1), have: Ballot(0) };
-            let vote = PeerRequest::Replica(ReplicaRequest::Vote { place: place.clone(), ask });
+        let send = |rig: &mut Rig, principal| {
+            let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
+            let vote = PeerRequest::Replica(ReplicaRequest::Vote { place: place.clone(), request });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), vote);
             rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
             rig.node.took(WorkerId::FIRST, now(), Duration::from_millis(20));
             rig.node.cells.waiting_count()
         };
-        assert_eq!([1, 2, 2].map(|principal| ask(&mut rig, principal)), [1, 2, 3]);
-        assert!(rig.node.workers.get_mut(WorkerId::FIRST).pauses.is_pausing(now().instant, PrincipalId(2)));
+        assert_eq!([1, 2, 2].map(|principal| send(&mut rig, principal)), [1, 2, 3]);
+        assert!(rig.node.workers.get_mut(WorkerId::FIRST).throttles.is_throttled(now().instant, PrincipalId(2)));
     }
 }

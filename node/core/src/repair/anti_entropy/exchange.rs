@@ -8,14 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use shoal_protocol::id::{Class, KeyspaceId, Partition};
+use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::{PeerRequest, PeerResponse, Refusal};
-use shoal_protocol::repair::{ROOTS_MAX, RepairAnswer, RepairAsk, Root};
+use shoal_protocol::repair::{ROOTS_MAX, RepairRequest, RepairResponse, Root};
 use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
 
-use super::merkle_diff::{AnswerPair, Descent, DescentQuestion, DescentStep, ExchangeSide};
+use super::merkle_diff::{DiffRequestKind, DiffStep, ExchangeSide, MerkleDiff, ResponsePair};
 use super::objects::Merging;
 use super::stream::StreamPosition;
 use super::yielding::Stride;
@@ -29,10 +29,10 @@ pub(crate) struct Exchange {
     roots: Option<Roots>,
     /// Partitions with different roots, for which no Merkle diff has begun.
     differing: VecDeque<Partition>,
-    descents: BTreeMap<Partition, Descent>,
+    merkle_diffs: BTreeMap<Partition, MerkleDiff>,
     verdicts: Vec<(Partition, PartitionVerdict)>,
     /// Partitions of which the peer could not send an object, because it does not fit into a frame.
-    too_long: BTreeSet<Partition>,
+    too_large: BTreeSet<Partition>,
     /// Partitions that the peer compares, too.
     mutual: BTreeSet<Partition>,
     behind: BTreeSet<Partition>,
@@ -61,7 +61,7 @@ pub(crate) struct Plan {
 #[derive(Debug)]
 struct Roots {
     partitions: Vec<Partition>,
-    pair: AnswerPair<Vec<Option<Root>>>,
+    pair: ResponsePair<Vec<Option<Root>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub(crate) enum PartitionVerdict {
     Clean,
     /// Both sides are equal except for objects that do not fit into a frame. That is enough for a pull, which could
     /// otherwise never end. It is not enough to drop the partition.
-    CleanButTooLong,
+    CleanButTooLarge,
     /// The peer does not hold the partition, or is still catching up.
     Absent,
     /// The partition is behind, and the peer is not complete. `is_shown`: the peer has shown its root.
@@ -84,7 +84,7 @@ pub(crate) enum PartitionVerdict {
 impl PartitionVerdict {
     /// Returns whether this node has all of the partition that the peer can send.
     pub(crate) const fn is_pulled(self) -> bool {
-        matches!(self, Self::Clean | Self::CleanButTooLong)
+        matches!(self, Self::Clean | Self::CleanButTooLarge)
     }
 }
 
@@ -92,13 +92,13 @@ impl PartitionVerdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     Roots,
-    Descent(Partition, DescentQuestion),
+    MerkleDiff(Partition, DiffRequestKind),
 }
 
 /// The next step of an exchange.
 #[derive(Debug)]
 pub(crate) enum ExchangeAction {
-    Ask { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
+    Request { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
     Ingest { partition: Partition, rows: Vec<(RowKey, Bytes)> },
 }
 
@@ -106,7 +106,7 @@ pub(crate) enum ExchangeAction {
 #[derive(Debug, Default)]
 pub(crate) struct PartitionStates {
     /// The keyspaces of each replication class.
-    pub(crate) keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
+    pub(crate) keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     /// Where to continue the streams that were interrupted.
     pub(crate) positions: BTreeMap<Partition, StreamPosition>,
     /// Partitions that are being compared with another peer. They wait, so that the same rows are not copied
@@ -130,15 +130,15 @@ impl Exchange {
             todo: partitions.into(),
             roots: None,
             differing: VecDeque::new(),
-            descents: BTreeMap::new(),
+            merkle_diffs: BTreeMap::new(),
             verdicts: Vec::new(),
-            too_long: BTreeSet::new(),
+            too_large: BTreeSet::new(),
         }
     }
 
     /// Returns the next step, or `None` while responses are missing.
     pub(crate) fn next(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
-        while self.descents.len() < states.stride.descents_max
+        while self.merkle_diffs.len() < states.stride.merkle_diffs_max
             && let Some(at) = self.differing.iter().position(|partition| !states.busy.contains(partition))
             && let Some(partition) = self.differing.remove(at)
         {
@@ -149,15 +149,15 @@ impl Exchange {
             let takes_over = self.behind.contains(&partition);
             let since = self.equal.remove(&partition).filter(|_| !takes_over);
             let merging = Merging { horizon: states.horizon, takes_over };
-            self.descents.insert(partition, Descent::new(partition, keyspaces, position, since, merging));
+            self.merkle_diffs.insert(partition, MerkleDiff::new(partition, keyspaces, position, since, merging));
         }
 
-        for (partition, descent) in &mut self.descents {
-            match descent.next(states.stride) {
-                Some(DescentStep::Ask { side, question, request }) => {
-                    return Some(ExchangeAction::Ask { side, tag: Tag::Descent(*partition, question), request });
+        for (partition, diff) in &mut self.merkle_diffs {
+            match diff.next(states.stride) {
+                Some(DiffStep::Request { side, kind, request }) => {
+                    return Some(ExchangeAction::Request { side, tag: Tag::MerkleDiff(*partition, kind), request });
                 }
-                Some(DescentStep::Ingest { rows }) => {
+                Some(DiffStep::Ingest { rows }) => {
                     return Some(ExchangeAction::Ingest { partition: *partition, rows });
                 }
                 None => {}
@@ -165,21 +165,21 @@ impl Exchange {
         }
         if self.roots.is_none() && self.differing.is_empty() && !self.todo.is_empty() {
             let partitions = self.todo.drain(..self.todo.len().min(ROOTS_MAX)).collect();
-            self.roots = Some(Roots { partitions, pair: AnswerPair::default() });
+            self.roots = Some(Roots { partitions, pair: ResponsePair::default() });
         }
 
         let Roots { partitions, pair } = self.roots.as_mut()?;
-        let side = pair.unasked()?;
-        let ask = RepairAsk::Roots { partitions: partitions.clone() };
-        Some(ExchangeAction::Ask { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(ask)) })
+        let side = pair.next_side()?;
+        let request = RepairRequest::Roots { partitions: partitions.clone() };
+        Some(ExchangeAction::Request { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(request)) })
     }
 
     /// Handles a response. Returns what it moved.
-    pub(crate) fn answered(&mut self, side: ExchangeSide, tag: Tag, mut response: PeerResponse) -> Moved {
+    pub(crate) fn on_response(&mut self, side: ExchangeSide, tag: Tag, mut response: PeerResponse) -> Moved {
         match tag {
             Tag::Roots => {
                 let Some(Roots { partitions, pair }) = &mut self.roots else { return Moved::default() };
-                let PeerResponse::Repair(RepairAnswer::Roots(roots)) = response else {
+                let PeerResponse::Repair(RepairResponse::Roots(roots)) = response else {
                     self.give_up();
                     return Moved::default();
                 };
@@ -188,22 +188,21 @@ impl Exchange {
                     return Moved::default();
                 }
                 let moved = Moved { bytes: roots.len() as u64 * ROOT_BYTES, objects: 0 };
-                if let Some((here, there)) = pair.answered(side, roots) {
+                if let Some((here, there)) = pair.on_response(side, roots) {
                     self.compare_roots(&here, &there);
                 }
                 moved
             }
-            Tag::Descent(partition, question) => {
-                let Some(descent) = self.descents.get_mut(&partition) else { return Moved::default() };
-                if let (DescentQuestion::Object(_), PeerResponse::Refused(Refusal::Request(error))) =
-                    (question, &response)
+            Tag::MerkleDiff(partition, kind) => {
+                let Some(diff) = self.merkle_diffs.get_mut(&partition) else { return Moved::default() };
+                if let (DiffRequestKind::Object(_), PeerResponse::Refused(Refusal::Request(error))) = (kind, &response)
                     && error.is_frame_limit()
                 {
                     tracing::warn!(?partition, %error, "an object is too large to be copied from another node");
-                    self.too_long.insert(partition);
+                    self.too_large.insert(partition);
                     response = PeerResponse::Same;
                 }
-                let moved = descent.answered(side, question, response);
+                let moved = diff.on_response(side, kind, response);
                 self.settle(partition);
                 moved
             }
@@ -212,19 +211,19 @@ impl Exchange {
 
     /// Continues the stream of a partition after a page was made durable.
     pub(crate) fn ingested(&mut self, partition: Partition) {
-        if let Some(descent) = self.descents.get_mut(&partition) {
-            descent.ingested();
+        if let Some(diff) = self.merkle_diffs.get_mut(&partition) {
+            diff.ingested();
             self.settle(partition);
         }
     }
 
     /// Handles a request that got no response.
-    pub(crate) fn unanswered(&mut self, tag: Tag) {
+    pub(crate) fn on_no_response(&mut self, tag: Tag) {
         match tag {
             Tag::Roots => self.give_up(),
-            Tag::Descent(partition, _) => {
-                if let Some(descent) = self.descents.get_mut(&partition) {
-                    descent.give_up();
+            Tag::MerkleDiff(partition, _) => {
+                if let Some(diff) = self.merkle_diffs.get_mut(&partition) {
+                    diff.give_up();
                     self.settle(partition);
                 }
             }
@@ -235,28 +234,29 @@ impl Exchange {
     /// store does not respond.
     pub(crate) fn give_up(&mut self) {
         let roots = self.roots.take().into_iter().flat_map(|roots| roots.partitions);
-        let descents = std::mem::take(&mut self.descents).into_keys();
+        let merkle_diffs = std::mem::take(&mut self.merkle_diffs).into_keys();
         let left = self.todo.drain(..).chain(self.differing.drain(..));
-        self.verdicts.extend(left.chain(roots).chain(descents).map(|partition| (partition, PartitionVerdict::Failed)));
+        self.verdicts
+            .extend(left.chain(roots).chain(merkle_diffs).map(|partition| (partition, PartitionVerdict::Failed)));
     }
 
     /// Stops comparing the partitions for which `is_needed` is false.
     pub(crate) fn abandon_unless(&mut self, is_needed: impl Fn(Partition) -> bool) {
         self.todo.retain(|partition| is_needed(*partition));
         self.differing.retain(|partition| is_needed(*partition));
-        self.descents.retain(|partition, _| is_needed(*partition));
-        let asked = self.roots.iter().flat_map(|roots| &roots.partitions);
-        self.abandoned.extend(asked.filter(|partition| !is_needed(**partition)));
+        self.merkle_diffs.retain(|partition, _| is_needed(*partition));
+        let requested = self.roots.iter().flat_map(|roots| &roots.partitions);
+        self.abandoned.extend(requested.filter(|partition| !is_needed(**partition)));
     }
 
     /// Returns the partitions that Merkle diffs are comparing now.
     pub(crate) fn open(&self) -> impl Iterator<Item = Partition> {
-        self.descents.keys().copied()
+        self.merkle_diffs.keys().copied()
     }
 
     /// Returns where the stream of a partition is to continue; `None` if there is no unfinished one.
     pub(crate) fn position(&self, partition: Partition) -> Option<StreamPosition> {
-        self.descents.get(&partition).and_then(Descent::position).cloned()
+        self.merkle_diffs.get(&partition).and_then(MerkleDiff::position).cloned()
     }
 
     /// Returns the new verdicts since the last call.
@@ -269,7 +269,7 @@ impl Exchange {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.todo.is_empty() && self.roots.is_none() && self.differing.is_empty() && self.descents.is_empty()
+        self.todo.is_empty() && self.roots.is_none() && self.differing.is_empty() && self.merkle_diffs.is_empty()
     }
 
     fn compare_roots(&mut self, here: &[Option<Root>], there: &[Option<Root>]) {
@@ -302,11 +302,11 @@ impl Exchange {
     }
 
     fn settle(&mut self, partition: Partition) {
-        let Some(is_clean) = self.descents.get(&partition).and_then(Descent::verdict) else { return };
-        self.descents.remove(&partition);
-        let verdict = match (is_clean, self.too_long.remove(&partition)) {
+        let Some(is_clean) = self.merkle_diffs.get(&partition).and_then(MerkleDiff::verdict) else { return };
+        self.merkle_diffs.remove(&partition);
+        let verdict = match (is_clean, self.too_large.remove(&partition)) {
             (true, false) => PartitionVerdict::Clean,
-            (true, true) => PartitionVerdict::CleanButTooLong,
+            (true, true) => PartitionVerdict::CleanButTooLarge,
             (false, _) => PartitionVerdict::Failed,
         };
         self.verdicts.push((partition, verdict));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
-use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, RepairAnswer, RepairAsk, bucket_of};
+use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, RepairRequest, RepairResponse, bucket_of};
 use shoal_storage::RowKey;
 
 use super::merkle_tree::{LEAVES, empty, fanout};
@@ -34,7 +34,7 @@ pub(crate) enum ExchangeSide {
 
 /// The kind of request that a response belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DescentQuestion {
+pub(crate) enum DiffRequestKind {
     Nodes,
     Keys,
     Object(u32),
@@ -45,49 +45,50 @@ pub(crate) enum DescentQuestion {
 
 /// The next step of an exchange.
 #[derive(Debug)]
-pub(crate) enum DescentStep {
+pub(crate) enum DiffStep {
     /// Ask one of the sides.
-    Ask { side: ExchangeSide, question: DescentQuestion, request: Box<PeerRequest> },
+    Request { side: ExchangeSide, kind: DiffRequestKind, request: Box<PeerRequest> },
     /// Write a page into the rows.
     Ingest { rows: Vec<(RowKey, Bytes)> },
 }
 
 /// The same request sent to both sides, with the responses.
 #[derive(Debug)]
-pub(crate) struct AnswerPair<T> {
-    asked: [bool; 2],
-    answers: [Option<T>; 2],
+pub(crate) struct ResponsePair<T> {
+    requested: [bool; 2],
+    responses: [Option<T>; 2],
 }
 
-impl<T> Default for AnswerPair<T> {
+impl<T> Default for ResponsePair<T> {
     fn default() -> Self {
-        Self { asked: [false; 2], answers: [None, None] }
+        Self { requested: [false; 2], responses: [None, None] }
     }
 }
 
-impl<T> AnswerPair<T> {
+impl<T> ResponsePair<T> {
     /// Returns a side that was not asked yet, and counts it as asked.
-    pub(crate) fn unasked(&mut self) -> Option<ExchangeSide> {
-        let side = [ExchangeSide::There, ExchangeSide::Here].into_iter().find(|side| !self.asked[*side as usize])?;
-        self.asked[side as usize] = true;
+    pub(crate) fn next_side(&mut self) -> Option<ExchangeSide> {
+        let side =
+            [ExchangeSide::There, ExchangeSide::Here].into_iter().find(|side| !self.requested[*side as usize])?;
+        self.requested[side as usize] = true;
         Some(side)
     }
 
     /// Adds a response. Returns both, this node's first, once the second one is there.
-    pub(crate) fn answered(&mut self, side: ExchangeSide, answer: T) -> Option<(T, T)> {
-        self.answers[side as usize] = Some(answer);
-        match self.answers.each_mut() {
-            [Some(_), Some(_)] => self.answers[0].take().zip(self.answers[1].take()),
+    pub(crate) fn on_response(&mut self, side: ExchangeSide, response: T) -> Option<(T, T)> {
+        self.responses[side as usize] = Some(response);
+        match self.responses.each_mut() {
+            [Some(_), Some(_)] => self.responses[0].take().zip(self.responses[1].take()),
             [None, _] | [_, None] => None,
         }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Descent {
+pub(crate) struct MerkleDiff {
     partition: Partition,
     keyspaces: BTreeSet<KeyspaceId>,
-    stage: DescentStage,
+    stage: DiffStage,
     /// Whether rows can still be copied as a stream. A Merkle diff does this once at most.
     may_stream: bool,
     position: Option<StreamPosition>,
@@ -97,9 +98,9 @@ pub(crate) struct Descent {
 }
 
 #[derive(Debug)]
-enum DescentStage {
-    Nodes { level: u8, nodes: Vec<u16>, pair: AnswerPair<Vec<u64>> },
-    Keys { left: UnlistedKeys, pair: AnswerPair<KeyListing> },
+enum DiffStage {
+    Nodes { level: u8, nodes: Vec<u16>, pair: ResponsePair<Vec<u64>> },
+    Keys { left: UnlistedKeys, pair: ResponsePair<KeyListing> },
     Objects { left: UnlistedKeys, objects: Objects },
     Stream(RowStream),
     Over { is_clean: bool },
@@ -129,7 +130,7 @@ impl KeyListing {
     }
 }
 
-impl Descent {
+impl MerkleDiff {
     /// Begins to compare a partition that has these keyspaces. With a `position`, an interrupted stream
     /// continues there. With the root `since`, at which both sides were equal, only rows that have changed
     /// since are compared.
@@ -140,54 +141,51 @@ impl Descent {
         since: Option<u64>,
         merging: Merging,
     ) -> Self {
-        let stage = DescentStage::root();
-        let mut descent = Self { partition, keyspaces, stage, may_stream: true, position, since, merging };
-        if descent.position.is_some() {
-            descent.stream();
+        let stage = DiffStage::root();
+        let mut diff = Self { partition, keyspaces, stage, may_stream: true, position, since, merging };
+        if diff.position.is_some() {
+            diff.stream();
         }
-        descent
+        diff
     }
 
     /// Returns the next step, or `None` while responses are missing.
-    pub(crate) fn next(&mut self, stride: Stride) -> Option<DescentStep> {
+    pub(crate) fn next(&mut self, stride: Stride) -> Option<DiffStep> {
         let partition = self.partition;
         match &mut self.stage {
-            DescentStage::Nodes { level, nodes, pair } => {
-                let side = pair.unasked()?;
-                let ask = RepairAsk::Nodes { partition, level: *level, nodes: nodes.clone() };
-                Some(DescentStep::Ask {
+            DiffStage::Nodes { level, nodes, pair } => {
+                let side = pair.next_side()?;
+                let request = RepairRequest::Nodes { partition, level: *level, nodes: nodes.clone() };
+                Some(DiffStep::Request {
                     side,
-                    question: DescentQuestion::Nodes,
-                    request: Box::new(PeerRequest::Repair(ask)),
+                    kind: DiffRequestKind::Nodes,
+                    request: Box::new(PeerRequest::Repair(request)),
                 })
             }
-            DescentStage::Keys { left: UnlistedKeys { buckets, after }, pair } => {
-                let side = pair.unasked()?;
+            DiffStage::Keys { left: UnlistedKeys { buckets, after }, pair } => {
+                let side = pair.next_side()?;
                 let (buckets, paging) = match after {
                     Some(after) => (buckets[..1].to_vec(), KeyPaging::After(Box::new(after.place()))),
                     None => (buckets.clone(), KeyPaging::FirstPage),
                 };
-                let ask = RepairAsk::Keys { partition, buckets, since: self.since, paging };
-                Some(DescentStep::Ask {
+                let request = RepairRequest::Keys { partition, buckets, since: self.since, paging };
+                Some(DiffStep::Request {
                     side,
-                    question: DescentQuestion::Keys,
-                    request: Box::new(PeerRequest::Repair(ask)),
+                    kind: DiffRequestKind::Keys,
+                    request: Box::new(PeerRequest::Repair(request)),
                 })
             }
-            DescentStage::Objects { objects, .. } => objects.next(),
-            DescentStage::Stream(stream) => stream.next(stride),
-            DescentStage::Over { .. } => None,
+            DiffStage::Objects { objects, .. } => objects.next(),
+            DiffStage::Stream(stream) => stream.next(stride),
+            DiffStage::Over { .. } => None,
         }
     }
 
     /// Returns whether both sides are equal now; `None` while the Merkle diff continues.
     pub(crate) fn verdict(&self) -> Option<bool> {
         match self.stage {
-            DescentStage::Over { is_clean } => Some(is_clean),
-            DescentStage::Nodes { .. }
-            | DescentStage::Keys { .. }
-            | DescentStage::Objects { .. }
-            | DescentStage::Stream(_) => None,
+            DiffStage::Over { is_clean } => Some(is_clean),
+            DiffStage::Nodes { .. } | DiffStage::Keys { .. } | DiffStage::Objects { .. } | DiffStage::Stream(_) => None,
         }
     }
 
@@ -197,23 +195,23 @@ impl Descent {
     }
 
     /// Handles a response. Returns what it moved.
-    pub(crate) fn answered(&mut self, side: ExchangeSide, question: DescentQuestion, response: PeerResponse) -> Moved {
-        match (&mut self.stage, question, response) {
+    pub(crate) fn on_response(&mut self, side: ExchangeSide, kind: DiffRequestKind, response: PeerResponse) -> Moved {
+        match (&mut self.stage, kind, response) {
             (
-                DescentStage::Nodes { pair, .. },
-                DescentQuestion::Nodes,
-                PeerResponse::Repair(RepairAnswer::Nodes(hashes)),
+                DiffStage::Nodes { pair, .. },
+                DiffRequestKind::Nodes,
+                PeerResponse::Repair(RepairResponse::Nodes(hashes)),
             ) => {
                 let moved = Moved { bytes: hashes.len() as u64 * HASH_BYTES, objects: 0 };
-                if let Some((here, there)) = pair.answered(side, hashes) {
+                if let Some((here, there)) = pair.on_response(side, hashes) {
                     self.descend(&here, &there);
                 }
                 moved
             }
             (
-                DescentStage::Keys { pair, .. },
-                DescentQuestion::Keys,
-                PeerResponse::Repair(RepairAnswer::Keys { keys, through, cut_after }),
+                DiffStage::Keys { pair, .. },
+                DiffRequestKind::Keys,
+                PeerResponse::Repair(RepairResponse::Keys { keys, through, cut_after }),
             ) => {
                 let bytes = |key: &RowKey| key.as_bytes().len() + size_of::<Digest>();
                 let partition = self.partition;
@@ -221,35 +219,35 @@ impl Descent {
                     keys.into_iter().map(|(place, digest)| (RowKey::new(partition, &place), digest)).collect();
                 let moved = Moved { bytes: keys.keys().map(bytes).sum::<usize>() as u64, objects: 0 };
                 let cut_after = cut_after.map(|place| RowKey::new(partition, &place));
-                if let Some((here, there)) = pair.answered(side, KeyListing { keys, through, cut_after }) {
+                if let Some((here, there)) = pair.on_response(side, KeyListing { keys, through, cut_after }) {
                     self.compare_keys(here, there);
                 }
                 moved
             }
-            (DescentStage::Objects { objects, .. }, DescentQuestion::Object(number), response) => {
-                let moved = objects.answered(number, &response);
+            (DiffStage::Objects { objects, .. }, DiffRequestKind::Object(number), response) => {
+                let moved = objects.on_response(number, &response);
                 self.finish_objects();
                 moved
             }
-            (DescentStage::Stream(stream), DescentQuestion::Page, response) => {
-                let paged = stream.answered(response, self.merging.horizon);
+            (DiffStage::Stream(stream), DiffRequestKind::Page, response) => {
+                let paged = stream.on_response(response, self.merging.horizon);
                 self.paged(paged)
             }
-            (DescentStage::Stream(stream), DescentQuestion::Size, response) => {
+            (DiffStage::Stream(stream), DiffRequestKind::Size, response) => {
                 let paged = stream.measured(response);
                 self.paged(paged)
             }
             (
-                DescentStage::Nodes { .. }
-                | DescentStage::Keys { .. }
-                | DescentStage::Objects { .. }
-                | DescentStage::Stream(_)
-                | DescentStage::Over { .. },
-                DescentQuestion::Nodes
-                | DescentQuestion::Keys
-                | DescentQuestion::Object(_)
-                | DescentQuestion::Page
-                | DescentQuestion::Size,
+                DiffStage::Nodes { .. }
+                | DiffStage::Keys { .. }
+                | DiffStage::Objects { .. }
+                | DiffStage::Stream(_)
+                | DiffStage::Over { .. },
+                DiffRequestKind::Nodes
+                | DiffRequestKind::Keys
+                | DiffRequestKind::Object(_)
+                | DiffRequestKind::Page
+                | DiffRequestKind::Size,
                 _,
             ) => self.give_up(),
         }
@@ -257,7 +255,7 @@ impl Descent {
 
     /// Continues the stream after a page was made durable.
     pub(crate) fn ingested(&mut self) {
-        if let DescentStage::Stream(stream) = &mut self.stage {
+        if let DiffStage::Stream(stream) = &mut self.stage {
             stream.ingested();
             self.advance_stream();
         }
@@ -265,13 +263,13 @@ impl Descent {
 
     /// Ends the Merkle diff as failed, for example because a request got no response.
     pub(crate) fn give_up(&mut self) -> Moved {
-        self.stage = DescentStage::Over { is_clean: false };
+        self.stage = DiffStage::Over { is_clean: false };
         Moved::default()
     }
 
     fn stream(&mut self) {
         self.may_stream = false;
-        self.stage = DescentStage::Stream(RowStream::new(self.partition, &self.keyspaces, self.position.as_ref()));
+        self.stage = DiffStage::Stream(RowStream::new(self.partition, &self.keyspaces, self.position.as_ref()));
         self.advance_stream();
     }
 
@@ -282,7 +280,7 @@ impl Descent {
                 moved
             }
             Paged::Refused => {
-                self.stage = DescentStage::root();
+                self.stage = DiffStage::root();
                 Moved::default()
             }
             Paged::Malformed => self.give_up(),
@@ -290,16 +288,16 @@ impl Descent {
     }
 
     fn advance_stream(&mut self) {
-        if let DescentStage::Stream(stream) = &self.stage {
+        if let DiffStage::Stream(stream) = &self.stage {
             self.position = stream.position();
             if stream.is_over() {
-                self.stage = DescentStage::root();
+                self.stage = DiffStage::root();
             }
         }
     }
 
     fn descend(&mut self, here: &[u64], there: &[u64]) {
-        let DescentStage::Nodes { level, nodes, .. } = &self.stage else { return };
+        let DiffStage::Nodes { level, nodes, .. } = &self.stage else { return };
         let Some(fanout) = fanout(*level).filter(|fanout| {
             let expected = nodes.len() * usize::from(*fanout);
             here.len() == expected && there.len() == expected
@@ -316,21 +314,21 @@ impl Descent {
         let is_empty_here = here.iter().all(|hash| *hash == empty(level));
         if differing.is_empty() {
             // The difference has disappeared since the parents were compared.
-            self.stage = DescentStage::Over { is_clean: true };
+            self.stage = DiffStage::Over { is_clean: true };
         } else if self.may_stream && (level == 1 && is_empty_here || differing.len() > STREAM_BUCKETS_MIN) {
             self.stream();
         } else if level < LEAVES {
-            self.stage = DescentStage::Nodes { level, nodes: differing, pair: AnswerPair::default() };
+            self.stage = DiffStage::Nodes { level, nodes: differing, pair: ResponsePair::default() };
         } else {
-            self.stage = DescentStage::Keys {
+            self.stage = DiffStage::Keys {
                 left: UnlistedKeys { buckets: differing, after: None },
-                pair: AnswerPair::default(),
+                pair: ResponsePair::default(),
             };
         }
     }
 
     fn compare_keys(&mut self, here: KeyListing, there: KeyListing) {
-        let DescentStage::Keys { left: UnlistedKeys { buckets, after }, .. } = &self.stage else { return };
+        let DiffStage::Keys { left: UnlistedKeys { buckets, after }, .. } = &self.stage else { return };
         let (through, _, cut_after) = here.end().min(there.end());
         let is_left = |bucket: &u16| *bucket > through || *bucket == through && cut_after.is_some();
         let left =
@@ -339,8 +337,8 @@ impl Descent {
             Some(_) => left.buckets.first() == Some(&through) && left.after > *after,
             None => left.buckets.len() < buckets.len(),
         };
-        let was_asked = |key: &RowKey| buckets.binary_search(&bucket_of(&key.place())).is_ok();
-        if !goes_on || !here.keys.keys().chain(there.keys.keys()).all(was_asked) {
+        let was_requested = |key: &RowKey| buckets.binary_search(&bucket_of(&key.place())).is_ok();
+        if !goes_on || !here.keys.keys().chain(there.keys.keys()).all(was_requested) {
             self.give_up();
             return;
         }
@@ -353,25 +351,25 @@ impl Descent {
         let [here, there] =
             [here, there].map(|listed| listed.keys.into_iter().filter(|(key, _)| is_covered(key)).collect());
         let objects = Objects::between(here, there, self.since.is_some(), self.merging);
-        self.stage = DescentStage::Objects { left, objects };
+        self.stage = DiffStage::Objects { left, objects };
         self.finish_objects();
     }
 
     /// Once all objects are compared, continues with the keys that did not fit into the last response.
     fn finish_objects(&mut self) {
-        let DescentStage::Objects { left, objects } = &mut self.stage else { return };
+        let DiffStage::Objects { left, objects } = &mut self.stage else { return };
         let Some(is_clean) = objects.verdict() else { return };
         self.stage = if left.buckets.is_empty() || !is_clean {
-            DescentStage::Over { is_clean }
+            DiffStage::Over { is_clean }
         } else {
-            DescentStage::Keys { left: std::mem::take(left), pair: AnswerPair::default() }
+            DiffStage::Keys { left: std::mem::take(left), pair: ResponsePair::default() }
         };
     }
 }
 
-impl DescentStage {
+impl DiffStage {
     fn root() -> Self {
-        Self::Nodes { level: 0, nodes: vec![0], pair: AnswerPair::default() }
+        Self::Nodes { level: 0, nodes: vec![0], pair: ResponsePair::default() }
     }
 }
 

@@ -157,7 +157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_descent_finds_exactly_the_buckets_that_differ(a in buckets(), b in buckets()) {
+        fn a_merkle_diff_finds_exactly_the_buckets_that_differ(a in buckets(), b in buckets()) {
             let differing: BTreeSet<u16> = (0..BUCKETS_COUNT).filter(|bucket| a.get(bucket) != b.get(bucket)).collect();
             prop_assert_eq!(descend(&tree(&a), &tree(&b)), differing);
         }

@@ -18,7 +18,7 @@ use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
 
-use super::merkle_diff::{DescentQuestion, DescentStep, ExchangeSide};
+use super::merkle_diff::{DiffRequestKind, DiffStep, ExchangeSide};
 use crate::repair::rate_limit::Moved;
 
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) struct Objects {
     todo: VecDeque<(RowKey, FoundOn)>,
     cases: BTreeMap<u32, Case>,
     /// Requests that open cases send next.
-    asks: VecDeque<DescentStep>,
+    requests: VecDeque<DiffStep>,
     cases_count: u32,
     /// The light objects since the last heavy one. Each allows one more open case.
     light_count: usize,
@@ -93,12 +93,12 @@ impl Objects {
         (self.todo.is_empty() && self.cases.is_empty()).then_some(!self.has_failed)
     }
 
-    pub(crate) fn next(&mut self) -> Option<DescentStep> {
-        if self.asks.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
+    pub(crate) fn next(&mut self) -> Option<DiffStep> {
+        if self.requests.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
             let (key, found) = self.todo.pop_front()?;
             self.cases_count = self.cases_count.wrapping_add(1);
             let number = self.cases_count;
-            let (case, ask) = match found {
+            let (case, request) = match found {
                 FoundOn::Here => (
                     Case::Reading { key: key.clone(), theirs: Box::default() },
                     get(ExchangeSide::Here, number, &key, None),
@@ -115,13 +115,13 @@ impl Objects {
                 ),
             };
             self.cases.insert(number, case);
-            return Some(ask);
+            return Some(request);
         }
-        self.asks.pop_front()
+        self.requests.pop_front()
     }
 
     /// Handles the response to a case. Returns what it moved.
-    pub(crate) fn answered(&mut self, number: u32, response: &PeerResponse) -> Moved {
+    pub(crate) fn on_response(&mut self, number: u32, response: &PeerResponse) -> Moved {
         let Some(case) = self.cases.remove(&number) else { return Moved::default() };
         match (case, response) {
             (Case::Fetching { .. } | Case::Reading { .. }, PeerResponse::Same) => self.light_count += 1,
@@ -130,7 +130,7 @@ impl Objects {
                     Ok(theirs) if !is_here && theirs.is_gone_at(self.merging.horizon) => {}
                     Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
                     Ok(theirs) => {
-                        self.asks.push_back(get(ExchangeSide::Here, number, &key, Some(*digest)));
+                        self.requests.push_back(get(ExchangeSide::Here, number, &key, Some(*digest)));
                         self.cases.insert(number, Case::Reading { key, theirs: Box::new(theirs) });
                     }
                     Err(_) => self.has_failed = true,
@@ -173,16 +173,16 @@ impl Objects {
         let Merging { horizon, takes_over } = self.merging;
         let mut known = Cow::Borrowed(&*theirs);
         if takes_over && !Rule::TakesOver.is_broken() {
-            known.to_mut().forget(horizon);
+            known.to_mut().purge(horizon);
         }
 
         let joined = merge(&ours, &known);
         let mut lacks = Vec::new();
-        if joined != ours && !joined.is_forgotten_by(&ours, horizon) {
+        if joined != ours && !joined.is_purged_by(&ours, horizon) {
             lacks.push((ExchangeSide::Here, known.delta_for(&ours).encode()));
         }
         let mut moved = Moved::default();
-        if joined != *theirs && !joined.is_forgotten_by(&theirs, horizon) {
+        if joined != *theirs && !joined.is_purged_by(&theirs, horizon) {
             let delta = if takes_over { &joined } else { &ours }.delta_for(&theirs).encode();
             moved.add(Moved { bytes: delta.len() as u64, objects: 1 });
             lacks.push((ExchangeSide::There, delta));
@@ -197,17 +197,20 @@ impl Objects {
         }
         self.cases.insert(number, Case::Joining { left: lacks.len() });
         for (side, delta) in lacks {
-            let request =
-                PeerRequest::Replica(ReplicaRequest::Apply { place: key.place(), delta, cause: ApplyCause::Exchange });
+            let request = PeerRequest::Replica(ReplicaRequest::Apply {
+                place: key.place(),
+                delta,
+                cause: ApplyCause::AntiEntropy,
+            });
             let request = Box::new(request);
-            self.asks.push_back(DescentStep::Ask { side, question: DescentQuestion::Object(number), request });
+            self.requests.push_back(DiffStep::Request { side, kind: DiffRequestKind::Object(number), request });
         }
     }
 }
 
-fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> DescentStep {
+fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> DiffStep {
     let request = Box::new(PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have, bytes_max: None }));
-    DescentStep::Ask { side, question: DescentQuestion::Object(number), request }
+    DiffStep::Request { side, kind: DiffRequestKind::Object(number), request }
 }
 
 /// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes little.
@@ -219,7 +222,7 @@ const LIGHT_WEIGHT_MAX: usize = 128 << 10;
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
     use shoal_protocol::object::{Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
@@ -232,13 +235,13 @@ mod tests {
         let state =
             PeerResponse::State { object: bind(&put, &mint, &Object::default()).unwrap().encode(), digest: Digest(0) };
         let place = |n: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![n].into() };
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
         let there = (0..100).map(|n| (RowKey::new(partition, &place(n)), Digest(0))).collect();
 
         let mut objects = Objects::between(BTreeMap::new(), there, false, Merging::default());
         for number in 1..=10 {
             while objects.next().is_some() {}
-            objects.answered(number, &state);
+            objects.on_response(number, &state);
         }
         objects.cases.len()
     }

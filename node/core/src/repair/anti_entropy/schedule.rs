@@ -200,7 +200,7 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::CleanButTooLong => false,
+            PartitionVerdict::CleanButTooLarge => false,
             PartitionVerdict::Absent if !is_wanted => {
                 // The peer will have caught up long before the next routine exchange.
                 if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {
@@ -284,7 +284,7 @@ const SOON_US_MAX: u64 = 1_000_000;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
@@ -293,7 +293,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_secs(600);
 
     fn partition(index: u16) -> Partition {
-        Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
     }
 
     fn schedule() -> Schedule {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_for_lost_writes_take_only_a_part_of_the_time() {
+    fn anti_entropy_exchanges_for_lost_writes_take_only_a_part_of_the_time() {
         let mut schedule = schedule();
         let (began, took) = (Instant(SOON_US_MAX), Duration::from_secs(2));
         schedule.peer_reachable(Instant(0), A);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_comparison_with_a_peer_that_was_catching_up_does_not_wait_for_the_next_period() {
+    fn a_first_exchange_with_a_peer_that_was_catching_up_does_not_wait_for_the_next_period() {
         let mut schedule = schedule();
         let (now, exchange) = (Instant(SOON_US_MAX), ExchangeId { peer: A, number: 1 });
         schedule.peer_reachable(Instant(0), A);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_given_what_it_missed_is_compared_afterwards() {
+    fn a_peer_that_receives_its_pending_handoffs_gets_an_exchange_afterwards() {
         let mut schedule = schedule();
         let soon = Instant(SOON_US_MAX);
         schedule.peer_reachable(Instant(0), A);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_is_done_by_a_comparison_that_began_after_it_was_wanted_and_only_once() {
+    fn a_pull_is_done_by_an_exchange_that_began_after_it_was_wanted_and_only_once() {
         let mut schedule = schedule();
         let now = Instant(5_000_000);
         schedule.peer_reachable(Instant(0), A);

@@ -5,7 +5,7 @@
 //! partition that has rows are read. Roots are cached until the rows of their partition change, and so are
 //! some of the trees.
 //! Invariants: the response to a request about roots includes everything that was synced when the request
-//! arrived. Cached values always describe the current rows. At most `QUESTIONS_MAX` requests wait.
+//! arrived. Cached values always describe the current rows. At most `QUERIES_MAX` requests wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,7 +13,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::repair::{
-    BUCKETS_COUNT, BUCKETS_MAX, KeyPaging, NODES_MAX, ROOTS_MAX, RepairAnswer, RepairAsk, Root,
+    BUCKETS_COUNT, BUCKETS_MAX, KeyPaging, NODES_MAX, ROOTS_MAX, RepairRequest, RepairResponse, Root,
 };
 use shoal_storage::{BucketKeys, CellId, CellPlace, PartitionDigests};
 
@@ -23,18 +23,18 @@ use super::merkle_tree::{Tree, empty};
 type Filled = BTreeMap<Partition, Amount>;
 
 /// Names a request that waits.
-pub type QuestionId = u64;
+pub type QueryId = u64;
 
 /// Work that `RowServer` requests. Each variant names the function that takes the result.
 #[derive(Debug)]
 pub enum ServeEffect<T> {
-    Answer {
+    Respond {
         to: T,
         response: PeerResponse,
     },
     /// Write what memtables hold of these partitions to the rows. Result: `flushed`.
     Flush {
-        question: QuestionId,
+        query_id: QueryId,
         partitions: Vec<Partition>,
     },
     /// List the partitions of a cell that have rows. Result: `listed`.
@@ -43,7 +43,7 @@ pub enum ServeEffect<T> {
     Digests(Partition),
     /// Read keys of buckets. Result: `keys_read`.
     Keys {
-        question: QuestionId,
+        query_id: QueryId,
         partition: Partition,
         buckets: BTreeSet<u16>,
         /// Return only rows that changed after this lsn.
@@ -68,10 +68,10 @@ pub struct Shown {
 pub struct RowServer<T> {
     cells: BTreeMap<CellId, Cell>,
     cells_count: u8,
-    questions: BTreeMap<QuestionId, OpenQuery<T>>,
-    questions_count: u64,
+    queries: BTreeMap<QueryId, OpenQuery<T>>,
+    queries_count: u64,
     /// Partitions with digests that must still be read, each with the request that needs them.
-    unread: VecDeque<(QuestionId, Partition)>,
+    unread: VecDeque<(QueryId, Partition)>,
     /// Cached trees of partitions that have not changed since.
     trees: BTreeMap<Partition, Tree>,
     /// Recent roots of each partition, the latest one last. Each has an lsn that is smaller than that of every
@@ -92,9 +92,9 @@ struct Cell {
     roots: BTreeMap<Partition, Root>,
     /// Requests that wait for the list of partitions, in order, each with the number of changes when it began to wait.
     /// The store makes one list at a time, for the first request and all others with its number.
-    listing: VecDeque<(QuestionId, u64)>,
+    listing: VecDeque<(QueryId, u64)>,
     /// Requests that wait for digests, in order, each with the number of changes when they were requested.
-    reading: BTreeMap<Partition, VecDeque<(QuestionId, u64)>>,
+    reading: BTreeMap<Partition, VecDeque<(QueryId, u64)>>,
 }
 
 impl Cell {
@@ -154,32 +154,38 @@ impl<T: Clone> RowServer<T> {
     #[must_use]
     pub fn new(cells_count: u8) -> Self {
         let cells = CellPlace::all(cells_count).map(|place| (place.cell, Cell::default())).collect();
-        let (questions, trees, had) = Default::default();
-        Self { cells, cells_count, questions, questions_count: 0, unread: VecDeque::new(), trees, had }
+        let (queries, trees, had) = Default::default();
+        Self { cells, cells_count, queries, queries_count: 0, unread: VecDeque::new(), trees, had }
     }
 
     /// Handles a request.
-    pub fn ask(&mut self, from: T, ask: RepairAsk, Shown { shown, complete }: Shown, out: &mut Vec<ServeEffect<T>>) {
-        if let RepairAsk::Nodes { partition, .. } | RepairAsk::Keys { partition, .. } = &ask
+    pub fn handle_request(
+        &mut self,
+        from: T,
+        request: RepairRequest,
+        Shown { shown, complete }: Shown,
+        out: &mut Vec<ServeEffect<T>>,
+    ) {
+        if let RepairRequest::Nodes { partition, .. } | RepairRequest::Keys { partition, .. } = &request
             && !shown.contains(partition)
         {
             return refuse(from, Refusal::NotSynced, out);
         }
-        if self.questions.len() >= QUESTIONS_MAX {
+        if self.queries.len() >= QUERIES_MAX {
             return refuse(from, Refusal::Overloaded, out);
         }
-        if !is_bounded(&ask) {
+        if !is_bounded(&request) {
             return refuse(from, Refusal::Malformed, out);
         }
 
-        self.questions_count += 1;
-        let id = self.questions_count;
-        let about = match ask {
-            RepairAsk::Roots { partitions } => {
+        self.queries_count += 1;
+        let id = self.queries_count;
+        let about = match request {
+            RepairRequest::Roots { partitions } => {
                 let partitions: Vec<_> = partitions.into_iter().map(|p| (p, shown.contains(&p))).collect();
                 let shown: Vec<Partition> = partitions.iter().filter(|(_, shown)| *shown).map(|(p, _)| *p).collect();
                 let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
-                out.push(ServeEffect::Flush { question: id, partitions: shown });
+                out.push(ServeEffect::Flush { query_id: id, partitions: shown });
                 About::Roots {
                     roots: vec![None; partitions.len()],
                     partitions,
@@ -188,23 +194,23 @@ impl<T: Clone> RowServer<T> {
                     unread: BTreeMap::new(),
                 }
             }
-            RepairAsk::Sizes => {
+            RepairRequest::Sizes => {
                 let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
-                out.push(ServeEffect::Flush { question: id, partitions: shown.iter().copied().collect() });
+                out.push(ServeEffect::Flush { query_id: id, partitions: shown.iter().copied().collect() });
                 About::Sizes { partitions: shown, sizes: Vec::new(), unlisted }
             }
-            RepairAsk::Nodes { partition, level, nodes } => {
+            RepairRequest::Nodes { partition, level, nodes } => {
                 if let Some(tree) = self.trees.get(&partition) {
-                    return answer_nodes(from, tree, level, &nodes, out);
+                    return serve_nodes(from, tree, level, &nodes, out);
                 }
                 self.unread.push_back((id, partition));
                 About::Nodes { partition, level, nodes }
             }
-            RepairAsk::Keys { partition, buckets, since, paging } => {
+            RepairRequest::Keys { partition, buckets, since, paging } => {
                 let had = self.had.get(&partition).into_iter().flatten();
                 let after = had.rev().find(|(root, _)| Some(*root) == since).map(|(_, through)| *through);
                 out.push(ServeEffect::Keys {
-                    question: id,
+                    query_id: id,
                     partition,
                     buckets: buckets.into_iter().collect(),
                     after,
@@ -214,13 +220,13 @@ impl<T: Clone> RowServer<T> {
             }
         };
 
-        self.questions.insert(id, OpenQuery { from, about });
+        self.queries.insert(id, OpenQuery { from, about });
         self.read_next(out);
     }
 
     /// Continues a request after the memtables were written to the rows for it.
-    pub fn flushed(&mut self, id: QuestionId, out: &mut Vec<ServeEffect<T>>) {
-        let unlisted = self.questions.get(&id).and_then(|question| question.about.unlisted().cloned());
+    pub fn flushed(&mut self, id: QueryId, out: &mut Vec<ServeEffect<T>>) {
+        let unlisted = self.queries.get(&id).and_then(|query| query.about.unlisted().cloned());
         for cell in unlisted.into_iter().flatten() {
             let Some(state) = self.cells.get_mut(&cell) else { continue };
             if let Some(filled) = state.filled.take() {
@@ -280,7 +286,7 @@ impl<T: Clone> RowServer<T> {
             self.trees.insert(partition, tree.clone());
         }
 
-        match self.questions.get_mut(&id).map(|question| &mut question.about) {
+        match self.queries.get_mut(&id).map(|query| &mut query.about) {
             Some(About::Roots { roots, unread, .. }) => {
                 if let Some(at) = unread.remove(&partition) {
                     roots[at] = Some(root);
@@ -290,8 +296,8 @@ impl<T: Clone> RowServer<T> {
             Some(About::Nodes { level, nodes, .. }) => {
                 let level = *level;
                 let nodes = std::mem::take(nodes);
-                if let Some(OpenQuery { from, .. }) = self.questions.remove(&id) {
-                    answer_nodes(from, &tree, level, &nodes, out);
+                if let Some(OpenQuery { from, .. }) = self.queries.remove(&id) {
+                    serve_nodes(from, &tree, level, &nodes, out);
                 }
             }
             Some(About::Keys { .. } | About::Sizes { .. }) | None => {}
@@ -300,19 +306,19 @@ impl<T: Clone> RowServer<T> {
     }
 
     /// Handles the keys that a request asked for.
-    pub fn keys_read(&mut self, id: QuestionId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
-        let Some(OpenQuery { from, about: About::Keys { partition } }) = self.questions.remove(&id) else { return };
+    pub fn keys_read(&mut self, id: QueryId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
+        let Some(OpenQuery { from, about: About::Keys { partition } }) = self.queries.remove(&id) else { return };
         let BucketKeys { keys, through, cut_after, damaged, has_lost_rows } = keys;
         out.extend(has_lost_rows.then_some(ServeEffect::LostRows(partition)));
         if has_lost_rows || !damaged.is_empty() {
             // The list is incomplete. The peer compares the partition again later, when the row is restored.
             let response = PeerResponse::Refused(Refusal::NotSynced);
-            return out.push(ServeEffect::Answer { to: from, response });
+            return out.push(ServeEffect::Respond { to: from, response });
         }
         let keys = keys.into_iter().map(|(key, digest)| (key.place(), digest)).collect();
         let cut_after = cut_after.map(|key| Box::new(key.place()));
-        let response = PeerResponse::Repair(RepairAnswer::Keys { keys, through, cut_after });
-        out.push(ServeEffect::Answer { to: from, response });
+        let response = PeerResponse::Repair(RepairResponse::Keys { keys, through, cut_after });
+        out.push(ServeEffect::Respond { to: from, response });
     }
 
     /// Drops what is cached of a cell, or of one partition, because its rows have changed.
@@ -345,7 +351,7 @@ impl<T: Clone> RowServer<T> {
         // The store may have lost changes that were not durable, so the lsns of earlier roots no longer
         // count.
         self.had.retain(|partition, _| !is_there(partition));
-        let lost = self.questions.extract_if(.., |_, question| match &question.about {
+        let lost = self.queries.extract_if(.., |_, query| match &query.about {
             About::Roots { unlisted, unread, .. } => unlisted.contains(&cell) || unread.keys().any(is_there),
             About::Nodes { partition, .. } | About::Keys { partition } => is_there(partition),
             About::Sizes { unlisted, .. } => unlisted.contains(&cell),
@@ -357,10 +363,10 @@ impl<T: Clone> RowServer<T> {
     }
 
     /// Adds what is known about a cell's partitions to a request, and requests the rest.
-    fn look(&mut self, id: QuestionId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
+    fn look(&mut self, id: QueryId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
-        let Some(OpenQuery { about, .. }) = self.questions.get_mut(&id) else { return };
+        let Some(OpenQuery { about, .. }) = self.queries.get_mut(&id) else { return };
 
         if let About::Sizes { partitions, sizes, unlisted } = about {
             unlisted.remove(&cell);
@@ -390,10 +396,12 @@ impl<T: Clone> RowServer<T> {
     /// Requests digests, for a few partitions at a time: building a tree from each delays the requests of
     /// clients.
     fn read_next(&mut self, out: &mut Vec<ServeEffect<T>>) {
-        let under_way = self.cells.values().flat_map(|state| state.reading.values()).map(VecDeque::len).sum();
-        for _ in under_way..READS_MAX {
-            let is_asked = |(id, _): &(QuestionId, Partition)| self.questions.contains_key(id);
-            let Some((id, partition)) = std::iter::from_fn(|| self.unread.pop_front()).find(is_asked) else { return };
+        let in_flight = self.cells.values().flat_map(|state| state.reading.values()).map(VecDeque::len).sum();
+        for _ in in_flight..READS_MAX {
+            let is_requested = |(id, _): &(QueryId, Partition)| self.queries.contains_key(id);
+            let Some((id, partition)) = std::iter::from_fn(|| self.unread.pop_front()).find(is_requested) else {
+                return;
+            };
             let cell = self.cell_of(partition);
             let Some(state) = self.cells.get_mut(&cell) else { return };
             state.reading.entry(partition).or_default().push_back((id, state.changes));
@@ -401,26 +409,26 @@ impl<T: Clone> RowServer<T> {
         }
     }
 
-    fn finish(&mut self, id: QuestionId, out: &mut Vec<ServeEffect<T>>) {
-        let is_done = |question: &mut OpenQuery<T>| match &question.about {
+    fn finish(&mut self, id: QueryId, out: &mut Vec<ServeEffect<T>>) {
+        let is_done = |query: &mut OpenQuery<T>| match &query.about {
             About::Roots { unlisted, unread, .. } => unlisted.is_empty() && unread.is_empty(),
             About::Sizes { unlisted, .. } => unlisted.is_empty(),
             About::Nodes { .. } | About::Keys { .. } => false,
         };
-        let Some((_, OpenQuery { from, about })) = self.questions.extract_if(id..=id, |_, q| is_done(q)).next() else {
+        let Some((_, OpenQuery { from, about })) = self.queries.extract_if(id..=id, |_, q| is_done(q)).next() else {
             return;
         };
-        let answer = match about {
+        let response = match about {
             About::Roots { roots, partitions, complete, .. } => {
                 let with = |root: Root, partition| Root { is_complete: complete.contains(&partition), ..root };
                 let roots =
                     roots.into_iter().zip(partitions).map(|(root, (partition, _))| Some(with(root?, partition)));
-                RepairAnswer::Roots(roots.collect())
+                RepairResponse::Roots(roots.collect())
             }
-            About::Sizes { sizes, .. } => RepairAnswer::Sizes(sizes),
+            About::Sizes { sizes, .. } => RepairResponse::Sizes(sizes),
             About::Nodes { .. } | About::Keys { .. } => return,
         };
-        out.push(ServeEffect::Answer { to: from, response: PeerResponse::Repair(answer) });
+        out.push(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) });
     }
 
     fn cell_of(&self, partition: Partition) -> CellId {
@@ -429,38 +437,38 @@ impl<T: Clone> RowServer<T> {
 }
 
 /// Returns whether the lists of a request are in ascending order and not too long.
-fn is_bounded(ask: &RepairAsk) -> bool {
-    match ask {
-        RepairAsk::Roots { partitions } => partitions.len() <= ROOTS_MAX,
-        RepairAsk::Nodes { nodes, .. } => nodes.len() <= NODES_MAX && nodes.is_sorted_by(|a, b| a < b),
-        RepairAsk::Keys { buckets, .. } => {
+fn is_bounded(request: &RepairRequest) -> bool {
+    match request {
+        RepairRequest::Roots { partitions } => partitions.len() <= ROOTS_MAX,
+        RepairRequest::Nodes { nodes, .. } => nodes.len() <= NODES_MAX && nodes.is_sorted_by(|a, b| a < b),
+        RepairRequest::Keys { buckets, .. } => {
             buckets.len() <= BUCKETS_MAX
                 && buckets.is_sorted_by(|a, b| a < b)
                 && buckets.last().is_some_and(|last| *last < BUCKETS_COUNT)
         }
-        RepairAsk::Sizes => true,
+        RepairRequest::Sizes => true,
     }
 }
 
-fn answer_nodes<T>(from: T, tree: &Tree, level: u8, nodes: &[u16], out: &mut Vec<ServeEffect<T>>) {
+fn serve_nodes<T>(from: T, tree: &Tree, level: u8, nodes: &[u16], out: &mut Vec<ServeEffect<T>>) {
     match tree.children(level, nodes) {
         Some(hashes) => {
-            let response = PeerResponse::Repair(RepairAnswer::Nodes(hashes));
-            out.push(ServeEffect::Answer { to: from, response });
+            let response = PeerResponse::Repair(RepairResponse::Nodes(hashes));
+            out.push(ServeEffect::Respond { to: from, response });
         }
         None => refuse(from, Refusal::Malformed, out),
     }
 }
 
 fn refuse<T>(to: T, refusal: Refusal, out: &mut Vec<ServeEffect<T>>) {
-    out.push(ServeEffect::Answer { to, response: PeerResponse::Refused(refusal) });
+    out.push(ServeEffect::Respond { to, response: PeerResponse::Refused(refusal) });
 }
 
 /// Most bytes of keys and digests in one response. Most partitions have less, and a frame can carry much more.
 pub const KEYS_BYTES_MAX: usize = 4 << 20;
 /// Most requests that wait. This node's two exchanges and one of each peer have only a few requests open at
 /// a time.
-const QUESTIONS_MAX: usize = 256;
+const QUERIES_MAX: usize = 256;
 /// Number of partitions for which digests are read at a time. Reading all 256 at once delayed clients by 20 ms.
 const READS_MAX: usize = 4;
 /// Cached trees, of about 11 KB each.
@@ -471,21 +479,21 @@ const HAD_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
     use shoal_storage::BucketDigest;
 
     use super::*;
 
     fn partition(index: u16) -> Partition {
-        Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+        Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
     }
 
     fn shown(indexes: impl IntoIterator<Item = u16>) -> Shown {
         Shown { shown: indexes.into_iter().map(partition).collect(), complete: BTreeSet::new() }
     }
 
-    fn roots_of(indexes: impl IntoIterator<Item = u16>) -> RepairAsk {
-        RepairAsk::Roots { partitions: indexes.into_iter().map(partition).collect() }
+    fn roots_of(indexes: impl IntoIterator<Item = u16>) -> RepairRequest {
+        RepairRequest::Roots { partitions: indexes.into_iter().map(partition).collect() }
     }
 
     fn digests(sum: u128) -> PartitionDigests {
@@ -494,28 +502,29 @@ mod tests {
     }
 
     fn roots(out: Vec<ServeEffect<u8>>) -> Vec<(u8, Vec<Option<Root>>)> {
-        let answer = |effect| {
-            let ServeEffect::Answer { to, response: PeerResponse::Repair(RepairAnswer::Roots(roots)) } = effect else {
+        let response = |effect| {
+            let ServeEffect::Respond { to, response: PeerResponse::Repair(RepairResponse::Roots(roots)) } = effect
+            else {
                 return None;
             };
             Some((to, roots))
         };
-        out.into_iter().filter_map(answer).collect()
+        out.into_iter().filter_map(response).collect()
     }
 
     #[test]
     fn roots_are_read_once_per_change_of_the_rows_and_only_of_partitions_that_have_any() {
         let mut server: RowServer<u8> = RowServer::new(1);
-        let ask = |server: &mut RowServer<u8>, from| {
+        let send = |server: &mut RowServer<u8>, from| {
             let mut out = Vec::new();
-            server.ask(from, roots_of(1..=3), shown(1..=2), &mut out);
-            assert!(matches!(&out[..], [ServeEffect::Flush { question, .. }] if *question == u64::from(from)));
+            server.handle_request(from, roots_of(1..=3), shown(1..=2), &mut out);
+            assert!(matches!(&out[..], [ServeEffect::Flush { query_id, .. }] if *query_id == u64::from(from)));
             out.clear();
             server.flushed(u64::from(from), &mut out);
             out
         };
 
-        assert!(matches!(&ask(&mut server, 1)[..], [ServeEffect::List(CellId::HOME)]));
+        assert!(matches!(&send(&mut server, 1)[..], [ServeEffect::List(CellId::HOME)]));
         let mut out = Vec::new();
         server.listed(CellId::HOME, [(partition(2), Amount { keys: 1, bytes: 90 })].into(), &mut out);
         assert!(matches!(&out[..], [ServeEffect::Digests(read)] if *read == partition(2)));
@@ -525,20 +534,20 @@ mod tests {
         let seven = Root { hash: Tree::of(&digests(7)).root(), rows: 1, is_complete: false };
         let expected = vec![Some(Root { hash: empty(0), rows: 0, is_complete: false }), Some(seven), None];
         assert_eq!(roots(out), [(1, expected.clone())]);
-        assert_eq!(roots(ask(&mut server, 2)), [(2, expected)]);
+        assert_eq!(roots(send(&mut server, 2)), [(2, expected)]);
 
         server.changed(CellId::HOME, None);
-        assert!(matches!(&ask(&mut server, 3)[..], [ServeEffect::List(CellId::HOME)]));
+        assert!(matches!(&send(&mut server, 3)[..], [ServeEffect::List(CellId::HOME)]));
     }
 
     #[test]
-    fn questions_share_a_list_unless_the_rows_have_changed_since_it_was_requested() {
+    fn requests_share_a_list_unless_the_rows_have_changed_since_it_was_requested() {
         let mut server: RowServer<u8> = RowServer::new(1);
         let mut out = Vec::new();
-        for question in 1..=10 {
-            server.ask(1, RepairAsk::Sizes, shown(1..=2), &mut Vec::new());
-            server.flushed(question, &mut out);
-            if question >= 3 {
+        for query_id in 1..=10 {
+            server.handle_request(1, RepairRequest::Sizes, shown(1..=2), &mut Vec::new());
+            server.flushed(query_id, &mut out);
+            if query_id >= 3 {
                 server.changed(CellId::HOME, None);
             }
         }
@@ -557,10 +566,10 @@ mod tests {
     fn only_what_changed_is_read_again() {
         let mut server: RowServer<u8> = RowServer::new(1);
         let amount = Amount { keys: 1, bytes: 90 };
-        let ask = |server: &mut RowServer<u8>, question| {
+        let send = |server: &mut RowServer<u8>, query_id| {
             let mut out = Vec::new();
-            server.ask(1, roots_of(1..=2), shown(1..=2), &mut out);
-            server.flushed(question, &mut out);
+            server.handle_request(1, roots_of(1..=2), shown(1..=2), &mut out);
+            server.flushed(query_id, &mut out);
             server.listed(CellId::HOME, [(partition(1), amount), (partition(2), amount)].into(), &mut out);
             let read = |effect| if let ServeEffect::Digests(read) = effect { Some(read.index) } else { None };
             let read: Vec<u16> = out.into_iter().filter_map(read).collect();
@@ -572,10 +581,10 @@ mod tests {
             read
         };
 
-        assert_eq!(ask(&mut server, 1), [1, 2]);
-        assert_eq!(ask(&mut server, 2), [2]);
+        assert_eq!(send(&mut server, 1), [1, 2]);
+        assert_eq!(send(&mut server, 2), [2]);
         server.changed(CellId::HOME, None);
-        assert_eq!(ask(&mut server, 3), [1, 2]);
+        assert_eq!(send(&mut server, 3), [1, 2]);
     }
 
     #[test]
@@ -583,7 +592,7 @@ mod tests {
         let mut server: RowServer<u8> = RowServer::new(1);
         let mut out = Vec::new();
         let all = (0..50).map(partition);
-        server.ask(1, roots_of(0..50), shown(0..50), &mut out);
+        server.handle_request(1, roots_of(0..50), shown(0..50), &mut out);
         server.flushed(1, &mut out);
         server.listed(
             CellId::HOME,
@@ -592,61 +601,75 @@ mod tests {
         );
 
         let mut read = Vec::new();
-        let answered = loop {
+        let responded = loop {
             let effects = std::mem::take(&mut out);
-            let asked = |effect: &ServeEffect<u8>| {
+            let requested = |effect: &ServeEffect<u8>| {
                 if let ServeEffect::Digests(partition) = effect { Some(*partition) } else { None }
             };
-            read.extend(effects.iter().filter_map(asked));
+            read.extend(effects.iter().filter_map(requested));
             assert!(read.len() <= READS_MAX);
             let Some(next) = read.pop() else { break roots(effects) };
             server.digests_read(next, &digests(7), &mut out);
         };
-        assert!(matches!(&answered[..], [(1, found)] if found.len() == 50 && found.iter().all(Option::is_some)));
+        assert!(matches!(&responded[..], [(1, found)] if found.len() == 50 && found.iter().all(Option::is_some)));
     }
 
     #[test]
-    fn sizes_are_of_the_partitions_asked_about_once_every_cell_has_listed_its_own() {
+    fn sizes_are_of_the_requested_partitions_once_every_cell_has_listed_its_own() {
         let mut server: RowServer<u8> = RowServer::new(2);
         let mut out = Vec::new();
         let size = Amount { keys: 3, bytes: 500 };
-        server.ask(1, RepairAsk::Sizes, shown([1, 2, 4]), &mut out);
+        server.handle_request(1, RepairRequest::Sizes, shown([1, 2, 4]), &mut out);
         server.flushed(1, &mut out);
         assert!(matches!(&out[..], [ServeEffect::Flush { .. }, ServeEffect::List(_), ServeEffect::List(_)]));
         server.listed(CellId(0), [(partition(2), size), (partition(6), size)].into(), &mut out);
         assert_eq!(out.len(), 3);
         server.listed(CellId(1), [(partition(1), size)].into(), &mut out);
-        let sizes = RepairAnswer::Sizes(vec![(partition(2), size), (partition(1), size)]);
+        let sizes = RepairResponse::Sizes(vec![(partition(2), size), (partition(1), size)]);
         let expected = PeerResponse::Repair(sizes);
-        assert!(matches!(out.last(), Some(ServeEffect::Answer { to: 1, response }) if *response == expected));
+        assert!(matches!(out.last(), Some(ServeEffect::Respond { to: 1, response }) if *response == expected));
     }
 
     #[test]
-    fn digests_read_before_a_change_are_answered_but_not_cached() {
+    fn digests_read_before_a_change_are_served_but_not_cached() {
         let mut server: RowServer<u8> = RowServer::new(1);
         let mut out = Vec::new();
-        server.ask(1, RepairAsk::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, shown([1]), &mut out);
+        server.handle_request(
+            1,
+            RepairRequest::Nodes { partition: partition(1), level: 0, nodes: vec![0] },
+            shown([1]),
+            &mut out,
+        );
         server.changed(CellId::HOME, None);
         server.digests_read(partition(1), &digests(1), &mut out);
-        assert!(matches!(&out[1], ServeEffect::Answer { to: 1, .. }));
+        assert!(matches!(&out[1], ServeEffect::Respond { to: 1, .. }));
         assert!(server.trees.is_empty());
-        server.ask(2, RepairAsk::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, shown([1]), &mut out);
+        server.handle_request(
+            2,
+            RepairRequest::Nodes { partition: partition(1), level: 0, nodes: vec![0] },
+            shown([1]),
+            &mut out,
+        );
         server.failed(CellId::HOME, &mut out);
         let refused = PeerResponse::Refused(Refusal::Storage);
-        assert!(matches!(out.last(), Some(ServeEffect::Answer { to: 2, response }) if *response == refused));
+        assert!(matches!(out.last(), Some(ServeEffect::Respond { to: 2, response }) if *response == refused));
     }
 
     #[test]
-    fn lists_that_are_too_long_or_not_in_order_are_refused() {
+    fn lists_that_are_too_large_or_not_in_order_are_refused() {
         let mut server: RowServer<u8> = RowServer::new(1);
-        let malformed = |server: &mut RowServer<u8>, asked| {
+        let malformed = |server: &mut RowServer<u8>, requested| {
             let mut out = Vec::new();
-            server.ask(1, asked, shown([1]), &mut out);
-            matches!(&out[..], [ServeEffect::Answer { response: PeerResponse::Refused(Refusal::Malformed), .. }])
+            server.handle_request(1, requested, shown([1]), &mut out);
+            matches!(&out[..], [ServeEffect::Respond { response: PeerResponse::Refused(Refusal::Malformed), .. }])
         };
-        let nodes = |nodes| RepairAsk::Nodes { partition: partition(1), level: 0, nodes };
-        let keys =
-            |buckets| RepairAsk::Keys { partition: partition(1), buckets, since: None, paging: KeyPaging::FirstPage };
+        let nodes = |nodes| RepairRequest::Nodes { partition: partition(1), level: 0, nodes };
+        let keys = |buckets| RepairRequest::Keys {
+            partition: partition(1),
+            buckets,
+            since: None,
+            paging: KeyPaging::FirstPage,
+        };
         assert!(malformed(&mut server, roots_of(vec![1; ROOTS_MAX + 1])));
         assert!(malformed(&mut server, nodes(vec![1, 1])) && malformed(&mut server, nodes((0..300).collect())));
         assert!(malformed(&mut server, keys(vec![])) && malformed(&mut server, keys(vec![BUCKETS_COUNT])));

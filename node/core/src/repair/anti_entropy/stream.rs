@@ -15,11 +15,11 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, PeerScan, ReplicaRequest};
-use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+use shoal_protocol::repair::{RepairRequest, RepairResponse};
 use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
 
-use super::merkle_diff::{DescentQuestion, DescentStep, ExchangeSide};
+use super::merkle_diff::{DiffRequestKind, DiffStep, ExchangeSide};
 use super::yielding::Stride;
 use crate::repair::rate_limit::Moved;
 
@@ -42,7 +42,7 @@ pub(crate) struct RowStream {
 #[derive(Debug)]
 enum StreamState {
     Idle,
-    Asked,
+    Requested,
     /// A page has arrived, and is to be written.
     Page(Vec<(RowKey, Bytes)>, After),
     Ingesting(After),
@@ -79,12 +79,12 @@ impl RowStream {
         Some((*self.keyspaces.first()?, self.after.clone()))
     }
 
-    pub(crate) fn next(&mut self, stride: Stride) -> Option<DescentStep> {
+    pub(crate) fn next(&mut self, stride: Stride) -> Option<DiffStep> {
         let keyspace = *self.keyspaces.first()?;
-        match std::mem::replace(&mut self.state, StreamState::Asked) {
+        match std::mem::replace(&mut self.state, StreamState::Requested) {
             StreamState::Idle if self.bytes_left == 0 => {
-                let request = Box::new(PeerRequest::Repair(RepairAsk::Sizes));
-                Some(DescentStep::Ask { side: ExchangeSide::There, question: DescentQuestion::Size, request })
+                let request = Box::new(PeerRequest::Repair(RepairRequest::Sizes));
+                Some(DiffStep::Request { side: ExchangeSide::There, kind: DiffRequestKind::Size, request })
             }
             StreamState::Idle => {
                 let scan = PeerScan {
@@ -98,13 +98,13 @@ impl RowStream {
                     bytes_max: stride.bytes_max,
                 };
                 let request = Box::new(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
-                Some(DescentStep::Ask { side: ExchangeSide::There, question: DescentQuestion::Page, request })
+                Some(DiffStep::Request { side: ExchangeSide::There, kind: DiffRequestKind::Page, request })
             }
             StreamState::Page(rows, after) => {
                 self.state = StreamState::Ingesting(after);
-                Some(DescentStep::Ingest { rows })
+                Some(DiffStep::Ingest { rows })
             }
-            other @ (StreamState::Asked | StreamState::Ingesting(_)) => {
+            other @ (StreamState::Requested | StreamState::Ingesting(_)) => {
                 self.state = other;
                 None
             }
@@ -113,7 +113,7 @@ impl RowStream {
 
     /// Handles the response to the request for the size of the partition.
     pub(crate) fn measured(&mut self, response: PeerResponse) -> Paged {
-        let PeerResponse::Repair(RepairAnswer::Sizes(sizes)) = response else { return Paged::Refused };
+        let PeerResponse::Repair(RepairResponse::Sizes(sizes)) = response else { return Paged::Refused };
         let size = sizes.iter().find(|(partition, _)| *partition == self.partition).map_or(0, |(_, size)| size.bytes);
         (self.bytes_left, self.is_measured) = (size.saturating_add(UNMEASURED_BYTES), true);
         self.state = StreamState::Idle;
@@ -121,7 +121,7 @@ impl RowStream {
     }
 
     /// Handles the response to the request for a page. Rows of which nothing is left at `horizon` are not copied.
-    pub(crate) fn answered(&mut self, response: PeerResponse, horizon: Day) -> Paged {
+    pub(crate) fn on_response(&mut self, response: PeerResponse, horizon: Day) -> Paged {
         let PeerResponse::Rows { rows, finished } = response else { return Paged::Refused };
         let Some(keyspace) = self.keyspaces.first().copied() else { return Paged::Malformed };
 
@@ -184,7 +184,7 @@ const UNMEASURED_BYTES: u64 = 8 << 20;
 mod tests {
     use shoal_protocol::causality::Dot;
     use shoal_protocol::healing::Amount;
-    use shoal_protocol::id::{Actor, Class};
+    use shoal_protocol::id::{Actor, ReplicationClass};
     use shoal_protocol::object::{Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
@@ -193,7 +193,7 @@ mod tests {
     /// Returns how many rows of a mebibyte a stream copies from a source that has `count` of them and reports `reported_count`.
     fn copied_count(count: u64, reported_count: u64) -> u64 {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
-        let partition = place.partition(Class { n: 3, r: 0, w: 0 });
+        let partition = place.partition(ReplicationClass { n: 3, r: 0, w: 0 });
         let mint = Mint { dot: Dot { actor: Actor(7), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let put = Operation::Put { value: Value::json("1".repeat(1 << 20)) };
         let object = bind(&put, &mint, &Object::default()).unwrap().encode();
@@ -201,16 +201,16 @@ mod tests {
         let (mut stream, mut copied) = (RowStream::new(partition, &[place.keyspace].into(), None), 0);
         while let Some(step) = stream.next(Stride::default()) {
             match step {
-                DescentStep::Ask { question: DescentQuestion::Size, .. } => {
+                DiffStep::Request { kind: DiffRequestKind::Size, .. } => {
                     let size = Amount { keys: reported_count, bytes: reported_count * object.len() as u64 };
-                    stream.measured(PeerResponse::Repair(RepairAnswer::Sizes(vec![(partition, size)])));
+                    stream.measured(PeerResponse::Repair(RepairResponse::Sizes(vec![(partition, size)])));
                 }
-                DescentStep::Ask { .. } => {
+                DiffStep::Request { .. } => {
                     copied += 1;
                     let rows = vec![(place.collection.clone(), format!("{copied:09}").into(), object.clone())];
-                    stream.answered(PeerResponse::Rows { rows, finished: copied == count }, Day::NONE);
+                    stream.on_response(PeerResponse::Rows { rows, finished: copied == count }, Day::NONE);
                 }
-                DescentStep::Ingest { .. } => stream.ingested(),
+                DiffStep::Ingest { .. } => stream.ingested(),
             }
         }
         assert!(stream.is_over() && stream.position().is_none());
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_copies_a_long_partition_whole_and_does_not_follow_a_writer_for_ever() {
+    fn a_stream_copies_a_large_partition_whole_and_does_not_follow_a_writer_for_ever() {
         assert_eq!(copied_count(100, 100), 100);
         assert_eq!(copied_count(1_000, 10), 10 + 2 * (UNMEASURED_BYTES >> 20));
     }

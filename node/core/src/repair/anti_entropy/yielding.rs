@@ -15,7 +15,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
 use super::exchange::Tag;
-use super::merkle_diff::DescentQuestion;
+use super::merkle_diff::DiffRequestKind;
 use crate::repair::CALL_MAX;
 use crate::repair::calls::{CallPurpose, RepairCall};
 
@@ -23,7 +23,7 @@ use crate::repair::calls::{CallPurpose, RepairCall};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stride {
     /// Partitions that are compared at a time.
-    pub(crate) descents_max: usize,
+    pub(crate) merkle_diffs_max: usize,
     /// Rows in a page. It is written in one transaction.
     pub(crate) rows_max: u32,
     /// Bytes after which a page ends.
@@ -55,7 +55,7 @@ impl Yielding {
 
     /// Notes that a call was served or given up.
     pub(crate) fn ended(&mut self, now: Instant, call: &RepairCall) {
-        if let CallPurpose::Compare { tag: Tag::Descent(_, DescentQuestion::Page), .. } = call.purpose {
+        if let CallPurpose::Exchange { tag: Tag::MerkleDiff(_, DiffRequestKind::Page), .. } = call.purpose {
             self.paged(now, call.to, now.since(call.began));
         } else if call.purpose.waits_for_flush() {
             self.flush_waits.insert(call.to, now.since(call.began));
@@ -122,21 +122,25 @@ impl Yielding {
     /// the network.
     pub(crate) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
         let window_bytes = self.window_bytes(now, peer);
-        let descents_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.descents_max);
-        let bytes_max = window_bytes / descents_max as u32;
-        let stride = Stride { descents_max, bytes_max, ..Stride::FULL };
+        let merkle_diffs_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.merkle_diffs_max);
+        let bytes_max = window_bytes / merkle_diffs_max as u32;
+        let stride = Stride { merkle_diffs_max, bytes_max, ..Stride::FULL };
         if !self.has_clients {
             return stride;
         }
-        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_DESCENT) as usize);
-        Stride { descents_max: (1 + trips_count).min(stride.descents_max), rows_max: SHORT_ROWS_MAX, bytes_max }
+        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_MERKLE_DIFF) as usize);
+        Stride {
+            merkle_diffs_max: (1 + trips_count).min(stride.merkle_diffs_max),
+            rows_max: SMALL_PAGE_ROWS_MAX,
+            bytes_max,
+        }
     }
 }
 
 impl Stride {
     /// Guess: enough Merkle diffs that their round trips overlap, and few enough for the memory that their trees and
     /// lists take. A page fits easily into a frame.
-    pub(crate) const FULL: Self = Self { descents_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
+    pub(crate) const FULL: Self = Self { merkle_diffs_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
 }
 
 impl Default for Stride {
@@ -150,14 +154,14 @@ const SPAN: Duration = Duration::from_millis(250);
 /// With fewer requests a node counts as idle. Guess: few of them would meet a step of an exchange.
 const REQUESTS_PER_S_MIN: f64 = 200.0;
 /// Rows in a page while there are clients. Guess: both sides handle them within a millisecond.
-const SHORT_ROWS_MAX: u32 = 512;
+const SMALL_PAGE_ROWS_MAX: u32 = 512;
 /// For each round trip of this length, one more Merkle diff runs.
-const TRIP_PER_DESCENT: Duration = Duration::from_millis(10);
+const TRIP_PER_MERKLE_DIFF: Duration = Duration::from_millis(10);
 /// The longest throttle. A step can also be slow because it has waited for a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-const WINDOW_BYTES_MAX: u32 = Stride::FULL.descents_max as u32 * Stride::FULL.bytes_max;
+const WINDOW_BYTES_MAX: u32 = Stride::FULL.merkle_diffs_max as u32 * Stride::FULL.bytes_max;
 /// The window of an unknown link. Those of two peers pass 1 Mbit/s before their calls time out.
-const WINDOW_BYTES_FIRST: u32 = Stride::FULL.descents_max as u32 * PAGE_BYTES_MIN;
+const WINDOW_BYTES_FIRST: u32 = Stride::FULL.merkle_diffs_max as u32 * PAGE_BYTES_MIN;
 /// A smaller window has fewer pages, and not smaller ones, until only one is left.
 const PAGE_BYTES_MIN: u32 = 64 << 10;
 /// The smallest window. It passes a link of 128 kbit/s in a second.
@@ -173,14 +177,14 @@ const PATIENCE_MAX: Duration = Duration::from_hours(1);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::id::{Partition, ReplicationClass};
 
     use super::*;
     use crate::repair::anti_entropy::merkle_diff::ExchangeSide;
     use crate::repair::calls::ExchangeId;
 
     const PEER: NodeId = NodeId(2);
-    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)
@@ -196,41 +200,41 @@ mod tests {
     }
 
     #[test]
-    fn a_question_for_roots_gets_the_time_that_flushes_take() {
+    fn a_request_for_roots_gets_the_time_that_flushes_take() {
         let (with, side) = (ExchangeId { peer: PEER, number: 0 }, ExchangeSide::There);
-        let purpose = |tag| CallPurpose::Compare { with, side, tag };
+        let purpose = |tag| CallPurpose::Exchange { with, side, tag };
         let (mut yielding, began) = (Yielding::new(usize::MAX), Instant::default());
-        let ask = |flush_s| {
+        let send = |flush_s| {
             let patience = yielding.patience(PEER, &purpose(Tag::Roots));
             let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
             yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
-            assert_eq!(yielding.patience(PEER, &purpose(Tag::Descent(PARTITION, DescentQuestion::Page))), CALL_MAX);
+            assert_eq!(yielding.patience(PEER, &purpose(Tag::MerkleDiff(PARTITION, DiffRequestKind::Page))), CALL_MAX);
             patience.as_secs()
         };
-        assert_eq!([100, 100, 100, 1, 1].map(ask), [15, 60, 240, 400, 15]);
+        assert_eq!([100, 100, 100, 1, 1].map(send), [15, 60, 240, 400, 15]);
     }
 
     #[test]
-    fn an_exchange_pauses_for_its_work_only_while_there_are_clients() {
+    fn an_exchange_is_throttled_for_its_work_only_while_there_are_clients() {
         assert_eq!(after(10, [1, 31]), (Duration::ZERO, Stride::FULL));
         assert_eq!(
             after(1_000, [1, 31]),
-            (ms(30), Stride { descents_max: 1, rows_max: SHORT_ROWS_MAX, ..Stride::FULL })
+            (ms(30), Stride { merkle_diffs_max: 1, rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL })
         );
         assert_eq!(after(1_000, [1, 5_000]).0, PAUSE_MAX);
     }
 
     #[test]
     fn the_way_to_a_far_peer_is_no_work() {
-        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { rows_max: SHORT_ROWS_MAX, ..Stride::FULL }));
+        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL }));
     }
 
     #[test]
-    fn the_pages_under_way_fit_a_narrow_link_and_the_configured_rate() {
+    fn the_pages_in_flight_fit_a_narrow_link_and_the_configured_rate() {
         let (mut yielding, now) = (Yielding::new(usize::MAX), Instant(0));
         let mut page_on = |bytes_per_s: f64| {
-            let Stride { descents_max, bytes_max, .. } = yielding.stride(now, PEER);
-            let took = Duration::from_secs_f64(descents_max as f64 * f64::from(bytes_max) / bytes_per_s);
+            let Stride { merkle_diffs_max, bytes_max, .. } = yielding.stride(now, PEER);
+            let took = Duration::from_secs_f64(merkle_diffs_max as f64 * f64::from(bytes_max) / bytes_per_s);
             yielding.paged(now, PEER, took);
             took
         };
@@ -241,6 +245,6 @@ mod tests {
 
         let mut limited = Yielding::new(100_000);
         limited.paged(now, PEER, Duration::ZERO);
-        assert_eq!(limited.stride(now, PEER), Stride { descents_max: 1, bytes_max: 100_000, ..Stride::FULL });
+        assert_eq!(limited.stride(now, PEER), Stride { merkle_diffs_max: 1, bytes_max: 100_000, ..Stride::FULL });
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct OutgoingRow {
     pub(crate) to: NodeId,
     /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is to merge it
     /// into its own data.
-    pub(crate) hold_for: Option<NodeId>,
+    pub(crate) hint_for: Option<NodeId>,
     pub(crate) row: HandoffRow,
 }
 

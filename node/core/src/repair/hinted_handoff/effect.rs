@@ -56,7 +56,7 @@ pub enum HandoffEffect {
         to: NodeId,
         /// The node for which the receiver is to keep the object; `None` if the receiver is to merge it into
         /// its own data.
-        hold_for: Option<NodeId>,
+        hint_for: Option<NodeId>,
         row: HandoffRow,
     },
     /// Delete hints that were delivered. Result: `dropped`.
@@ -91,7 +91,7 @@ pub struct HintsPage {
     pub receivers: Vec<NodeId>,
     /// The target, if the receivers are to keep the hints for it; `None` if they are to merge them into their
     /// own data.
-    pub hold_for: Option<NodeId>,
+    pub hint_for: Option<NodeId>,
     /// The last row of this page, if more pages follow.
     pub next: Option<(Bytes, Bytes)>,
     /// Whether some hints cannot be read.
@@ -113,7 +113,7 @@ pub enum DeliveryOutcome {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HandoffFigures {
+pub struct HandoffMetrics {
     /// Hints that are not delivered yet.
     pub hints_pending: u64,
     /// Their size in bytes.
@@ -123,9 +123,9 @@ pub struct HandoffFigures {
     /// Hints refused because a limit was reached.
     pub hints_refused: u64,
     /// Pairs of a partition and a target that may have missed changes.
-    pub missed_writes: u64,
+    pub pending_handoffs: u64,
     /// Pending handoffs and hints that could no longer be read when they were to be delivered.
-    pub missed_writes_lost: u64,
+    pub pending_handoffs_lost: u64,
     /// Objects delivered.
     pub keys: u64,
     /// Bytes of the objects delivered.

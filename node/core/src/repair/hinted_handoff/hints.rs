@@ -58,14 +58,15 @@ impl Hints {
         of: Option<PrincipalId>,
         bytes: usize,
     ) -> bool {
-        let has_room = |max: usize, taken: u64, own: u64| {
+        let has_capacity = |max: usize, taken: u64, own: u64| {
             let [taken, own] = [taken, own].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
             bytes <= max && admits(max, taken, own, bytes)
         };
         let own = |shares: &BTreeMap<_, u64>| shares.get(&of).copied().unwrap_or(0);
         let of_target = self.bytes_by_target.get(&to.0).copied().unwrap_or(0);
-        let fits = has_room(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
-            && has_room(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
+        let fits =
+            has_capacity(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
+                && has_capacity(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
         if fits {
             self.count(to, HeldHints::one(now, bytes));
             *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
@@ -184,7 +185,7 @@ const SLOTS_COUNT: u128 = 1 << 16;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
@@ -192,7 +193,7 @@ mod tests {
     fn hints_are_limited_per_target_and_in_total_and_delivered_ones_free_their_space() {
         let limits = HandoffLimits { hint_bytes_per_target_max: 100, hint_bytes_max: 150, ..HandoffLimits::default() };
         let mut hints = Hints::new(limits);
-        let at = |target| (NodeId(target), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let at = |target| (NodeId(target), Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 });
         let now = Instant(1);
         assert!(
             hints.admit(now, at(1), None, 60)
@@ -212,7 +213,7 @@ mod tests {
     #[test]
     fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
         let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
-        let to = (NodeId(1), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let to = (NodeId(1), Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 });
         let mut admit = |principal, bytes| hints.admit(Instant(1), to, Some(PrincipalId(principal)), bytes);
         assert!(admit(1, 3_200) && !admit(1, 1));
         assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));

@@ -11,7 +11,7 @@ use shoal_protocol::time::Instant;
 
 /// A notice to a node that another one has missed writes of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MissedWritesNotice {
+pub(crate) struct HandoffNotice {
     /// The node that has the writes, and is to deliver them.
     pub(crate) by: NodeId,
     pub(crate) target: NodeId,
@@ -22,13 +22,13 @@ pub(crate) struct MissedWritesNotice {
 /// must run anti-entropy on the partition.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    unsent: BTreeMap<MissedWritesNotice, Option<Lsn>>,
-    sent: BTreeMap<RequestId, (MissedWritesNotice, Option<Lsn>)>,
+    unsent: BTreeMap<HandoffNotice, Option<Lsn>>,
+    sent: BTreeMap<RequestId, (HandoffNotice, Option<Lsn>)>,
     send_at: Option<Instant>,
 }
 
 impl Notices {
-    pub(crate) fn add(&mut self, now: Instant, notice: MissedWritesNotice, after: Option<Lsn>) {
+    pub(crate) fn add(&mut self, now: Instant, notice: HandoffNotice, after: Option<Lsn>) {
         self.queue(now + SEND_AFTER, notice, after);
     }
 
@@ -37,7 +37,7 @@ impl Notices {
         &mut self,
         now: Instant,
         alive: &BTreeSet<NodeId>,
-        mut send: impl FnMut(MissedWritesNotice, Option<Lsn>) -> RequestId,
+        mut send: impl FnMut(HandoffNotice, Option<Lsn>) -> RequestId,
     ) {
         if self.send_at.is_none_or(|at| now < at) {
             return;
@@ -49,7 +49,7 @@ impl Notices {
     }
 
     /// Takes the response to a request, if that request was a notice.
-    pub(crate) fn answered(&mut self, now: Instant, from: NodeId, request: RequestId, is_confirmed: bool) {
+    pub(crate) fn on_response(&mut self, now: Instant, from: NodeId, request: RequestId, is_confirmed: bool) {
         let Some(&(notice, after)) = self.sent.get(&request).filter(|(notice, _)| notice.by == from) else { return };
         self.sent.remove(&request);
         if !is_confirmed {
@@ -59,16 +59,15 @@ impl Notices {
 
     /// Queues the notices again that a lost node has not responded to.
     pub(crate) fn peer_lost(&mut self, now: Instant, node: NodeId) {
-        let unanswered: Vec<_> = self.sent.extract_if(.., |_, (notice, _)| notice.by == node).collect();
-        for (_, (notice, after)) in unanswered {
+        let pending: Vec<_> = self.sent.extract_if(.., |_, (notice, _)| notice.by == node).collect();
+        for (_, (notice, after)) in pending {
             self.queue(now + SEND_AGAIN_AFTER, notice, after);
         }
     }
 
     /// Drops the notices that name a node which no longer holds the partition. A removed node would never confirm.
     pub(crate) fn retain(&mut self, holds: impl Fn(NodeId, Partition) -> bool) {
-        let is_needed =
-            |&MissedWritesNotice { by, target, partition }: &_| holds(by, partition) && holds(target, partition);
+        let is_needed = |&HandoffNotice { by, target, partition }: &_| holds(by, partition) && holds(target, partition);
         self.unsent.retain(|notice, _| is_needed(notice));
         self.sent.retain(|_, (notice, _)| is_needed(notice));
     }
@@ -81,7 +80,7 @@ impl Notices {
         self.send_at
     }
 
-    fn queue(&mut self, send_at: Instant, notice: MissedWritesNotice, after: Option<Lsn>) {
+    fn queue(&mut self, send_at: Instant, notice: HandoffNotice, after: Option<Lsn>) {
         // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the pending handoffs.
         if self.unsent.len() < COUNT_MAX || self.unsent.contains_key(&notice) {
             let known = self.unsent.entry(notice).or_insert(after);
@@ -103,7 +102,7 @@ const COUNT_MAX: usize = 16_384;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::Class;
+    use shoal_protocol::id::ReplicationClass;
 
     use super::*;
 
@@ -111,8 +110,8 @@ mod tests {
 
     fn one_notice() -> Notices {
         let mut notices = Notices::default();
-        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
-        notices.add(Instant(0), MissedWritesNotice { by: BY, target: NodeId(2), partition }, None);
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
+        notices.add(Instant(0), HandoffNotice { by: BY, target: NodeId(2), partition }, None);
         notices
     }
 
@@ -134,9 +133,9 @@ mod tests {
         assert!(sends(&mut notices));
         notices.peer_lost(Instant(0), BY);
         assert!(sends(&mut notices));
-        notices.answered(Instant(0), BY, RequestId(7), false);
+        notices.on_response(Instant(0), BY, RequestId(7), false);
         assert!(sends(&mut notices));
-        notices.answered(Instant(0), BY, RequestId(7), true);
+        notices.on_response(Instant(0), BY, RequestId(7), true);
         assert!(!sends(&mut notices));
         assert_eq!(notices.count(), 0);
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) struct Pace {
     window: usize,
     /// Responses since the window was last judged.
-    answered_count: usize,
+    responses_count: usize,
     /// The shortest delay in the current span of responses, and in the one before.
     least: [Duration; 2],
     span_count: usize,
@@ -20,7 +20,7 @@ pub(crate) struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { window: WINDOW_BEGIN, answered_count: 0, least: [Duration::MAX; 2], span_count: 0 }
+        Self { window: WINDOW_BEGIN, responses_count: 0, least: [Duration::MAX; 2], span_count: 0 }
     }
 }
 
@@ -31,20 +31,20 @@ impl Pace {
     }
 
     /// Handles the confirmation of an object that was sent `after` ago.
-    pub(crate) fn answered(&mut self, after: Duration) {
+    pub(crate) fn on_response(&mut self, after: Duration) {
         self.span_count += 1;
         if self.span_count > SPAN {
             (self.least, self.span_count) = ([Duration::MAX, self.least[0]], 1);
         }
         self.least[0] = self.least[0].min(after);
-        self.answered_count += 1;
-        if self.answered_count < self.window {
+        self.responses_count += 1;
+        if self.responses_count < self.window {
             return;
         }
         let least = self.least[0].min(self.least[1]);
         let is_slow = after > least.max(DELAY_MIN) * 2;
         self.window = if is_slow { (self.window / 2).max(1) } else { (self.window + 1).min(WINDOW_MAX) };
-        self.answered_count = 0;
+        self.responses_count = 0;
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
     /// Adds `count` responses of a peer that takes `each` for every object, one after the other, and `load` for the
     /// requests of clients.
     fn run(pace: &mut Pace, each: Duration, load: Duration, count: usize) {
-        (0..count).for_each(|_| pace.answered(load + each * u32::try_from(pace.window()).unwrap()));
+        (0..count).for_each(|_| pace.on_response(load + each * u32::try_from(pace.window()).unwrap()));
     }
 
     #[test]

@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::id::{Class, Lsn, NodeId, Partition};
+use shoal_protocol::id::{Lsn, NodeId, Partition, ReplicationClass};
 
 #[derive(Debug, Default)]
-pub(crate) struct MissedWrites {
+pub(crate) struct PendingHandoffs {
     cursors: BTreeMap<(NodeId, Partition), FeedCursor>,
     /// The number of readings that have begun.
     readings_count: u64,
@@ -60,9 +60,9 @@ pub(crate) enum FeedProgress {
     GivenUp,
 }
 
-impl MissedWrites {
+impl PendingHandoffs {
     /// Notes that `target` may have missed changes after `after`.
-    pub(crate) fn note_missed_write(&mut self, target: NodeId, partition: Partition, after: Lsn) {
+    pub(crate) fn note_pending_handoff(&mut self, target: NodeId, partition: Partition, after: Lsn) {
         let cursor = self.cursors.entry((target, partition)).or_insert(FeedCursor {
             after,
             reading: self.readings_count,
@@ -74,7 +74,7 @@ impl MissedWrites {
 
     /// Begins to read a page of what `target` has missed. Returns the partition that has waited longest, and the lsn to read from.
     pub(crate) fn begin(&mut self, target: NodeId) -> Option<(Partition, Lsn)> {
-        let first = Partition { class: Class { n: 0, r: 0, w: 0 }, index: 0 };
+        let first = Partition { class: ReplicationClass { n: 0, r: 0, w: 0 }, index: 0 };
         let cursors = self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
         let ((_, partition), cursor) = cursors.min_by_key(|(_, cursor)| cursor.reading)?;
         self.readings_count += 1;
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+    const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
     const TARGET: NodeId = NodeId(4);
 
     #[derive(Clone, Debug)]
@@ -155,13 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn a_feed_that_grows_as_fast_as_it_is_delivered_is_left_to_a_comparison() {
-        let mut missed_writes = MissedWrites::default();
-        missed_writes.note_missed_write(TARGET, PARTITION, Lsn(0));
+    fn a_feed_that_grows_as_fast_as_it_is_delivered_is_left_to_anti_entropy() {
+        let mut pending_handoffs = PendingHandoffs::default();
+        pending_handoffs.note_pending_handoff(TARGET, PARTITION, Lsn(0));
         let deliver = |_| {
-            let (_, from) = missed_writes.begin(TARGET)?;
+            let (_, from) = pending_handoffs.begin(TARGET)?;
             let stretch = FeedStretch { from, through: Lsn(from.0 + 10), limit: Lsn(from.0 + 100), finished: false };
-            Some(missed_writes.advance((TARGET, PARTITION), stretch))
+            Some(pending_handoffs.advance((TARGET, PARTITION), stretch))
         };
         let pages: Vec<_> = (0..1_000).map_while(deliver).collect();
         assert!(pages.len() > 10, "the first lap is delivered");
@@ -169,11 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn the_partitions_of_a_target_take_turns() {
-        let mut missed_writes = MissedWrites::default();
-        (0..3).for_each(|index| missed_writes.note_missed_write(TARGET, Partition { index, ..PARTITION }, Lsn(0)));
-        let turns: Vec<_> = (0..5).map(|_| missed_writes.begin(TARGET).unwrap().0.index).collect();
-        assert_eq!(turns, [0, 1, 2, 0, 1]);
+    fn the_partitions_of_a_target_are_served_round_robin() {
+        let mut pending_handoffs = PendingHandoffs::default();
+        (0..3)
+            .for_each(|index| pending_handoffs.note_pending_handoff(TARGET, Partition { index, ..PARTITION }, Lsn(0)));
+        let order: Vec<_> = (0..5).map(|_| pending_handoffs.begin(TARGET).unwrap().0.index).collect();
+        assert_eq!(order, [0, 1, 2, 0, 1]);
     }
 
     proptest! {
@@ -183,7 +184,7 @@ mod tests {
             let mut feed = [0u64; 4];
             let mut writes = vec![Vec::new(); 4];
             let mut has = vec![Vec::<u64>::new(); 4];
-            let mut missed_writes = MissedWrites::default();
+            let mut pending_handoffs = PendingHandoffs::default();
             let mut lsn = 0;
             let mut reading = None;
 
@@ -193,10 +194,10 @@ mod tests {
                         lsn += 1;
                         feed[key] = lsn;
                         writes[key].push(lsn);
-                        if missed { missed_writes.note_missed_write(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
+                        if missed { pending_handoffs.note_pending_handoff(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
                     }
                     Step::Begin(rows_max) if reading.is_none() => {
-                        let Some((_, after)) = missed_writes.begin(TARGET) else { continue };
+                        let Some((_, after)) = pending_handoffs.begin(TARGET) else { continue };
                         let mut found: Vec<_> = (0..4).filter(|key| feed[*key] > after.0).collect();
                         found.sort_by_key(|key| feed[*key]);
                         let finished = found.len() <= rows_max;
@@ -210,7 +211,7 @@ mod tests {
                     Step::End => {
                         let Some((stretch, given)) = reading.take() else { continue };
                         given.into_iter().for_each(|(key, lsns)| has[key].extend(lsns));
-                        let progress = missed_writes.advance((TARGET, PARTITION), stretch);
+                        let progress = pending_handoffs.advance((TARGET, PARTITION), stretch);
                         if progress == FeedProgress::GivenUp {
                             has.clone_from(&writes);
                         } else if progress == FeedProgress::CaughtUp {

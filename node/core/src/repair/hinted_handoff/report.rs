@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::healing::{Amount, Owed};
+use shoal_protocol::healing::{Amount, HandoffBacklog};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
@@ -12,9 +12,10 @@ use super::{Handoff, JobSource};
 impl Handoff {
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
-    pub fn undelivered(&self, now: Instant) -> Vec<Owed> {
-        let mut report: BTreeMap<NodeId, Owed> = BTreeMap::new();
-        let nothing = |target| Owed { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
+    pub fn undelivered(&self, now: Instant) -> Vec<HandoffBacklog> {
+        let mut report: BTreeMap<NodeId, HandoffBacklog> = BTreeMap::new();
+        let nothing =
+            |target| HandoffBacklog { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
         let giving = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((job.target, held)),
             JobSource::Feed { .. } => None,
@@ -25,7 +26,7 @@ impl Handoff {
             report.hints.bytes += held.bytes();
             report.hints_oldest_s = report.hints_oldest_s.max(now.since(held.oldest()).as_secs());
         }
-        for (target, partition) in self.missed_writes.iter() {
+        for (target, partition) in self.pending_handoffs.iter() {
             report.entry(target).or_insert_with(|| nothing(target)).partitions.push(partition);
         }
         report.into_values().collect()
@@ -37,30 +38,31 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
-    use shoal_protocol::id::{Class, Lsn, Partition};
+    use shoal_protocol::id::{Lsn, Partition, ReplicationClass};
 
     use super::*;
     use crate::repair::HandoffLimits;
 
     #[test]
-    fn hints_and_missed_writes_are_reported_until_they_are_delivered() {
+    fn hints_and_pending_handoffs_are_reported_until_they_are_delivered() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let now = Instant(0);
         let a = NodeId(1);
         let b = NodeId(2);
-        let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
+        let partition = |n| Partition { class: ReplicationClass { n, r: 0, w: 0 }, index: 7 };
         handoff.admit(now, (a, partition(0x83)), None, 100);
         handoff.admit(now, (a, partition(0x84)), None, 50);
-        handoff.note_missed_write(now, b, partition(3), Lsn(4));
+        handoff.note_pending_handoff(now, b, partition(3), Lsn(4));
         let later = now + Duration::from_secs(9);
         let hints = Amount { keys: 2, bytes: 150 };
-        let to_a = Owed { target: a, hints, hints_oldest_s: 9, partitions: Vec::new() };
-        let to_b = Owed { target: b, hints: Amount::default(), hints_oldest_s: 0, partitions: vec![partition(3)] };
+        let to_a = HandoffBacklog { target: a, hints, hints_oldest_s: 9, partitions: Vec::new() };
+        let to_b =
+            HandoffBacklog { target: b, hints: Amount::default(), hints_oldest_s: 0, partitions: vec![partition(3)] };
         assert_eq!(handoff.undelivered(later), [to_a.clone(), to_b.clone()]);
         handoff.reach(later, BTreeSet::from([a]));
         handoff.tick(later, &mut Vec::new());
         assert_eq!(handoff.undelivered(later), [to_a, to_b], "a hint that is being delivered is still reported");
-        handoff.retain_missed_writes(|_, _| false);
+        handoff.retain_pending_handoffs(|_, _| false);
         assert_eq!(handoff.undelivered(later).len(), 1);
     }
 }

@@ -5,12 +5,12 @@ use super::*;
 /// A node. All of its data is synced.
 pub(super) struct Side {
     pub(super) repair: Repair,
-    pub(super) server: RowServer<Asker>,
+    pub(super) server: RowServer<Requester>,
     pub(super) objects: Objects,
     pub(super) pulled: Vec<(Partition, NodeId)>,
     pub(super) is_synced: bool,
     /// The key of an object that does not fit into a frame.
-    pub(super) too_long: Option<Place>,
+    pub(super) too_large: Option<Place>,
     /// Most keys in a list.
     pub(super) page_rows: usize,
 }
@@ -20,7 +20,7 @@ impl Side {
         let config = RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
         let repair = Repair::new(NODES[index], config, [index as u8; 32]);
         let (server, page_rows) = (RowServer::new(1), 2 + index);
-        Self { repair, server, objects, pulled: Vec::new(), is_synced: true, too_long: None, page_rows }
+        Self { repair, server, objects, pulled: Vec::new(), is_synced: true, too_large: None, page_rows }
     }
 
     pub(super) fn digests(&self, partition: Partition) -> PartitionDigests {
@@ -67,17 +67,17 @@ impl Side {
     }
 
     /// Returns what the node's replica returns.
-    pub(super) fn answer(&mut self, request: &PeerRequest) -> PeerResponse {
+    pub(super) fn respond(&mut self, request: &PeerRequest) -> PeerResponse {
         match request {
-            PeerRequest::Replica(ReplicaRequest::Get { place, .. }) if self.too_long.as_ref() == Some(place) => {
+            PeerRequest::Replica(ReplicaRequest::Get { place, .. }) if self.too_large.as_ref() == Some(place) => {
                 PeerResponse::Refused(Refusal::Request(RequestError::Limit {
                     limit: "frame".into(),
                     actual: 2,
                     max: 1,
                 }))
             }
-            PeerRequest::Replica(ReplicaRequest::Scan(_)) if self.too_long.is_some() => {
-                PeerResponse::TooLong { key: Bytes::new(), bytes: u32::MAX, collection: Bytes::new() }
+            PeerRequest::Replica(ReplicaRequest::Scan(_)) if self.too_large.is_some() => {
+                PeerResponse::TooLarge { key: Bytes::new(), bytes: u32::MAX, collection: Bytes::new() }
             }
             PeerRequest::Replica(ReplicaRequest::Get { place, have, .. }) => {
                 let object = self.objects.get(&RowKey::new(place.partition(CLASS), place)).cloned().unwrap_or_default();

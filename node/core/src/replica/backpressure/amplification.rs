@@ -17,15 +17,15 @@ use shoal_protocol::time::Instant;
 use crate::admission::LeakyBuckets;
 
 #[derive(Debug)]
-pub(crate) struct Surplus(LeakyBuckets);
+pub(crate) struct WriteAmplification(LeakyBuckets);
 
-impl Default for Surplus {
+impl Default for WriteAmplification {
     fn default() -> Self {
         Self(LeakyBuckets::new(BURST))
     }
 }
 
-impl Surplus {
+impl WriteAmplification {
     /// Checks whether `operation` may be bound on `object` now.
     ///
     /// # Errors
@@ -85,12 +85,15 @@ mod tests {
     #[test]
     fn large_deltas_of_a_principal_wait_for_each_other_and_all_others_pass() {
         let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
-        let mut surplus = Surplus::default();
-        surplus.add(Instant(0), hog, 4 << 20).unwrap();
-        assert!(surplus.add(Instant(0), hog, 64 << 10).is_err() && surplus.add(Instant(0), hog, FREE_BYTES).is_ok());
+        let mut amplification = WriteAmplification::default();
+        amplification.add(Instant(0), hog, 4 << 20).unwrap();
+        assert!(
+            amplification.add(Instant(0), hog, 64 << 10).is_err()
+                && amplification.add(Instant(0), hog, FREE_BYTES).is_ok()
+        );
 
         let may_delete =
-            |ms: u64, of, object| surplus.check(Instant(1_000 * ms), of, &Operation::Delete, &object).is_ok();
+            |ms: u64, of, object| amplification.check(Instant(1_000 * ms), of, &Operation::Delete, &object).is_ok();
         assert!(!may_delete(100, hog, counter(1_000)));
         assert!(may_delete(100, hog, counter(10)) && may_delete(100, other, counter(1_000)));
         assert!(may_delete(1_000, hog, counter(1_000)));

@@ -10,18 +10,18 @@ use shoal_protocol::time::Instant;
 use crate::replica::ReplicaEffect;
 
 #[derive(Debug)]
-pub(crate) struct Slowed<T> {
+pub(crate) struct Backpressure<T> {
     by_time: BTreeMap<Instant, Vec<(Lsn, ReplicaEffect<T>)>>,
     count: usize,
 }
 
-impl<T> Default for Slowed<T> {
+impl<T> Default for Backpressure<T> {
     fn default() -> Self {
         Self { by_time: BTreeMap::new(), count: 0 }
     }
 }
 
-impl<T> Slowed<T> {
+impl<T> Backpressure<T> {
     pub(crate) fn push(&mut self, not_before: Instant, lsn: Lsn, ack: ReplicaEffect<T>) {
         self.count += 1;
         self.by_time.entry(not_before).or_default().push((lsn, ack));

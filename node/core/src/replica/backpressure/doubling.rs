@@ -40,12 +40,12 @@ impl Doubling {
     /// # Errors
     /// `overloaded`. The client can try again.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let Some(Allowance(allowed)) = write.allowance.filter(|_| current.weight() >= LONG_BYTES) else {
+        let Some(Allowance(allowed)) = write.allowance.filter(|_| current.weight() >= LARGE_BYTES) else {
             return Ok(());
         };
         // The space for the delta's own bytes is counted when it is logged.
-        let bytes = current.weight().saturating_sub(logged_bytes(delta));
-        if bytes < LONG_BYTES || delta.is_removal() && merge(current, delta).weight() < current.weight() / 2 {
+        let bytes = current.weight().saturating_sub(wal_bytes(delta));
+        if bytes < LARGE_BYTES || delta.is_removal() && merge(current, delta).weight() < current.weight() / 2 {
             return Ok(());
         }
         self.0
@@ -55,7 +55,7 @@ impl Doubling {
 }
 
 /// Returns the bytes of a delta that the WAL counts. The weight of nested maps in memory can be many times as much.
-pub(crate) fn logged_bytes(delta: &Object) -> usize {
+pub(crate) fn wal_bytes(delta: &Object) -> usize {
     delta.encode().len()
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn doubled_bytes(key: &RowKey, before: usize, after: usize) -> usize 
 /// Size of redb's pages. Smaller rows share them.
 const PAGE_BYTES: usize = 4 << 10;
 /// Size of an object from which its row, with its key, may need more than a page.
-pub(crate) const LONG_BYTES: usize = 2 << 10;
+pub(crate) const LARGE_BYTES: usize = 2 << 10;
 /// Most bytes that the headers of a row and of its page add.
 const HEADERS_BYTES_MAX: usize = 128;
 /// A principal may change this part of the spare space. Guess: a doubled row takes twice its length, the other

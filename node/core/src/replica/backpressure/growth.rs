@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::conditional::VoteAsk;
+use shoal_protocol::conditional::VoteRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
@@ -24,7 +24,7 @@ pub(crate) struct Growth {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Grown {
     pub(crate) bytes: usize,
-    pub(crate) flush_work: u64,
+    pub(crate) flush_debt: u64,
 }
 
 impl Growth {
@@ -34,7 +34,7 @@ impl Growth {
         }
         let sum = self.sums.entry(principal).or_default();
         sum.bytes += grown.bytes;
-        sum.flush_work += grown.flush_work;
+        sum.flush_debt += grown.flush_debt;
     }
 
     /// Checks that a request may be served while the memtables have this pressure.
@@ -45,26 +45,26 @@ impl Growth {
         principal: Option<PrincipalId>,
         request: &ReplicaRequest,
     ) -> Result<(), Refusal> {
-        let is_admitted = match request {
-            ReplicaRequest::Admit { .. }
+        let is_validated = match request {
+            ReplicaRequest::Validate { .. }
             | ReplicaRequest::Mint { .. }
             | ReplicaRequest::Bind { .. }
-            | ReplicaRequest::Vote { ask: VoteAsk::Prepare { .. }, .. } => false,
+            | ReplicaRequest::Vote { request: VoteRequest::Prepare { .. }, .. } => false,
             ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
             | ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_)
-            | ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. } => return Ok(()),
+            | ReplicaRequest::Vote { request: VoteRequest::Read { .. }, .. } => return Ok(()),
             ReplicaRequest::Apply { .. }
-            | ReplicaRequest::Hold { .. }
-            | ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. } => true,
+            | ReplicaRequest::StoreHint { .. }
+            | ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. } => true,
         };
         let sum = || self.sums.get(&principal).copied().unwrap_or_default();
-        let pressure_max = if is_admitted { FULL_FOR_ADMITTED } else { FULL_FOR_LARGE };
+        let pressure_max = if is_validated { FULL_FOR_VALIDATED } else { FULL_FOR_LARGE };
         let fills_memory = pressure >= pressure_max && sum().bytes >= LARGE_BYTES;
-        let delays_flush = is_flush_behind && !is_admitted && sum().flush_work >= LARGE_FLUSH_WORK;
+        let delays_flush = is_flush_behind && !is_validated && sum().flush_debt >= LARGE_FLUSH_DEBT;
         if fills_memory || delays_flush {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
@@ -75,10 +75,10 @@ impl Growth {
 /// Pressure above the one at which coordinators refuse large writers, and well below the one that stops all writers.
 const FULL_FOR_LARGE: f32 = 1.25;
 /// The same for deltas that another replica has validated. It is higher, because a refused one must be repaired.
-const FULL_FOR_ADMITTED: f32 = 1.6;
+const FULL_FOR_VALIDATED: f32 = 1.6;
 /// Growth from which a principal is a large writer: one object of the largest size.
 const LARGE_BYTES: usize = 4 << 20;
 /// Flush debt from which a principal waits for a flush that is behind: four objects of the largest size.
-const LARGE_FLUSH_WORK: u64 = 16 << 20;
+const LARGE_FLUSH_DEBT: u64 = 16 << 20;
 /// Guess: a piece of a memtable is flushed in this time.
 const RETRY_AFTER_MS: u32 = 200;

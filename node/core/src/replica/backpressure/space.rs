@@ -12,7 +12,7 @@ use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 use shoal_storage::{DiskSpace, RowKey, Store};
 
-use super::doubling::{Allowance, Doubling, LONG_BYTES, doubled_bytes, logged_bytes};
+use super::doubling::{Allowance, Doubling, LARGE_BYTES, doubled_bytes, wal_bytes};
 
 /// A write to one row, with the state of the disk.
 #[derive(Clone, Copy, Debug)]
@@ -20,13 +20,13 @@ pub(crate) struct RowWrite<'a> {
     pub(crate) now: Instant,
     pub(crate) principal: Option<PrincipalId>,
     key: &'a RowKey,
-    room: DiskSpace,
+    free_space: DiskSpace,
     pub(crate) allowance: Option<Allowance>,
 }
 
 impl<'a> RowWrite<'a> {
     pub(crate) fn new(now: Instant, principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
-        Self { now, principal, key, room: store.room(), allowance: Allowance::of(store, key) }
+        Self { now, principal, key, free_space: store.free_space(), allowance: Allowance::of(store, key) }
     }
 }
 
@@ -42,18 +42,18 @@ impl LastSpace {
     /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
     /// something as soon as space is scarce, because one of an absent key would add a row.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let RowWrite { principal, key, room, .. } = write;
-        check_space(room, delta)?;
-        if room == DiskSpace::Enough {
+        let RowWrite { principal, key, free_space, .. } = write;
+        check_space(free_space, delta)?;
+        if free_space == DiskSpace::Enough {
             self.grown.clear();
             self.doubling.admit(write, current, delta)
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
             self.remove(key, principal, current, delta)
-        } else if current.weight() >= LONG_BYTES {
+        } else if current.weight() >= LARGE_BYTES {
             let doubled = doubled_bytes(key, current.encode().len(), merge(current, delta).encode().len());
             // The space for the delta's own bytes is counted when it is logged.
-            self.grow(principal, doubled.saturating_sub(4 * logged_bytes(delta)))
+            self.grow(principal, doubled.saturating_sub(4 * wal_bytes(delta)))
         } else {
             Ok(())
         }
@@ -70,7 +70,7 @@ impl LastSpace {
     ) -> Result<(), Refusal> {
         let merged = merge(current, delta);
         if merged == *current {
-            return self.grow(principal, LOG_BLOCK_BYTES + delta.encode().len());
+            return self.grow(principal, WAL_BLOCK_BYTES + delta.encode().len());
         }
         let after = merged.encode().len();
         if current.context().is_empty() {
@@ -93,14 +93,14 @@ impl LastSpace {
 }
 
 /// Checks that the disk has free space for a delta of this kind. A nearly full disk takes only small removals.
-pub(crate) fn check_space(room: DiskSpace, delta: &Object) -> Result<(), Refusal> {
-    if room < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
+pub(crate) fn check_space(free_space: DiskSpace, delta: &Object) -> Result<(), Refusal> {
+    if free_space < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
 }
 
 /// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
 pub(crate) const ROW_BYTES: usize = 256;
 /// The least space that a write can take in the WAL.
-const LOG_BLOCK_BYTES: usize = 4_096;
+const WAL_BLOCK_BYTES: usize = 4_096;
 /// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
 const GROWTH_BYTES_MIN: usize = 128;
 /// A principal's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
@@ -110,7 +110,7 @@ const GROWN_BYTES_MAX: usize = 1 << 20;
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{Actor, KeyspaceId, Partition, ReplicationClass};
     use shoal_protocol::object::{Mint, Operation, Totals, Value, bind};
     use shoal_protocol::time::{Hlc, WallTime};
 
@@ -118,11 +118,11 @@ mod tests {
 
     fn key() -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
-        RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+        RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
     }
 
-    const fn write_to(key: &RowKey, room: DiskSpace, principal: u64) -> RowWrite<'_> {
-        RowWrite { now: Instant(0), principal: Some(PrincipalId(principal)), key, room, allowance: None }
+    const fn write_to(key: &RowKey, free_space: DiskSpace, principal: u64) -> RowWrite<'_> {
+        RowWrite { now: Instant(0), principal: Some(PrincipalId(principal)), key, free_space, allowance: None }
     }
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
@@ -133,16 +133,16 @@ mod tests {
     #[test]
     fn a_disk_that_fills_up_takes_a_delete_only_if_it_removes_something() {
         let nothing = Object::default();
-        let admit = |room, current: &Object, delta: &Object| {
-            LastSpace::default().admit(write_to(&key(), room, 1), current, delta)
+        let admit = |free_space, current: &Object, delta: &Object| {
+            LastSpace::default().admit(write_to(&key(), free_space, 1), current, delta)
         };
-        for room in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
+        for free_space in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
             for write in [Operation::Enable, Operation::CounterAdd { by: 1 }] {
                 let live = delta(1, &write, &nothing);
                 let delete = delta(2, &Operation::Delete, &live);
-                assert_eq!(admit(room, &live, &delete), Ok(()));
-                assert_eq!(admit(room, &merge(&live, &delete), &delete), Ok(()), "a repetition");
-                assert_eq!(admit(room, &nothing, &delete), Err(Refusal::Full));
+                assert_eq!(admit(free_space, &live, &delete), Ok(()));
+                assert_eq!(admit(free_space, &merge(&live, &delete), &delete), Ok(()), "a repetition");
+                assert_eq!(admit(free_space, &nothing, &delete), Err(Refusal::Full));
             }
         }
         assert_eq!(admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)), Ok(()));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_delta_that_is_heavy_in_memory_pays_for_the_row_that_it_doubles() {
+    fn a_small_delta_that_is_heavy_in_memory_pays_for_the_row_that_it_doubles() {
         let nest =
             |operation, field: u64| Operation::MapUpdate { field: field.to_string(), operation: Box::new(operation) };
         let chain = |n| delta(n, &[0, 0, 0, 0, 0, n].into_iter().fold(Operation::Enable, nest), &Object::default());
@@ -169,10 +169,10 @@ mod tests {
         let row = delta(1, &nest(put, 1), &Object::default());
         assert!(heavy.weight() > row.weight() && heavy.encode().len() < 8 << 10);
 
-        for (room, allowance) in [(DiskSpace::Scarce, None), (DiskSpace::Enough, Some(Allowance(1 << 20)))] {
+        for (free_space, allowance) in [(DiskSpace::Scarce, None), (DiskSpace::Enough, Some(Allowance(1 << 20)))] {
             let (key, mut space) = (key(), LastSpace::default());
-            let write = RowWrite { allowance, ..write_to(&key, room, 1) };
-            assert!((0..100).any(|_| space.admit(write, &row, &heavy).is_err()), "{room:?}");
+            let write = RowWrite { allowance, ..write_to(&key, free_space, 1) };
+            assert!((0..100).any(|_| space.admit(write, &row, &heavy).is_err()), "{free_space:?}");
         }
     }
 
@@ -203,13 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn removals_that_make_rows_longer_are_limited_for_each_principal() {
+    fn removals_that_make_rows_larger_are_limited_for_each_principal() {
         let [counter, value] =
             [Operation::CounterAdd { by: 1 }, Operation::Put { value: Value::json("1".repeat(100)) }]
                 .map(|write| delta(1, &write, &Object::default()));
         let mut space = LastSpace::default();
-        let mut deletes = |room, principal, live: &Object| {
-            space.admit(write_to(&key(), room, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
+        let mut deletes = |free_space, principal, live: &Object| {
+            space.admit(write_to(&key(), free_space, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
         };
         assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");

@@ -2,7 +2,7 @@
 //! disk.
 //!
 //! Shape: the WAL is written in order, so an ack waits for all earlier records. While several principals write, each
-//! one can have `SHARE_BYTES` of records that are not synced. Its further writes wait in its queue (`turns`).
+//! one can have `SHARE_BYTES` of records that are not synced. Its further writes wait in its queue (`scheduler`).
 //! Source: docs/design/storage.md#memtables. Units: bytes of memory.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,14 +13,14 @@ use shoal_protocol::time::Instant;
 
 /// The records that wait for the disk, by principal.
 #[derive(Debug, Default)]
-pub(crate) struct LogShares {
+pub(crate) struct WalShares {
     records: VecDeque<(Lsn, PrincipalId, usize)>,
     sums: BTreeMap<PrincipalId, usize>,
     last_writer: Option<PrincipalId>,
     shared_until: Option<Instant>,
 }
 
-impl LogShares {
+impl WalShares {
     /// Notes a write of a principal.
     pub(crate) fn wrote(&mut self, now: Instant, principal: PrincipalId) {
         if self.last_writer.replace(principal).is_some_and(|last| last != principal) {

@@ -1,6 +1,6 @@
 //! Small writes to heavy objects, whose flush takes long.
 
-use shoal_storage::{LogEffect, RowsEffect};
+use shoal_storage::{RowsEffect, WalEffect};
 
 use super::*;
 
@@ -13,12 +13,12 @@ impl Bench {
     }
 
     fn refusals_count(&self, principal: u64) -> usize {
-        self.answers(principal).iter().filter(|answer| matches!(answer, PeerResponse::Refused(_))).count()
+        self.responses(principal).iter().filter(|response| matches!(response, PeerResponse::Refused(_))).count()
     }
 }
 
 #[test]
-fn a_principal_cannot_queue_more_flush_work_than_two_memtables_hold() {
+fn a_principal_cannot_queue_more_flush_debt_than_two_memtables_hold() {
     let (mut bench, large) = (Bench::new(), large());
     let taken_count = (1..1_000).take_while(|key| {
         bench.touch(HOG, *key, &large);
@@ -27,7 +27,7 @@ fn a_principal_cannot_queue_more_flush_work_than_two_memtables_hold() {
     assert_eq!(taken_count.count(), 2 * StoreBudget::default().bytes.div_ceil(large.weight()));
 
     (1_000..1_003).for_each(|key| bench.touch(OTHER, key, &large));
-    assert_eq!((bench.answers(OTHER).len(), bench.refusals_count(OTHER)), (3, 0));
+    assert_eq!((bench.responses(OTHER).len(), bench.refusals_count(OTHER)), (3, 0));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
     let mut bench = Bench::new();
     let mut is_taken = |principal, key, n| {
         let delta = field(n, 1 << 20).encode();
-        bench.ask(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
+        bench.request(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
         bench.refusals_count(principal) == 0
     };
     // The first six deltas begin a flush, which does not end here.
@@ -47,7 +47,7 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
 fn an_object_counts_once_however_often_it_is_written() {
     let (mut bench, large) = (Bench::new(), large());
     (0..1_000).for_each(|_| bench.touch(HOG, 1, &large));
-    assert!(bench.replica.store.flush_work() <= large.weight() as u64 && bench.refusals_count(HOG) == 0);
+    assert!(bench.replica.store.flush_debt() <= large.weight() as u64 && bench.refusals_count(HOG) == 0);
 }
 
 #[test]
@@ -57,15 +57,15 @@ fn a_replica_that_reads_no_rows_flushes_heavy_objects_early_and_without_rest() {
     bench.replica.stored(bench.now, StoreDone::Leased(leases), &mut bench.out);
     let (weight, delta) = (1 << 20, field(1, 1).encode());
     for key in 1..=4 * (StoreBudget::default().bytes / weight) as u32 {
-        bench.ask(HOG, ReplicaRequest::Apply { place: place(key), delta: delta.clone(), cause: ApplyCause::Write });
+        bench.request(HOG, ReplicaRequest::Apply { place: place(key), delta: delta.clone(), cause: ApplyCause::Write });
         for effect in bench.replica.store_effects().collect::<Vec<_>>() {
             let done = match effect {
                 StoreEffect::Reads(ReadEffect::Weigh { rows_count, .. }) => {
                     StoreDone::Weighed { weight: rows_count * weight }
                 }
-                StoreEffect::Log(LogEffect::Append(record)) => StoreDone::Synced { through: record.lsn, log_end: 0 },
+                StoreEffect::Wal(WalEffect::Append(record)) => StoreDone::Synced { through: record.lsn, wal_end: 0 },
                 StoreEffect::Rows(RowsEffect::Flush(flush)) => return assert!(flush.is_urgent && key > 64),
-                StoreEffect::Reads(_) | StoreEffect::Log(_) | StoreEffect::Rows(_) | StoreEffect::Reopen => continue,
+                StoreEffect::Reads(_) | StoreEffect::Wal(_) | StoreEffect::Rows(_) | StoreEffect::Reopen => continue,
             };
             bench.replica.stored(bench.now, done, &mut bench.out);
         }

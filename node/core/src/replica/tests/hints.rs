@@ -12,11 +12,11 @@ fn while_space_is_scarce_a_principal_can_leave_few_removals_as_hints() {
     let mut is_refused = |from, key| {
         bench.out.clear();
         bench.now.instant = bench.now.instant + PAST;
-        let request = ReplicaRequest::Hold { target: NodeId(2), place: place(key), delta: delta.clone() };
+        let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(key), delta: delta.clone() };
         let (deadline, principal) = (bench.now.instant + Duration::from_secs(60), Some(PrincipalId(from)));
-        let question = Question { from, deadline, partition: hint_partition(PARTITION), principal, request };
-        bench.replica.ask(bench.now, question, &mut bench.out);
-        bench.answers(from) == [&PeerResponse::Refused(Refusal::Full)]
+        let incoming = IncomingRequest { from, deadline, partition: hint_partition(PARTITION), principal, request };
+        bench.replica.handle_request(bench.now, incoming, &mut bench.out);
+        bench.responses(from) == [&PeerResponse::Refused(Refusal::Full)]
     };
     assert!((0..10_000).position(|key| is_refused(HOG, key)).is_some_and(|count| count > 1_000));
     assert!(!is_refused(OTHER, 0));

@@ -1,6 +1,6 @@
 //! Reads of rows and pages: what they cost their principal, and how long others wait behind them.
 
-use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
 
 use super::*;
 
@@ -15,16 +15,16 @@ fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
         bench.now.instant = bench.now.instant + PAST;
     }
     assert_eq!(loaded.iter().position(|key| key.place() == place(0)), Some(128));
-    assert_eq!(bench.answers(HOG).len(), 1_000);
+    assert_eq!(bench.responses(HOG).len(), 1_000);
 }
 
 #[test]
-fn a_principal_with_long_rows_reads_one_at_a_time_while_another_one_reads() {
+fn a_principal_with_large_rows_reads_one_at_a_time_while_another_one_reads() {
     let (mut bench, large) = (Bench::new(), large());
     (1..=100).for_each(|key| bench.get(HOG, key));
     bench.get(OTHER, 0);
     let mut loaded_count = bench.complete(&large).len();
-    while bench.answers(OTHER).is_empty() {
+    while bench.responses(OTHER).is_empty() {
         bench.now.instant = bench.now.instant + PAST;
         loaded_count += bench.complete(&large).len();
     }
@@ -36,7 +36,7 @@ fn a_principal_with_long_rows_reads_one_at_a_time_while_another_one_reads() {
 }
 
 #[test]
-fn a_principal_has_few_pages_under_way_and_each_joins_few_large_objects() {
+fn a_principal_has_few_pages_in_flight_and_each_joins_few_large_objects() {
     let mut bench = Bench::new();
     for key in 0..10 {
         bench.replica.store.apply(&RowKey::new(PARTITION, &place(key)), &large(), large().encode(), &mut Vec::new());
@@ -47,11 +47,11 @@ fn a_principal_has_few_pages_under_way_and_each_joins_few_large_objects() {
     assert_eq!((bytes / 3_000_000, principal), (2, PrincipalId(HOG)));
 
     bench.scan(OTHER);
-    assert_eq!((bench.replica.turns.len(), bench.reads().len()), (32, 1));
+    assert_eq!((bench.replica.scheduler.len(), bench.reads().len()), (32, 1));
 }
 
 #[test]
-fn a_principal_whose_absent_keys_lie_next_to_long_rows_waits_for_one_at_a_time() {
+fn a_principal_whose_absent_keys_lie_next_to_large_rows_waits_for_one_at_a_time() {
     let mut bench = Bench::new();
     (0..20).for_each(|key| bench.get(HOG, key));
     bench.get(OTHER, 1_000);
@@ -62,12 +62,12 @@ fn a_principal_whose_absent_keys_lie_next_to_long_rows_waits_for_one_at_a_time()
     let left_out = (1..20).chain([1_000]).map(|key| loaded(key, None, 0));
     let rows = [loaded(0, Some(RowRead::Absent), 8 << 20)].into_iter().chain(left_out).collect();
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
-    assert!(bench.replica.turns.len() >= 18, "{}", bench.replica.turns.len());
+    assert!(bench.replica.scheduler.len() >= 18, "{}", bench.replica.scheduler.len());
     assert!(bench.replica.parked.first_principal(&RowKey::new(PARTITION, &place(1_000))).is_some());
 }
 
 #[test]
-fn long_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
+fn large_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
     let mut bench = Bench::new();
     let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
     for key in &keys {
@@ -84,7 +84,7 @@ fn long_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
 }
 
 #[test]
-fn long_deltas_count_for_a_page_although_later_ones_have_removed_their_content() {
+fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content() {
     let mut bench = Bench::new();
     let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
     keys.iter().for_each(|key| _ = bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new()));
@@ -101,46 +101,46 @@ fn long_deltas_count_for_a_page_although_later_ones_have_removed_their_content()
 }
 
 #[test]
-fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_pause() {
+fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_throttle() {
     let mut bench = Bench::new();
-    let read = |key| ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Read { have: Ballot(0) } };
+    let read = |key| ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } };
     bench.get(OTHER, 0);
     bench.complete(&Object::default());
-    bench.replica.pause(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
 
-    (1..=1_000).for_each(|key| bench.ask(HOG, read(key)));
+    (1..=1_000).for_each(|key| bench.request(HOG, read(key)));
     assert_eq!(bench.replica.parked.len(), 128);
-    bench.ask(HOG, read(0));
+    bench.request(HOG, read(0));
     assert!(matches!(bench.out.last(), Some(ReplicaEffect::Voted { to: HOG, .. })));
 }
 
 #[test]
-fn a_vote_does_not_wait_for_a_pause() {
+fn a_vote_does_not_wait_for_a_throttle() {
     let mut bench = Bench::new();
     bench.get(OTHER, 0);
     bench.complete(&Object::default());
-    bench.replica.pause(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
 
-    let ask = VoteAsk::Prepare { epoch: Epoch(1), have: Ballot(0) };
-    bench.ask(HOG, ReplicaRequest::Vote { place: place(0), ask });
-    assert_eq!(bench.replica.turns.len(), 0);
+    let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
+    bench.request(HOG, ReplicaRequest::Vote { place: place(0), request });
+    assert_eq!(bench.replica.scheduler.len(), 0);
 }
 
 #[test]
-fn a_watch_loads_no_row_during_a_pause_and_holds_up_no_vote() {
+fn a_watch_loads_no_row_during_a_throttle_and_holds_up_no_vote() {
     let mut bench = Bench::new();
     let until = bench.now.instant + Duration::from_millis(100);
-    bench.replica.pause(bench.now.instant, PrincipalId(HOG), until);
+    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), until);
 
-    bench.ask(HOG, ReplicaRequest::Watch(WatchAsk::Show { place: place(0), bytes_max: None }));
+    bench.request(HOG, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
     (1..=200).for_each(|key| {
-        bench.ask(HOG, ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Read { have: Ballot(0) } });
+        bench.request(HOG, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } });
     });
     while !bench.complete(&Object::default()).is_empty() {}
-    assert_eq!(bench.replica.turns.len(), 1);
+    assert_eq!(bench.replica.scheduler.len(), 1);
 
-    while bench.replica.turns.len() > 0 {
-        bench.next_turn();
+    while bench.replica.scheduler.len() > 0 {
+        bench.next_iteration();
     }
     assert_eq!((bench.now.instant, bench.complete(&Object::default()).len()), (until, 1));
 }

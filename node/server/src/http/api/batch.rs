@@ -26,7 +26,7 @@ use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
 use super::{HttpCaller, Problem, operation};
-use crate::http::memory::NO_ROOM;
+use crate::http::memory::NO_CAPACITY;
 use crate::json::minify;
 
 /// One decoded item of a batch.
@@ -41,7 +41,7 @@ struct JsonItem {
 /// The response to one item.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum ItemAnswer {
+enum ItemResponse {
     /// A record can have tens of megabytes, so it is not copied on the node's thread.
     Read {
         status: u16,
@@ -50,7 +50,7 @@ enum ItemAnswer {
     Other(Box<RawValue>),
 }
 
-impl ItemAnswer {
+impl ItemResponse {
     fn text_bytes(&self) -> usize {
         match self {
             Self::Read { record, .. } => r#"{"status":200,"record":}"#.len() + record.get().len(),
@@ -81,23 +81,24 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let writing: WriteParameters = parameters::read(&uri)?;
     // An item takes two bytes of the body at least.
     let items_bytes = body.len() + BATCH_COUNT_MAX.min(body.len() / 2) * ITEM_BYTES;
-    let mut work = account.reserve(items_bytes).ok_or(NO_ROOM)?;
+    let mut work = account.reserve(items_bytes).ok_or(NO_CAPACITY)?;
     let items = caller.beside(body.len(), move || read_items(&body)).await??;
     if !work.grow_to(items_bytes + items.len().min(AT_ONCE) * RUNNING_BYTES) {
-        return Err(NO_ROOM.into());
+        return Err(NO_CAPACITY.into());
     }
 
-    caller.held.add(Some(account.hold()));
+    caller.held.add(Some(account.reservation()));
     let (read_bytes, text_bytes) = (AtomicUsize::new(0), AtomicUsize::new("[]".len()));
-    let answers = items.into_iter().map(async |item| {
-        let item = item.and_then(|item| if account.has_room(1) { Ok(item) } else { Err(NO_ROOM.into()) });
-        let answer = one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
-        let bytes = answer.text_bytes() + ",".len();
+    let responses = items.into_iter().map(async |item| {
+        let item = item.and_then(|item| if account.has_capacity(1) { Ok(item) } else { Err(NO_CAPACITY.into()) });
+        let response =
+            one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
+        let bytes = response.text_bytes() + ",".len();
         caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
-        answer
+        response
     });
-    let answers: Vec<ItemAnswer> = iter(answers).buffered(AT_ONCE).collect().await;
-    caller.beside(text_bytes.into_inner(), move || Json(answers).into_response()).await
+    let responses: Vec<ItemResponse> = iter(responses).buffered(AT_ONCE).collect().await;
+    caller.beside(text_bytes.into_inner(), move || Json(responses).into_response()).await
 }
 
 /// Reads the body. An invalid item gets an error of its own.
@@ -135,22 +136,22 @@ async fn one(
     writing: &WriteParameters,
     item: Result<JsonItem, Problem>,
     bytes_count: &AtomicUsize,
-) -> Result<ItemAnswer, Problem> {
+) -> Result<ItemResponse, Problem> {
     let JsonItem { at, seen, numbered, write } = item?;
     let target = AddressedObject::find(caller, &at).await?;
 
     let Some((terms, change)) = write else {
-        check_room(bytes_count.load(Relaxed))?;
+        check_capacity(bytes_count.load(Relaxed))?;
         let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
         let record = target.read(caller, &reading, seen.into()).await?.record?;
-        let answer = ItemAnswer::Read { status: OK, record };
+        let response = ItemResponse::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again.
-        let before = bytes_count.fetch_add(answer.text_bytes(), Relaxed);
+        let before = bytes_count.fetch_add(response.text_bytes(), Relaxed);
         if before > 0 {
-            check_room(before + answer.text_bytes())?;
+            check_capacity(before + response.text_bytes())?;
         }
-        caller.held.count_text(before + answer.text_bytes())?;
-        return Ok(answer);
+        caller.held.count_text(before + response.text_bytes())?;
+        return Ok(response);
     };
 
     Ok(match target.write(caller, writing, SentWrite { change, terms, seen, numbered }).await? {
@@ -161,7 +162,7 @@ async fn one(
     })
 }
 
-fn check_room(bytes: usize) -> Result<(), Problem> {
+fn check_capacity(bytes: usize) -> Result<(), Problem> {
     if bytes < BYTES_MAX {
         return Ok(());
     }
@@ -170,8 +171,8 @@ fn check_room(bytes: usize) -> Result<(), Problem> {
     Err(RequestError::Limit { limit: "batch_response".into(), actual, max }.into())
 }
 
-fn raw(answer: &impl Serialize) -> ItemAnswer {
-    ItemAnswer::Other(to_raw_value(answer).expect("responses have nothing that JSON has not"))
+fn raw(response: &impl Serialize) -> ItemResponse {
+    ItemResponse::Other(to_raw_value(response).expect("responses have nothing that JSON has not"))
 }
 
 const OK: u16 = StatusCode::OK.as_u16();
@@ -189,8 +190,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_an_answer_is_known_before_its_record_is_copied() {
-        let answer = ItemAnswer::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
-        assert_eq!(answer.text_bytes(), serde_json::to_string(&answer).unwrap().len());
+    fn the_length_of_a_response_is_known_before_its_record_is_copied() {
+        let response = ItemResponse::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
+        assert_eq!(response.text_bytes(), serde_json::to_string(&response).unwrap().len());
     }
 }

@@ -20,8 +20,8 @@ use flate2::Compression;
 use flate2::read::{ZlibDecoder, ZlibEncoder};
 use futures_util::stream::unfold;
 use shoal_client::watching::WatchEvent;
-use shoal_client::watching::keyspace::{Answered, KeyspacePosition, KeyspaceWatching, PartitionQuestion};
-use shoal_core::admission::Hold;
+use shoal_client::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionRequest, PartitionResult};
+use shoal_core::admission::Reservation;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceInfo};
 use shoal_protocol::codec;
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listing::{EVENTS, WAIT_MS, write_events};
 use super::{HttpCaller, Problem};
-use crate::http::memory::NO_ROOM;
+use crate::http::memory::NO_CAPACITY;
 
 /// The events for one client.
 struct ChangeStream {
@@ -41,7 +41,7 @@ struct ChangeStream {
     /// When the client gets the next id.
     checkpoint_at: Instant,
     /// The stream's place among all streams, and the memory of its position and its open requests.
-    _held: [Hold; 2],
+    _reservations: [Reservation; 2],
 }
 
 pub(super) async fn watch(
@@ -53,7 +53,7 @@ pub(super) async fn watch(
     let place = Place { keyspace: info.id, collection: Bytes::new(), key: Bytes::new() };
     let request = DataRequest::Watch(Watch { place, cursor: None, partition: Some(0) });
     let caller = Arc::new(caller);
-    ask(Arc::clone(&caller), PartitionQuestion { index: 0, request, pause: None }).await?;
+    send_request(Arc::clone(&caller), PartitionRequest { index: 0, request, pause: None }).await?;
 
     let position = match last_event_id {
         Some(id) => position_of(id).filter(|position| position.is_of(info.id)),
@@ -61,16 +61,17 @@ pub(super) async fn watch(
     };
     let position = position.ok_or_else(|| Problem::request("last-event-id: it is damaged, or of another watch"))?;
     let account = caller.authorize(None).await?;
-    let place = caller.site.keyspace_streams.account(account.name()).reserve(1).ok_or(NO_ROOM)?;
+    let place = caller.site.keyspace_streams.account(account.name()).reserve(1).ok_or(NO_CAPACITY)?;
     // The places limit this memory. A refusal would hit a client whose other streams just list their content.
-    let mut memory = account.hold();
+    let mut memory = account.reservation();
     memory.set(STREAM_BYTES + POSITION_COPIES_COUNT * codec::encode(&position).len());
 
-    let asker = Arc::clone(&caller);
-    let watching = KeyspaceWatching::new(position, move |question| Box::pin(ask(Arc::clone(&asker), question)));
+    let sender = Arc::clone(&caller);
+    let watching = KeyspaceWatching::new(position, move |request| Box::pin(send_request(Arc::clone(&sender), request)));
 
     let checkpoint_at = Instant::now() + CHECKPOINT_AFTER;
-    let stream = ChangeStream { caller, conflict: info.spec.conflict, watching, checkpoint_at, _held: [place, memory] };
+    let stream =
+        ChangeStream { caller, conflict: info.spec.conflict, watching, checkpoint_at, _reservations: [place, memory] };
     let events = unfold(stream, async |mut stream| {
         // After an error the stream ends, and the client continues from its last id.
         let text = stream.next_text().await.ok()?;
@@ -83,13 +84,13 @@ impl ChangeStream {
     /// Waits for events or for the time of the next id, and returns the text for them.
     async fn next_text(&mut self) -> Result<String, Problem> {
         while Instant::now() < self.checkpoint_at {
-            let answer = timeout_at(self.checkpoint_at, poll_fn(|cx| self.watching.poll_events(cx))).await;
-            let events = answer.unwrap_or(Ok(Vec::new()))?;
+            let response = timeout_at(self.checkpoint_at, poll_fn(|cx| self.watching.poll_events(cx))).await;
+            let events = response.unwrap_or(Ok(Vec::new()))?;
             if let Some(last) = events.last() {
                 let is_caught_up = *last == WatchEvent::CaughtUp;
                 let text = write_events(&self.caller, self.conflict, None, events).await?;
                 let within =
-                    if is_caught_up || text.len() >= LONG_TEXT_BYTES { Duration::ZERO } else { CHECKPOINT_AFTER };
+                    if is_caught_up || text.len() >= LARGE_TEXT_BYTES { Duration::ZERO } else { CHECKPOINT_AFTER };
                 self.checkpoint_at = self.checkpoint_at.min(Instant::now() + within);
                 return Ok(text);
             }
@@ -102,13 +103,13 @@ impl ChangeStream {
     }
 }
 
-async fn ask(caller: Arc<HttpCaller>, question: PartitionQuestion) -> Answered<Problem> {
-    if let Some(pause) = question.pause {
+async fn send_request(caller: Arc<HttpCaller>, request: PartitionRequest) -> PartitionResult<Problem> {
+    if let Some(pause) = request.pause {
         sleep(pause).await;
     }
-    match caller.ask(Some(WAIT_MS), ClientRequest::Data(question.request)).await {
+    match caller.request(Some(WAIT_MS), ClientRequest::Data(request.request)).await {
         Err(problem) if !problem.is_final() => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 
@@ -129,7 +130,7 @@ fn position_of(id: &[u8]) -> Option<KeyspacePosition> {
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
 /// An id follows events of this length at once. The next ones may find no capacity and end the stream, which must not
 /// repeat these.
-const LONG_TEXT_BYTES: usize = 1 << 20;
+const LARGE_TEXT_BYTES: usize = 1 << 20;
 /// Memory of the open requests of a stream, one for each partition. Guess.
 const STREAM_BYTES: usize = 384 << 10;
 /// A position is in the stream, in its requests, and in its next id.

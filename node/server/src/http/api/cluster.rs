@@ -8,28 +8,28 @@ use serde_json::{Value, json};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::healing::RepairView;
-use shoal_storage::RowTally;
+use shoal_storage::RowCounts;
 
 use super::{AddressedObject, HttpCaller, Problem, path};
 use crate::json::record::Name;
 use crate::json::reports::{self, ExplainedKey, Transfer};
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
-    let ClientResponse::Status(status) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
+    let ClientResponse::Status(status) = response else { return Err(Problem::senseless()) };
     Ok(Json(reports::status(&status)))
 }
 
 /// Returns how each node sees the other nodes.
 pub(super) async fn members(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
-    let ClientResponse::MemberViews(views) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
+    let ClientResponse::MemberViews(views) = response else { return Err(Problem::senseless()) };
     Ok(Json(reports::views(&views)))
 }
 
 pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> {
-    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
-    let ClientResponse::Layouts(layouts) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
+    let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
     let mut document = reports::layouts(&layouts);
     document["transfer"] = json!(Transfer::of(&views(&caller).await?).document());
     Ok(Json(document))
@@ -43,16 +43,16 @@ pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
 /// each keyspace.
 pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     caller.authorize(Some(Right::Read)).await?;
-    let measures = caller.site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
-    let hottest = measures.hottest.iter().map(
+    let metrics = caller.site.metrics(caller.client()).await.ok_or_else(Problem::stopping)?;
+    let hottest = metrics.hottest.iter().map(
         |(keyspace, hot)| json!({ "keyspace": keyspace, "collection": Name::of(&hot.collection), "share": hot.share }),
     );
-    let largest = measures.largest.iter().map(|(keyspace, one)| {
+    let largest = metrics.largest.iter().map(|(keyspace, one)| {
         let name = Name::of(&one.collection);
         json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
     });
-    let keyspaces = measures.keyspaces.iter().map(|(keyspace, tally)| {
-        let RowTally { live, tombstones, expired, hints, bytes } = tally;
+    let keyspaces = metrics.keyspaces.iter().map(|(keyspace, counts)| {
+        let RowCounts { live, tombstones, expired, hints, bytes } = counts;
         json!({
             "keyspace": keyspace, "live": live, "tombstones": tombstones, "expired": expired, "hints": hints,
             "bytes": bytes,
@@ -61,15 +61,15 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     Ok(Json(json!({
         "hottest": hottest.collect::<Vec<_>>(),
         "largest": largest.collect::<Vec<_>>(),
-        "unverified_partitions": measures.unverified_partitions_count,
+        "unverified_partitions": metrics.unverified_partitions_count,
         "keyspaces": keyspaces.collect::<Vec<_>>(),
     })))
 }
 
 pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
     let AddressedObject { address, place, .. } = AddressedObject::find(&caller, &path(&uri)).await?;
-    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
-    let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
+    let ClientResponse::Explained(explanation) = response else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see pending handoffs between nodes.
     let repair = if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
     let now = caller.now();
@@ -82,8 +82,8 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
 }
 
 async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
-    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
-    if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(Problem::senseless()) }
+    let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
+    if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(Problem::senseless()) }
 }
 
 /// How long other nodes can take to respond, in ms. Later ones are shown without a response.

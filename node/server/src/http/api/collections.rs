@@ -39,12 +39,12 @@ impl From<&CollectionSize> for CollectionDocument {
 }
 
 pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri) -> Result<Response, Problem> {
-    let asked: CollectionsParameters = parameters::read(&uri)?;
-    let limit = asked.limit.unwrap_or(COLLECTIONS_COUNT);
+    let parameters: CollectionsParameters = parameters::read(&uri)?;
+    let limit = parameters.limit.unwrap_or(COLLECTIONS_COUNT);
     if !(1..=SCAN_LIMIT_MAX).contains(&limit) {
         return Err(Problem::request(format!("limit: 1 to {SCAN_LIMIT_MAX} are allowed")));
     }
-    let mut listing = listing_of(asked)?;
+    let mut listing = listing_of(parameters)?;
     let info = keyspaces::find(&caller, KeyspaceName::new(name).map_err(Problem::request)?).await?;
     keyspaces::check_layout(&info, true)?;
 
@@ -68,12 +68,12 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
             values: true,
             r: None,
         };
-        let answer = caller.ask(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
-        let ClientResponse::Page(page) = answer else { return Err(Problem::senseless()) };
+        let response = caller.request(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
+        let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };
         all.complete &= page.complete;
         read_bytes +=
             page.rows.iter().map(|row| row.collection.len() + row.key.len() + row.object.len()).sum::<usize>();
-        let counted = listing.answered(page, left);
+        let counted = listing.on_response(page, left);
         names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
         all.collections.extend(counted.iter().map(CollectionDocument::from));
     }
@@ -81,9 +81,9 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
 }
 
 /// Returns the position at which a request begins.
-fn listing_of(asked: CollectionsParameters) -> Result<CollectionListing, Problem> {
-    let prefix = Bytes::from(asked.prefix.unwrap_or_default());
-    let Some(cursor) = asked.cursor else { return Ok(CollectionListing::new(prefix)) };
+fn listing_of(parameters: CollectionsParameters) -> Result<CollectionListing, Problem> {
+    let prefix = Bytes::from(parameters.prefix.unwrap_or_default());
+    let Some(cursor) = parameters.cursor else { return Ok(CollectionListing::new(prefix)) };
     let listing = URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| codec::decode::<CollectionListing>(&bytes).ok());
     let listing = listing.filter(|listing| *listing.prefix() == prefix);
     listing.ok_or_else(|| Problem::request("cursor: it is damaged, or of a listing with another prefix"))

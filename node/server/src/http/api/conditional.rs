@@ -15,7 +15,9 @@ use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
-use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, Done, Proposal, Stamp, Ticket, Unmet, Version};
+use shoal_protocol::conditional::{
+    Change, Condition, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Unmet, Version,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Operation, Value};
 
@@ -29,7 +31,7 @@ use crate::json::minify;
 pub(super) struct Terms {
     condition: Option<Condition>,
     fence: Option<Version>,
-    ticket: Option<Ticket>,
+    idempotency_key: Option<IdempotencyKey>,
 }
 
 /// The change that a request asks for.
@@ -74,8 +76,9 @@ impl Terms {
 
         let invalid = |_| Problem::request(format!("{FENCE} must be a whole number"));
         let fence = only(headers, &FENCE)?.map(|fence| fence.parse().map(Version).map_err(invalid)).transpose()?;
-        let ticket = only(headers, &TICKET)?.map(parse_ticket).transpose().map_err(Problem::request)?;
-        Ok(Self { condition, fence, ticket })
+        let idempotency_key =
+            only(headers, &IDEMPOTENCY_KEY)?.map(parse_idempotency_key).transpose().map_err(Problem::request)?;
+        Ok(Self { condition, fence, idempotency_key })
     }
 
     /// Removes the members of a JSON operation that say the same as the headers.
@@ -87,22 +90,23 @@ impl Terms {
             (None, Some(false)) => return Err("if_absent: must be `true`".into()),
             (None, None) => None,
         };
-        let ticket = take::<String>(members, "idempotency_key")?.map(|text| parse_ticket(&text)).transpose()?;
-        Ok(Self { condition, fence: take(members, "fence")?, ticket })
+        let idempotency_key =
+            take::<String>(members, "idempotency_key")?.map(|text| parse_idempotency_key(&text)).transpose()?;
+        Ok(Self { condition, fence: take(members, "fence")?, idempotency_key })
     }
 
     /// Combines the terms of the headers and of the body.
     pub(super) fn and(self, other: Self) -> Result<Self, Problem> {
         if self.condition.and(other.condition).is_some()
             || self.fence.and(other.fence).is_some()
-            || self.ticket.and(other.ticket).is_some()
+            || self.idempotency_key.and(other.idempotency_key).is_some()
         {
             return Err(Problem::request("a condition, fence or idempotency key is in both the body and a header"));
         }
         Ok(Self {
             condition: self.condition.or(other.condition),
             fence: self.fence.or(other.fence),
-            ticket: self.ticket.or(other.ticket),
+            idempotency_key: self.idempotency_key.or(other.idempotency_key),
         })
     }
 }
@@ -176,18 +180,22 @@ impl AddressedObject {
         let change = change.conditional(terms.condition)?;
         let is_acquire = matches!(change, Change::Acquire { .. });
         let own = || {
-            Ok::<_, Problem>(Ticket {
-                lane: getrandom::u64().map_err(Problem::damaged)?,
+            Ok::<_, Problem>(IdempotencyKey {
+                slot: getrandom::u64().map_err(Problem::damaged)?,
                 stamp: Stamp::of(caller.now()),
             })
         };
-        let mut write = ConditionalWrite { change, fence: terms.fence, ticket: terms.ticket.map_or_else(own, Ok)? };
+        let mut write = ConditionalWrite {
+            change,
+            fence: terms.fence,
+            idempotency_key: terms.idempotency_key.map_or_else(own, Ok)?,
+        };
 
-        let mut stamps_left = if terms.ticket.is_some() { 0 } else { STAMPS_MAX };
+        let mut stamps_left = if terms.idempotency_key.is_some() { 0 } else { STAMPS_MAX };
         loop {
             let proposal =
                 Proposal { place: self.place.clone(), write: Some(Box::new(write.clone())), is_failover: false };
-            match caller.ask_node(writing.timeout_ms, ClientRequest::Data(DataRequest::Propose(proposal))).await? {
+            match caller.request_raw(writing.timeout_ms, ClientRequest::Data(DataRequest::Propose(proposal))).await? {
                 Ok(ClientResponse::Decided(outcome)) => {
                     let Done { version, number } = outcome?;
                     return Ok(DoneDocument {
@@ -197,10 +205,13 @@ impl AddressedObject {
                     });
                 }
                 Ok(_) => return Err(Problem::senseless()),
-                Err(RequestError::TicketRefused { ticket }) if stamps_left > 0 => write.ticket = ticket,
-                Err(error @ RequestError::TicketRefused { ticket }) => {
-                    return Err(Problem::from(error)
-                        .with(json!({ "idempotency_key": format!("{:x}:{}", ticket.lane, ticket.stamp.0) })));
+                Err(RequestError::IdempotencyKeyRefused { idempotency_key }) if stamps_left > 0 => {
+                    write.idempotency_key = idempotency_key
+                }
+                Err(error @ RequestError::IdempotencyKeyRefused { idempotency_key }) => {
+                    return Err(Problem::from(error).with(
+                        json!({ "idempotency_key": format!("{:x}:{}", idempotency_key.slot, idempotency_key.stamp.0) }),
+                    ));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -273,9 +284,9 @@ fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
     }
 }
 
-fn parse_ticket(text: &str) -> Result<Ticket, String> {
-    let parse = |(lane, stamp): (&str, &str)| {
-        Some(Ticket { lane: u64::from_str_radix(lane, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
+fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
+    let parse = |(slot, stamp): (&str, &str)| {
+        Some(IdempotencyKey { slot: u64::from_str_radix(slot, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
     };
     let invalid =
         || "an idempotency key is SLOT:STAMP: up to 16 random hex digits, and the microseconds since 1970".into();
@@ -289,7 +300,7 @@ fn holder_of(holder: &RawValue) -> Result<Value, String> {
 /// Header with a fencing token.
 pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 /// Header that lets a write be repeated.
-pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-idempotency-key");
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("shoal-idempotency-key");
 pub(super) const NOT_CONSISTENT: &str = "conditions, fences, idempotency keys, add, next and locks need a consistent \
     keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
 /// New stamps that the node tries for a write without an idempotency key. One is enough unless the key is very busy.

@@ -31,8 +31,8 @@ pub(super) fn check_layout(info: &KeyspaceInfo, has_collection: bool) -> Result<
 }
 
 pub(super) async fn list(caller: HttpCaller) -> Result<Response, Problem> {
-    let answer = caller.ask(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
-    let ClientResponse::Keyspaces(all) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
+    let ClientResponse::Keyspaces(all) = response else { return Err(Problem::senseless()) };
     Ok(Json(all.iter().map(KeyspaceDocument::from).collect::<Vec<_>>()).into_response())
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn drop_one(caller: HttpCaller, Path(name): Path<String>) -> Re
 }
 
 async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
-    let ClientResponse::Keyspace(info) = caller.ask(None, request).await? else { return Err(Problem::senseless()) };
+    let ClientResponse::Keyspace(info) = caller.request(None, request).await? else { return Err(Problem::senseless()) };
     Ok(info)
 }
 

@@ -72,7 +72,7 @@ async fn list(
 ) -> Result<Response, Problem> {
     let scope = ScanScope::Collection(collection);
     let page = scan(caller, info, listing, scope, cursor(listing)?.map(Bytes::from)).await?;
-    answer(caller, info.spec.conflict, page).await
+    respond(caller, info.spec.conflict, page).await
 }
 
 /// Lists the rows of all partitions, one partition after the other. A cursor consists of the partition in which
@@ -114,7 +114,7 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
         }
     }
 
-    answer(caller, info.spec.conflict, all).await
+    respond(caller, info.spec.conflict, all).await
 }
 
 fn cursor(listing: &ListParameters) -> Result<Option<Vec<u8>>, Problem> {
@@ -139,12 +139,12 @@ async fn scan(
         values: !listing.keys,
         r: listing.r,
     };
-    let answer = caller.ask(listing.timeout_ms, ClientRequest::Data(DataRequest::Scan(scan))).await?;
-    let ClientResponse::Page(page) = answer else { return Err(Problem::senseless()) };
+    let response = caller.request(listing.timeout_ms, ClientRequest::Data(DataRequest::Scan(scan))).await?;
+    let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };
     Ok(Page { complete: page.complete && !is_weak(listing.r, info.spec.class), ..page })
 }
 
-async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
+async fn respond(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
     let mut text = r#"{"rows":["#.to_owned();
     let mut separator = "";
     for rows in pieces(page.rows, row_bytes) {
@@ -227,19 +227,19 @@ async fn watch(
 
     // This first request is served at once. If it can never succeed, the client gets an error instead of a
     // stream. After any other error the stream begins, and tries again by itself.
-    let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None, partition: None }));
-    if let Err(problem) = caller.ask(None, question).await
+    let request = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None, partition: None }));
+    if let Err(problem) = caller.request(None, request).await
         && problem.is_final()
     {
         return Err(problem);
     }
 
     let events = unfold((caller, info, watching), async |(caller, info, mut watching)| {
-        let answer = caller.ask(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
-        if answer.as_ref().is_err_and(Problem::is_refusal) {
+        let response = caller.request(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
+        if response.as_ref().is_err_and(Problem::is_refusal) {
             return None;
         }
-        let told = match answer.ok().and_then(|answer| watching.answered(answer)) {
+        let told = match response.ok().and_then(|response| watching.on_response(response)) {
             Some(events) => {
                 let id = URL_SAFE_NO_PAD.encode(codec::encode(&watching));
                 // If the events cannot be written, the stream ends, and the client asks for them again.

@@ -184,7 +184,7 @@ impl AddressedObject {
             match send(caller, writing, DataRequest::Write(write)).await {
                 // The key became crowded after the read.
                 Err(problem) if problem.is_crowded() => {}
-                answer => return answer,
+                response => return response,
             }
         }
 
@@ -225,8 +225,8 @@ impl AddressedObject {
         min_ctx: Option<EncodedContext>,
     ) -> Result<Got, Problem> {
         let get = Get { place: self.place.clone(), r: reading.r, min_ctx };
-        let answer = caller.ask(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
-        if let ClientResponse::Got(got) = answer { Ok(got) } else { Err(Problem::senseless()) }
+        let response = caller.request(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
+        if let ClientResponse::Got(got) = response { Ok(got) } else { Err(Problem::senseless()) }
     }
 }
 
@@ -239,8 +239,8 @@ impl From<&client::Written> for WriteDocument {
 
 /// Sends a write to the node.
 async fn send(caller: &HttpCaller, writing: &WriteParameters, write: DataRequest) -> Result<client::Written, Problem> {
-    let answer = caller.ask(writing.timeout_ms, ClientRequest::Data(write)).await?;
-    if let ClientResponse::Written(written) = answer { Ok(written) } else { Err(Problem::senseless()) }
+    let response = caller.request(writing.timeout_ms, ClientRequest::Data(write)).await?;
+    if let ClientResponse::Written(written) = response { Ok(written) } else { Err(Problem::senseless()) }
 }
 
 impl IntoResponse for MadeWrite {

@@ -10,7 +10,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
-use super::conditional::{FENCE, NOT_CONSISTENT, TICKET};
+use super::conditional::{FENCE, IDEMPOTENCY_KEY, NOT_CONSISTENT};
 use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
 use super::{BATCH, CONTEXT, DATA, Problem};
@@ -38,8 +38,9 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     }
 
     let is_data = uri.path().starts_with(DATA);
-    let is_taken =
-        |name: &HeaderName| is_data && (*name == CONTEXT || [SESSION, FENCE, TICKET].contains(name) && !is_read);
+    let is_taken = |name: &HeaderName| {
+        is_data && (*name == CONTEXT || [SESSION, FENCE, IDEMPOTENCY_KEY].contains(name) && !is_read)
+    };
     if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }

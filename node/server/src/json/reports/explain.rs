@@ -29,7 +29,7 @@ pub struct ExplainedKey<'a> {
     pub gone: Gone,
     pub hints: Vec<(&'a HintView, Object)>,
     /// Pairs of nodes: the first missed writes of the partition, and the second will deliver them.
-    pub owed: Vec<(String, String)>,
+    pub pending_handoffs: Vec<(String, String)>,
     pub names: BTreeMap<NodeId, String>,
     pub stores: BTreeMap<Actor, String>,
     /// The time by which values count as expired.
@@ -55,16 +55,16 @@ impl<'a> ExplainedKey<'a> {
         let names: BTreeMap<_, _> = repair.iter().map(|view| (view.node, view.name.clone())).chain(listed).collect();
         let name = |node: NodeId| names.get(&node).cloned().unwrap_or_else(|| node.to_string());
 
-        let mut owed = Vec::new();
+        let mut pending = Vec::new();
         for view in repair {
-            let by_it = view.report.iter().flat_map(|report| &report.owed);
-            let of_key = by_it.filter(|owed| owed.partitions.contains(&explanation.partition));
-            owed.extend(of_key.map(|owed| (name(owed.target), view.name.clone())));
+            let by_it = view.report.iter().flat_map(|report| &report.pending_handoffs);
+            let of_key = by_it.filter(|pending| pending.partitions.contains(&explanation.partition));
+            pending.extend(of_key.map(|pending| (name(pending.target), view.name.clone())));
         }
 
         let stores = writers_of_stores(&whole, &explanation.stores);
         let gone = Gone::of(&whole);
-        Ok(Self { explanation, objects, whole, gone, hints, owed, names, stores, now })
+        Ok(Self { explanation, objects, whole, gone, hints, pending_handoffs: pending, names, stores, now })
     }
 
     pub fn state(&self, replica: &ReplicaView, object: Option<&Object>) -> String {
@@ -160,7 +160,7 @@ impl<'a> ExplainedKey<'a> {
                 "context": ranges_document(delta.context().ranges()), "live": delta.live().iter().take(PIECES_COUNT_MAX).map(live_document).collect::<Vec<_>>(),
             })
         });
-        let owed = self.owed.iter().map(|(target, by)| json!({ "to": target, "by": by }));
+        let pending = self.pending_handoffs.iter().map(|(target, by)| json!({ "to": target, "by": by }));
         let dot = |dot: &Dot| json!([dot.actor.to_string(), dot.n]);
         let outdated = self.outdated().into_iter().map(|(old, content, by)| {
             json!({ "write": dot(&old), "content": content, "replaced_by_one_of": by.iter().map(dot).collect::<Vec<_>>() })
@@ -170,7 +170,7 @@ impl<'a> ExplainedKey<'a> {
             "address": address.to_string(), "partition": self.explanation.partition.index,
             "replicas": replicas.collect::<Vec<_>>(), "live": live.collect::<Vec<_>>(), "live_count": live_count, "gone": ranges_document(self.gone.ranges()),
             "outdated": outdated.collect::<Vec<_>>(), "hints": hints.collect::<Vec<_>>(),
-            "pending_handoffs": owed.collect::<Vec<_>>(),
+            "pending_handoffs": pending.collect::<Vec<_>>(),
             "purged_through": super::date(self.whole.context().floor()),
             "writers": self.stores.iter().map(|(actor, node)| (actor.to_string(), json!(node))).collect::<serde_json::Map<_, _>>(),
         })
@@ -275,7 +275,7 @@ pub const fn role(role: ReplicaRole) -> &'static str {
 #[cfg(test)]
 mod tests {
     use shoal_protocol::healing::Held;
-    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::id::{Partition, ReplicationClass};
     use shoal_protocol::object::{Digest, Mint, Operation, bind};
     use shoal_protocol::time::Hlc;
 
@@ -293,7 +293,7 @@ mod tests {
         }
         let held = Some(Ok(Held { object: object.encode(), digest: Digest(1) }));
         let explanation = Explanation {
-            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![ReplicaView { node: NodeId(1), name: "n1".into(), role: ReplicaRole::Primary, held }],
             hints: Vec::new(),
             stores: Vec::new(),

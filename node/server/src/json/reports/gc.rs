@@ -8,19 +8,19 @@ use shoal_protocol::time::Day;
 use time::{Duration, OffsetDateTime};
 
 pub(super) fn document(status: &Status) -> Json {
-    let report = &status.forgetting;
+    let report = &status.tombstone_gc;
     let awaited = report.awaited.iter().map(|member| {
         json!({ "name": name(status, member.node), "away_days": member.away_days, "left_out_in_days": member.left_out_in_days })
     });
     json!({
         "today": date(report.today), "horizon": date(report.horizon), "awaited": awaited.collect::<Vec<_>>(),
-        "left_out": left_out(status), "behind_partitions": report.behind_partitions, "summary": forgotten(status),
+        "left_out": left_out(status), "behind_partitions": report.behind_partitions, "summary": purged(status),
     })
 }
 
 /// Says through which day writers are purged, and which members the next day waits for.
-pub fn forgotten(status: &Status) -> String {
-    let report = &status.forgetting;
+pub fn purged(status: &Status) -> String {
+    let report = &status.tombstone_gc;
     let state = match date(report.horizon) {
         Some(date) => format!("the tombstones of all writers that ended by {date}"),
         None if report.today.is_none() => "nothing yet; it begins when all members have run for a day".to_owned(),
@@ -39,7 +39,7 @@ pub fn forgotten(status: &Status) -> String {
 }
 
 fn left_out(status: &Status) -> Vec<String> {
-    status.forgetting.left_out.iter().map(|node| name(status, *node)).collect()
+    status.tombstone_gc.left_out.iter().map(|node| name(status, *node)).collect()
 }
 
 /// Returns a day as YYYY-MM-DD.

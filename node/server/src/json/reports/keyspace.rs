@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 
 /// A keyspace with its name and id.
@@ -43,7 +43,7 @@ const fn three() -> u8 {
 
 /// Whether `replies` is lower than the keyspace's `r`, so that a page may lack rows; `None` stands for the
 /// keyspace's own value.
-pub fn is_weak(replies: Option<u8>, class: Class) -> bool {
+pub fn is_weak(replies: Option<u8>, class: ReplicationClass) -> bool {
     let usual = if class.r == 0 { class.n / 2 + 1 } else { class.r };
     replies.is_some_and(|replies| replies < usual)
 }
@@ -136,7 +136,7 @@ impl From<KeyspaceSettings> for KeyspaceSpec {
         };
 
         Self {
-            class: Class { n: settings.n, r: size(settings.r), w: size(settings.w) },
+            class: ReplicationClass { n: settings.n, r: size(settings.r), w: size(settings.w) },
             layout: match settings.layout {
                 Layout::Collection => KeyspaceLayout::Collection,
                 Layout::Key => KeyspaceLayout::Key,

@@ -6,7 +6,7 @@ use shoal_protocol::member::Liveness;
 
 /// Describes a node and its view of the others.
 pub fn status(status: &Status) -> Json {
-    let figures = status.figures.iter().map(|(name, value)| (name.clone(), json!(value)));
+    let metrics = status.metrics.iter().map(|(name, value)| (name.clone(), json!(value)));
     json!({
         "node": status.node.to_string(), "name": status.name, "cluster": status.cluster.to_string(),
         "version": status.version, "incarnation": status.incarnation.to_string(),
@@ -14,7 +14,7 @@ pub fn status(status: &Status) -> Json {
         "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
         "members": members(&status.members),
         "warnings": status.warnings, "tombstone_gc": super::gc::document(status),
-        "metrics": figures.collect::<serde_json::Map<_, _>>(),
+        "metrics": metrics.collect::<serde_json::Map<_, _>>(),
     })
 }
 

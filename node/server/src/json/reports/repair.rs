@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use shoal_protocol::healing::{Amount, Compared, Owed, RepairCause, RepairView};
+use shoal_protocol::healing::{Amount, ExchangeStatus, HandoffBacklog, RepairCause, RepairView};
 use shoal_protocol::id::{NodeId, Partition};
 
 use super::transfer::Transfer;
@@ -36,23 +36,23 @@ fn document(view: &RepairView, names: &Names) -> Json {
         json!({ "n": class.n, "r": class.r, "w": class.w, "index": partition.index })
     };
 
-    let compared = |one: &Compared| {
+    let exchange = |one: &ExchangeStatus| {
         json!({
             "partition": partition(&one.partition), "with": names.name(one.peer), "clean_s": one.clean_s, "held_s": one.held_s,
         })
     };
-    let owed = |owed: &Owed| {
+    let pending = |pending: &HandoffBacklog| {
         json!({
-            "to": names.name(owed.target), "hints": amount(&owed.hints), "hints_oldest_s": owed.hints_oldest_s,
-            "partitions": owed.partitions.iter().map(partition).collect::<Vec<_>>(),
+            "to": names.name(pending.target), "hints": amount(&pending.hints), "hints_oldest_s": pending.hints_oldest_s,
+            "partitions": pending.partitions.iter().map(partition).collect::<Vec<_>>(),
         })
     };
 
     let report = view.report.as_ref().map(|report| {
         let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
         json!({
-            "anti_entropy": report.compared.iter().map(compared).collect::<Vec<_>>(),
-            "pending_handoffs": report.owed.iter().map(owed).collect::<Vec<_>>(),
+            "anti_entropy": report.anti_entropy.iter().map(exchange).collect::<Vec<_>>(),
+            "pending_handoffs": report.pending_handoffs.iter().map(pending).collect::<Vec<_>>(),
             "unsettled": report.unsettled_count,
             "repaired": repaired.collect::<serde_json::Map<_, _>>(),
             "pulls": Transfer::of_one(&report.pulls).document(), "damaged_rows": report.damaged_rows,
@@ -65,7 +65,7 @@ const fn word(cause: RepairCause) -> &'static str {
     match cause {
         RepairCause::ReadRepair => "read_repair",
         RepairCause::Handoff => "hinted_handoff",
-        RepairCause::Exchange => "anti_entropy",
+        RepairCause::AntiEntropy => "anti_entropy",
         RepairCause::Transfer => "transfer",
         RepairCause::Heal => "heal",
     }

@@ -98,8 +98,8 @@ impl<E> Inbox<E> {
             Taken::Reopen
         } else if !queue.effects.is_empty() {
             // Reserves space for the next batch, which may be as long.
-            let room = Vec::with_capacity(queue.effects.len());
-            Taken::Work(std::mem::replace(&mut queue.effects, room))
+            let spare = Vec::with_capacity(queue.effects.len());
+            Taken::Work(std::mem::replace(&mut queue.effects, spare))
         } else if queue.stopped {
             Taken::Stopped
         } else {

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_one_port_or_from_many_leaves_room_and_the_first_place_to_another_sender() {
+    fn a_flood_from_one_port_or_from_many_leaves_capacity_and_the_first_place_to_another_sender() {
         for ports_count in [1, 10, 5_000] {
             let mut queue = FairQueue::default();
             (0..10_000).for_each(|number| push(&mut queue, 1 + number % ports_count, &[0; 6_400], 100));

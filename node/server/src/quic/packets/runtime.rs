@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_to_port_0_leaves_segmentation_offload_on() {
+    async fn a_response_to_port_0_leaves_segmentation_offload_on() {
         let bound = crate::quic::endpoint::bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
         let socket = FairRuntime.wrap_udp_socket(bound).unwrap();
         let segments_max = socket.max_transmit_segments();

@@ -58,12 +58,12 @@ const PACKETS_COUNT_MAX: usize = 8_192;
 mod tests {
     use super::*;
 
-    /// Sends 100,000 packets, of which each `answer_every`th is a response. `ack` returns the client's acknowledgement
+    /// Sends 100,000 packets, of which each `ack_every`th is a response. `ack` returns the client's acknowledgement
     /// after a packet.
-    fn stays_within_limit(answer_every: u64, ack: impl Fn(u64) -> Option<u64>) -> bool {
+    fn stays_within_limit(ack_every: u64, ack: impl Fn(u64) -> Option<u64>) -> bool {
         let mut unacked = Unacked::default();
         (1..100_000).all(|number| {
-            unacked.sent(number, number % answer_every != 0);
+            unacked.sent(number, number % ack_every != 0);
             ack(number).into_iter().for_each(|largest| unacked.acknowledged(largest));
             unacked.is_within_limit()
         })

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn short_requests_and_transfers_with_losses_go_on() {
+    fn small_requests_and_transfers_with_losses_go_on() {
         let mut waste = Waste::default();
         let ack = [0x02, 9, 0, 1, 0, 0, 0];
         for n in 0..100_000 {
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_short_pieces_behind_much_unread_data_end_the_connection() {
+    fn thousands_of_small_pieces_behind_much_unread_data_end_the_connection() {
         let admitted_count = |gap: u64, read: u64| {
             let mut waste = Waste::default();
             assert!((0..2_000).all(|n| waste.admits(&frame(0, gap + 1_000 * n, 1_000))));
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_never_acknowledged_end_the_connection() {
+    fn responses_that_are_never_acknowledged_end_the_connection() {
         let (ack, ping) = ([0x02, 0, 0, 0, 0, 0], [0x01]);
         let mut waste = Waste::default();
         (1..20_000).for_each(|number| waste.sent(number, &ack));

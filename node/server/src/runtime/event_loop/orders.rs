@@ -21,7 +21,7 @@ pub(crate) enum Control {
     /// Use another certificate for new connections.
     Renew(Arc<Sides>),
     /// Return the node's status.
-    Status { answer: oneshot::Sender<Status> },
+    Status { reply_to: oneshot::Sender<Status> },
     /// Respond when the node serves data.
     AwaitServing { serves: oneshot::Sender<()> },
     /// Close the connections to these nodes and allow no new ones. All other nodes can connect again. For
@@ -48,7 +48,7 @@ impl EventLoop<'_> {
             // A stopping node accepts no new connections, so the certificate does not matter.
             Control::Renew(sides) if self.stage == StopStage::Serving => self.order(LoopOrder::Renew(sides)),
             Control::Stop | Control::Renew(_) => {}
-            Control::Status { answer } => _ = answer.send(self.status()),
+            Control::Status { reply_to } => _ = reply_to.send(self.status()),
             Control::AwaitServing { serves } => self.awaiting.push(serves),
             Control::Cut { nodes, done } => self.order(LoopOrder::Cut { nodes, done }),
         }

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_core::node::{Node, NodeConfig, WorkerId};
 use shoal_protocol::id::{Actor, NodeId};
-use shoal_storage::engine::wal::{BLOCK_BYTES, LogOptions};
+use shoal_storage::engine::wal::{BLOCK_BYTES, WalOptions};
 use shoal_storage::engine::{Doubt, OpenOptions, cells};
 use shoal_storage::{CellPlace, Recovered};
 use tokio::net::TcpListener;
@@ -202,7 +202,7 @@ fn open_storage(
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(entropy.next_u64()),
         cache_bytes: limits.page_cache_bytes,
-        log: LogOptions { segment_bytes: segment_bytes(limits.wal_segment_bytes), secret: entropy.next_u64() },
+        wal: WalOptions { segment_bytes: segment_bytes(limits.wal_segment_bytes), secret: entropy.next_u64() },
         reserve_bytes: limits.reserve_bytes as u64,
         compaction_bytes_min: COMPACTION_BYTES_MIN,
         doubt: Doubt::Nothing,
@@ -220,7 +220,7 @@ fn open_storage(
     for (disk, mut options) in stores {
         let CellPlace { cell, count } = options.place;
         options.cache_bytes /= usize::from(count);
-        options.log.segment_bytes = segment_bytes(limits.wal_segment_bytes / usize::from(count));
+        options.wal.segment_bytes = segment_bytes(limits.wal_segment_bytes / usize::from(count));
         let owner = usize::from(WorkerId::of_cell(cell, config.processors).0);
         let (threads, found) =
             StorageThreads::start(disk, options, done[owner].clone(), commits.clone()).map_err(refused)?;

@@ -65,8 +65,8 @@ async fn send(collector: &Uri, body: &Json) -> Result<(), Error> {
     let request = request.body(Body::from(serde_json::to_vec(body)?))?;
     // This task ends with `sender`, which also returns its errors.
     spawn_local(async move { _ = connection.await });
-    let answer = sender.send_request(request).await?;
-    if answer.status().is_success() { Ok(()) } else { Err(answer.status().to_string().into()) }
+    let response = sender.send_request(request).await?;
+    if response.status().is_success() { Ok(()) } else { Err(response.status().to_string().into()) }
 }
 
 fn request(name: &str, spans: Vec<Json>) -> Json {

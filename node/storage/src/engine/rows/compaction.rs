@@ -23,7 +23,7 @@ use super::{PEAK_BYTES, RowsWriter, put_state};
 /// The rows file and its copy on the disk.
 pub(in crate::engine) trait RowsFiles: Debug + Send {
     /// Returns whether the disk can take this many bytes, and keep its reserve.
-    fn has_room(&self, bytes: u64) -> bool;
+    fn has_free_space(&self, bytes: u64) -> bool;
 
     /// Creates an empty copy.
     fn create_copy(&self) -> Result<Database, StoreFailure>;
@@ -61,25 +61,26 @@ impl RowsWriter {
         swept: &mut Swept,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(), StoreFailure> {
-        let bytes = swept.stock.keyspaces.values().map(|tally| tally.bytes).sum();
+        let bytes = swept.row_stats.keyspaces.values().map(|counts| counts.bytes).sum();
         let freed = self.peak(bytes)? - bytes;
-        swept.stock.reclaimable_bytes = freed;
+        swept.row_stats.reclaimable_bytes = freed;
         let Some(compactor) = &mut self.compactor else { return Ok(()) };
 
         // A copy must end before its next chunk takes the reserve, because that would stop all writers.
         let chunk_bytes = CHUNK_FACTOR * u64::min(bytes, self.bounds.bytes_max as u64);
-        if compactor.copy.is_some() && !compactor.files.has_room(chunk_bytes) {
+        if compactor.copy.is_some() && !compactor.files.has_free_space(chunk_bytes) {
             tracing::warn!(rows_bytes = bytes, "the disk has too little free space for a copy of the rows");
             compactor.file_factor = (2 * compactor.file_factor).min(LEN_FACTOR_MAX);
-            swept.stock.compaction = Compaction::Needless;
+            swept.row_stats.compaction = Compaction::Needless;
             return compactor.give_up();
         }
 
         // While a sweep still removes rows, a copy would take them along.
         let is_due = freed >= bytes.max(compactor.gain_min) && !swept.is_unfinished;
-        let is_wanted = compactor.copy.is_some() || is_due && compactor.files.has_room(bytes * compactor.file_factor);
+        let is_wanted =
+            compactor.copy.is_some() || is_due && compactor.files.has_free_space(bytes * compactor.file_factor);
         if !is_wanted || !may_compact {
-            swept.stock.compaction = if is_wanted { Compaction::Wanted } else { Compaction::Needless };
+            swept.row_stats.compaction = if is_wanted { Compaction::Wanted } else { Compaction::Needless };
             return compactor.give_up();
         }
 
@@ -90,10 +91,10 @@ impl RowsWriter {
         swept.written.add(&written);
         if is_complete {
             self.replace_by(copy, bytes)?;
-            swept.stock.reclaimable_bytes = 0;
+            swept.row_stats.reclaimable_bytes = 0;
         } else if let Some(compactor) = &mut self.compactor {
             compactor.copy = Some(copy);
-            (swept.stock.compaction, swept.is_unfinished) = (Compaction::Running, true);
+            (swept.row_stats.compaction, swept.is_unfinished) = (Compaction::Running, true);
         }
         throttle(CommittedChunk::of(&written, false));
         Ok(())

@@ -20,11 +20,11 @@ use crate::rowset::WriteVolume;
 
 use super::feed::{self, FeedEntry, feed_key};
 use super::flush::{Bounds, RowTables};
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::row_counts::RowFacts;
 use super::snapshot::Snapshot;
 use super::sorted::{Bytes, KeyValue, write_sorted};
-use super::{COUNTS, DIGESTS, FEED, PEAK_BYTES, STATE, TALLIES, expiries, put_state, write};
+use super::{COUNTS, DIGESTS, FEED, PEAK_BYTES, ROW_COUNTS, STATE, expiries, put_state, write};
 
 #[derive(Debug)]
 pub(super) struct RowsCopy {
@@ -92,7 +92,7 @@ impl RowsCopy {
     /// Copies the tables that describe the rows. Returns the complete and durable file, whose rows have `bytes`.
     pub(super) fn finish(self, from: &Database, bytes: u64) -> Result<Database, StoreFailure> {
         let (from, transaction) = (from.begin_read().map_err(failed)?, write(&self.database)?);
-        for (table, are_counts) in [(DIGESTS, false), (TALLIES, false), (COUNTS, true)] {
+        for (table, are_counts) in [(DIGESTS, false), (ROW_COUNTS, false), (COUNTS, true)] {
             let mut pairs = Vec::new();
             for pair in from.open_table(table).map_err(failed)?.iter().map_err(failed)? {
                 let (key, value) = pair.map_err(failed)?;
@@ -119,10 +119,10 @@ impl RowsCopy {
     /// Cuts the feed of a partition at its floor, which may have risen during the copy, and sets its number of entries
     /// in the counts. Damaged counts stay as they are.
     fn fit_feed(&self, feed: &mut Bytes<'_>, stored: &mut StoredPair) -> Result<(), StoreFailure> {
-        if let Some(counts) = RowCounts::decode(&stored.key, &stored.value)
+        if let Some(counts) = PartitionCounts::decode(&stored.key, &stored.value)
             && let Ok(partition) = stored.key[..].try_into().map(decode_partition)
         {
-            let mut fitted = RowCounts { entries: self.entries.get(&partition).copied().unwrap_or(0), ..counts };
+            let mut fitted = PartitionCounts { entries: self.entries.get(&partition).copied().unwrap_or(0), ..counts };
             feed::cut(feed, &mut fitted, partition, counts.floor)?;
             stored.value = fitted.encode(&stored.key);
         }

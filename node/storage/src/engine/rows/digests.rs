@@ -22,7 +22,7 @@ use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{BucketDigest, PartitionDigests};
 
 use super::join::{Before, RowChange};
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::snapshot::Snapshot;
 use super::sorted::Bytes;
 use super::with_range;
@@ -188,7 +188,8 @@ impl Snapshot {
     pub(crate) fn digests(&self, partition: Partition, limit: Lsn) -> Result<PartitionDigests, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
-        let counts = counts.map_or(Some(RowCounts::default()), |sealed| RowCounts::decode(&key, sealed.value()));
+        let counts =
+            counts.map_or(Some(PartitionCounts::default()), |sealed| PartitionCounts::decode(&key, sealed.value()));
         let (mut sums, damaged) = BucketSums::read(&self.digests, partition)?;
         let recomputed = !damaged.is_empty() || counts.is_none_or(|counts| counts.rows != sums.rows_count());
         if recomputed {

@@ -22,7 +22,7 @@ use crate::rowset::{CommittedChunk, WriteVolume};
 use super::digests::bucket_of;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::marks::mark_dropped;
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::rebuild::rebuild;
 use super::row_counts::{self, FactsChange, RowFacts};
 use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
@@ -188,9 +188,9 @@ fn uncount(
         return Ok(gone.is_empty() && is_empty(tables, partition)?);
     };
     let rows = counts.rows.checked_sub(gone.len() as u64);
-    let bytes = counts.bytes.checked_sub(gone.iter().map(|row| row.facts.tally.bytes).sum());
+    let bytes = counts.bytes.checked_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
     let Some((rows, bytes)) = rows.zip(bytes) else { return Ok(false) };
-    chunk.feed_bytes += put_counts(&mut tables.counts, partition, RowCounts { rows, bytes, ..counts })?;
+    chunk.feed_bytes += put_counts(&mut tables.counts, partition, PartitionCounts { rows, bytes, ..counts })?;
     Ok(true)
 }
 
@@ -200,8 +200,8 @@ fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreF
     Ok(rows.next().is_none())
 }
 
-pub(super) fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<RowCounts>, StoreFailure> {
+pub(super) fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<PartitionCounts>, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
-    Ok(sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())))
+    Ok(sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value())))
 }

@@ -23,7 +23,7 @@ use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::snapshot::Snapshot;
 use super::sorted::{self, KeyValue, write_sorted};
 use super::with_range;
@@ -50,7 +50,7 @@ impl KeyValue for FeedEntry {
 /// Adds entries to the feed, counts them, and returns the number of bytes written.
 pub(super) fn append(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut RowCounts,
+    counts: &mut PartitionCounts,
     mut entries: Vec<FeedEntry>,
 ) -> Result<u64, StoreFailure> {
     entries.sort_by_key(|entry| entry.key);
@@ -83,24 +83,24 @@ pub(super) fn space_for(row: &RowKey) -> usize {
     2 * (KEY_BYTES + row.as_bytes().len())
 }
 
-/// Removes the oldest entries beyond two per row and `slack` more. Removes more of them until `owed_bytes` are free, but keeps
-/// an eighth of `slack`.
+/// Removes the oldest entries beyond two per row and `slack` more. Removes more of them until `pending_bytes` are free,
+/// but keeps an eighth of `slack`.
 pub(super) fn trim(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut RowCounts,
+    counts: &mut PartitionCounts,
     partition: Partition,
     slack: u64,
-    owed_bytes: usize,
+    pending_bytes: usize,
 ) -> Result<(), StoreFailure> {
-    let surplus = counts.entries.saturating_sub(2 * counts.rows + slack);
-    if surplus == 0 && owed_bytes == 0 {
+    let amplification = counts.entries.saturating_sub(2 * counts.rows + slack);
+    if amplification == 0 && pending_bytes == 0 {
         return Ok(());
     }
 
     let cut_max = counts.entries.saturating_sub(slack / 8);
     let (mut last, mut cut, mut freed_bytes) = (None, 0, 0);
     for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)? {
-        if cut == cut_max || cut >= surplus && freed_bytes >= owed_bytes {
+        if cut == cut_max || cut >= amplification && freed_bytes >= pending_bytes {
             break;
         }
         let (key, value) = entry.map_err(failed)?;
@@ -117,14 +117,14 @@ pub(super) fn trim(
     }
     // If there are fewer entries than counted, some were lost, and verifying will report that. They are not
     // removed a second time.
-    counts.entries -= surplus.max(cut);
+    counts.entries -= amplification.max(cut);
     Ok(())
 }
 
 /// Removes all entries through an lsn, even if they are not outdated.
 pub(super) fn cut(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut RowCounts,
+    counts: &mut PartitionCounts,
     partition: Partition,
     through: Lsn,
 ) -> Result<(), StoreFailure> {
@@ -144,7 +144,7 @@ pub(super) fn cut(
 /// Removes the entries with these lsns, whose rows have a later one or are removed.
 pub(super) fn unlist(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut RowCounts,
+    counts: &mut PartitionCounts,
     partition: Partition,
     lsns: impl Iterator<Item = Lsn>,
 ) -> Result<(), StoreFailure> {
@@ -158,7 +158,7 @@ pub(super) fn unlist(
 /// Removes the entries of the rows that `is_gone` selects. The floor stays, because the other rows keep theirs.
 pub(super) fn remove(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut RowCounts,
+    counts: &mut PartitionCounts,
     partition: Partition,
     is_gone: impl Fn(&RowKey) -> bool,
 ) -> Result<(), StoreFailure> {
@@ -244,7 +244,8 @@ impl Snapshot {
     pub(super) fn floor(&self, partition: Partition) -> Result<Option<Lsn>, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
-        let counts = counts.map_or(Some(RowCounts::default()), |sealed| RowCounts::decode(&key, sealed.value()));
+        let counts =
+            counts.map_or(Some(PartitionCounts::default()), |sealed| PartitionCounts::decode(&key, sealed.value()));
         Ok(counts.map(|counts| counts.floor))
     }
 

@@ -21,12 +21,12 @@ use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use super::feed::{self, FeedEntry};
 use super::join::{Before, FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::rebuild::rebuild;
 use super::row_counts::{self, FactsChange};
 use super::sorted::{Bytes, write_sorted};
 use super::{
-    COUNTS, DIGESTS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowRules, RowsWriter, TALLIES, digests,
+    COUNTS, DIGESTS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules, RowsWriter, digests,
     put_state, with_range,
 };
 
@@ -77,7 +77,7 @@ impl RowsWriter {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
         let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
-        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key, room: work.room };
+        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key, free_space: work.free_space };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
@@ -147,7 +147,7 @@ pub(super) struct RowTables<'txn> {
     pub(super) digests: Bytes<'txn>,
     pub(super) feed: Bytes<'txn>,
     pub(super) counts: Bytes<'txn>,
-    pub(super) tallies: Bytes<'txn>,
+    pub(super) row_counts: Bytes<'txn>,
     pub(super) expiries: Bytes<'txn>,
     /// The rows that were written or removed, if a compaction must know them. A repair of the tables sets it to `None`.
     pub(super) changed: Option<Vec<RowKey>>,
@@ -160,7 +160,7 @@ impl<'txn> RowTables<'txn> {
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
-            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
             changed: None,
         })
@@ -196,7 +196,7 @@ fn write_chunk<T: JoinSource>(
             after: Some(change.facts),
         });
         written.feed_bytes += row_counts::update(tables, partition, facts)?;
-        if !follow(tables, changes, bounds, rules.room, &mut written)? {
+        if !follow(tables, changes, bounds, rules.free_space, &mut written)? {
             rebuild(tables, partition, &mut written)?;
         }
     }
@@ -209,18 +209,18 @@ fn follow(
     tables: &mut RowTables<'_>,
     changes: &[RowChange<'_>],
     bounds: Bounds,
-    room: DiskSpace,
+    free_space: DiskSpace,
     written: &mut WriteVolume,
 ) -> Result<bool, StoreFailure> {
     let partition = changes[0].key.partition();
     let added = changes.iter().filter(|change| change.before == Before::Absent).count();
     let key = encode_partition(partition);
     let counts = match tables.counts.get(key.as_slice()).map_err(failed)? {
-        Some(sealed) => RowCounts::decode(&key, sealed.value()),
+        Some(sealed) => PartitionCounts::decode(&key, sealed.value()),
         // Without counts this is a new partition, unless the digests already have rows of it.
         None => {
             let digests = with_range(&key, |range| tables.digests.range::<&[u8]>(range)).map_err(failed)?;
-            (added == changes.len() && digests.count() == 0).then(RowCounts::default)
+            (added == changes.len() && digests.count() == 0).then(PartitionCounts::default)
         }
     };
     let Some(mut counts) = counts else { return Ok(false) };
@@ -233,18 +233,22 @@ fn follow(
     feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
     // Removals and sweeps go on while space is scarce. Older entries then make space for theirs.
-    let replacing = listed.clone().filter(|change| room >= DiskSpace::Scarce && change.before != Before::Absent);
-    let owed_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
+    let replacing = listed.clone().filter(|change| free_space >= DiskSpace::Scarce && change.before != Before::Absent);
+    let pending_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
-    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, owed_bytes)?;
+    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, pending_bytes)?;
 
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
     Ok(true)
 }
 
 /// Writes the counts of `partition` and returns the number of bytes written.
-pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: RowCounts) -> Result<u64, StoreFailure> {
+pub(super) fn put_counts(
+    table: &mut Bytes<'_>,
+    partition: Partition,
+    counts: PartitionCounts,
+) -> Result<u64, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = counts.encode(&key);
     table.insert(key.as_slice(), sealed.as_slice()).map_err(failed)?;

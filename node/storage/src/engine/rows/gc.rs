@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Forgotten, Object};
+use shoal_protocol::object::{Object, Purged};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
@@ -33,7 +33,7 @@ struct Findings {
 
 impl RowsWriter {
     /// Continues a pass: removes the rows of which nothing is left, and adds those that become smaller to `swept`.
-    pub(super) fn forget(&mut self, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
+    pub(super) fn purge(&mut self, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
         let mut found = Findings::default();
         let next = self.examine(pass, &mut found, swept)?;
         swept.passed = Some(Passed { pass: pass.clone(), next, freed: found.freed });
@@ -87,14 +87,14 @@ impl Findings {
         let Some((object, key)) = Object::decode(row.object).ok().zip(RowKey::decode(key)) else { return };
 
         let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
-        match if is_hasty { Forgotten::Gone } else { object.forgotten(pass.horizon) } {
-            Forgotten::Unchanged => {}
-            Forgotten::Smaller(object) => {
+        match if is_hasty { Purged::Gone } else { object.purged(pass.horizon) } {
+            Purged::Unchanged => {}
+            Purged::Smaller(object) => {
                 let bytes = object.encode();
                 self.freed.bytes += row.object.len().saturating_sub(bytes.len()) as u64;
                 swept.expired.push((key, bytes));
             }
-            Forgotten::Gone => {
+            Purged::Gone => {
                 self.freed.keys += 1;
                 self.freed.bytes += (key.as_bytes().len() + value.len()) as u64;
                 self.gone.push((key, row.lsn));

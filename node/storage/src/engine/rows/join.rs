@@ -56,7 +56,8 @@ pub(super) struct RowChange<'a> {
 impl RowChange<'_> {
     /// Returns the growth of key and value in bytes.
     pub(super) fn growth(&self) -> i64 {
-        self.facts.tally.bytes.cast_signed() - self.facts_before.map_or(0, |facts| facts.tally.bytes).cast_signed()
+        self.facts.row_counts.bytes.cast_signed()
+            - self.facts_before.map_or(0, |facts| facts.row_counts.bytes).cast_signed()
     }
 }
 

@@ -10,7 +10,7 @@ use shoal_protocol::id::Lsn;
 use crate::row::{SealedKind, seal, unseal};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RowCounts {
+pub(super) struct PartitionCounts {
     /// Rows, including unreadable ones.
     pub(super) rows: u64,
     /// Bytes of their keys and values.
@@ -21,7 +21,7 @@ pub(super) struct RowCounts {
     pub(super) floor: Lsn,
 }
 
-impl RowCounts {
+impl PartitionCounts {
     pub(super) fn encode(self, key: &[u8]) -> Vec<u8> {
         let mut body = vec![VERSION];
         for number in [self.rows, self.bytes, self.entries, self.floor.0] {

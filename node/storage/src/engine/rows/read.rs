@@ -11,7 +11,7 @@ use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
 use crate::engine::metered::FetchMeter;
 use crate::key::RowKey;
-use crate::memtable::flush_debt::flush_work;
+use crate::memtable::flush_debt::flush_debt;
 use crate::row::Row;
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
@@ -31,7 +31,7 @@ impl Snapshot {
             let meter = FetchMeter::start();
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let len = value.as_ref().map_or(0, |value| value.value().len());
-            let is_read = bytes < LOADED_BYTES_MAX || len <= SHORT_ROW_BYTES;
+            let is_read = bytes < LOADED_BYTES_MAX || len <= SMALL_ROW_BYTES;
             let row = is_read.then(|| value.map_or(RowRead::Absent, |value| read_row(&key, value.value())));
             let wasted_bytes = meter.wasted_bytes(len);
             bytes += len + wasted_bytes;
@@ -41,10 +41,10 @@ impl Snapshot {
     }
 
     /// Returns the flush debt of a delta of `bytes` to a row; 0 if the row is missing or damaged.
-    pub(crate) fn flush_work(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
+    pub(crate) fn flush_debt(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(0) };
         let object = Row::decode(key.as_bytes(), value.value()).and_then(|row| Object::decode(row.object).ok());
-        Ok(object.map_or(0, |object| flush_work(object.weight(), bytes)))
+        Ok(object.map_or(0, |object| flush_debt(object.weight(), bytes)))
     }
 
     pub(crate) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
@@ -88,7 +88,7 @@ impl Snapshot {
 
 /// Bytes after which a load reads only small rows. Checking nested maps of this length takes 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
-const SHORT_ROW_BYTES: usize = 2 << 10;
+const SMALL_ROW_BYTES: usize = 2 << 10;
 /// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.
 const FETCHED_BYTES_MAX: usize = 4 << 20;
 

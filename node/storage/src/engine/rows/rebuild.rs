@@ -19,7 +19,7 @@ use crate::rowset::WriteVolume;
 use super::digests::BucketSums;
 use super::feed::{self, FeedEntry};
 use super::flush::{RowTables, put_counts};
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::{RowsWriter, row_counts, with_range};
 
 impl RowsWriter {
@@ -65,8 +65,8 @@ pub(super) fn rebuild(
     // Entries at or below the floor stay removed: their rows are gone or may have changed. So keep the floor,
     // if it is known.
     let sealed = tables.counts.get(prefix.as_slice()).map_err(failed)?;
-    let before = sealed.and_then(|sealed| RowCounts::decode(&prefix, sealed.value())).unwrap_or_default();
-    let mut counts = RowCounts { rows: sums.rows_count(), bytes, entries: 0, floor: before.floor };
+    let before = sealed.and_then(|sealed| PartitionCounts::decode(&prefix, sealed.value())).unwrap_or_default();
+    let mut counts = PartitionCounts { rows: sums.rows_count(), bytes, entries: 0, floor: before.floor };
     let entries =
         by_lsn.range((Excluded(counts.floor), Unbounded)).map(|(lsn, key)| FeedEntry::new(key, *lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;

@@ -16,7 +16,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::hint::{is_hint_partition, keyspace_of};
 use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition, encode_partition};
-use crate::maintenance::row_counts::RowTally;
+use crate::maintenance::row_counts::RowCounts;
 use crate::row::{Row, SealedKind, seal, unseal};
 
 use super::flush::RowTables;
@@ -24,12 +24,12 @@ use super::sorted::Bytes;
 use super::{expiries, with_range};
 
 /// The row counts of one partition.
-pub(super) type Tallies = BTreeMap<KeyspaceId, RowTally>;
+pub(super) type PartitionRowCounts = BTreeMap<KeyspaceId, RowCounts>;
 
 /// What one row adds to the row counts and the expiries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RowFacts {
-    pub(super) tally: RowTally,
+    pub(super) row_counts: RowCounts,
     /// When the row is due to lose expired values, or to be removed.
     pub(super) expiry: Option<WallTime>,
 }
@@ -37,17 +37,17 @@ pub(super) struct RowFacts {
 impl RowFacts {
     /// Describes a row whose stored value has `value_bytes`. `object` is `None` if the row is unreadable.
     pub(super) fn of(key: &RowKey, value_bytes: usize, object: Option<&Object>, ends_at: Option<WallTime>) -> Self {
-        let mut tally = RowTally { bytes: (key.as_bytes().len() + value_bytes) as u64, ..RowTally::default() };
+        let mut counts = RowCounts { bytes: (key.as_bytes().len() + value_bytes) as u64, ..RowCounts::default() };
         let is_hint = is_hint_partition(key.partition());
         match object {
-            _ if is_hint => tally.hints = 1,
-            Some(object) if object.is_vacant() || object.has_only_ledger() => tally.tombstones = 1,
-            Some(object) if object.is_emptied() => tally.expired = 1,
-            Some(_) | None => tally.live = 1,
+            _ if is_hint => counts.hints = 1,
+            Some(object) if object.is_vacant() || object.has_only_ledger() => counts.tombstones = 1,
+            Some(object) if object.is_emptied() => counts.expired = 1,
+            Some(_) | None => counts.live = 1,
         }
         // A hint that changes would be delivered again. Its values expire at its target.
         let expiry = object.filter(|_| !is_hint).and_then(|object| expiries::due_at(object, value_bytes, ends_at));
-        Self { tally, expiry }
+        Self { row_counts: counts, expiry }
     }
 
     pub(super) fn of_stored(key: &RowKey, value: &[u8]) -> Self {
@@ -70,45 +70,45 @@ pub(super) fn update<'a>(
     partition: Partition,
     changes: impl Iterator<Item = FactsChange<'a>>,
 ) -> Result<u64, StoreFailure> {
-    let (mut added, mut removed, mut bytes) = (Tallies::new(), Tallies::new(), 0);
+    let (mut added, mut removed, mut bytes) = (PartitionRowCounts::new(), PartitionRowCounts::new(), 0);
     for FactsChange { key, before, after } in changes {
         tables.changed.iter_mut().for_each(|changed| changed.push(key.clone()));
         let keyspace = keyspace_of(key);
-        added.entry(keyspace).or_default().add(&after.map(|facts| facts.tally).unwrap_or_default());
-        removed.entry(keyspace).or_default().add(&before.map(|facts| facts.tally).unwrap_or_default());
+        added.entry(keyspace).or_default().add(&after.map(|facts| facts.row_counts).unwrap_or_default());
+        removed.entry(keyspace).or_default().add(&before.map(|facts| facts.row_counts).unwrap_or_default());
         let [before, after] = [before, after].map(|facts| facts?.expiry);
         bytes += expiries::reschedule(&mut tables.expiries, key, before, after)?;
     }
 
     for (keyspace, mut more) in added {
-        let key = tally_key(partition, keyspace);
-        let stored = tables.tallies.get(key.as_slice()).map_err(failed)?;
-        let stored = stored.map_or(Some(RowTally::default()), |sealed| decode(&key, sealed.value()));
-        let tally = stored.and_then(|stored| {
+        let key = row_counts_key(partition, keyspace);
+        let stored = tables.row_counts.get(key.as_slice()).map_err(failed)?;
+        let stored = stored.map_or(Some(RowCounts::default()), |sealed| decode(&key, sealed.value()));
+        let counts = stored.and_then(|stored| {
             more.add(&stored);
             more.without(&removed[&keyspace])
         });
         // A row count that contradicts the rows is useless. Without any, the partition is counted again.
-        let Some(tally) = tally else { return clear(&mut tables.tallies, partition).map(|()| bytes) };
-        bytes += put(&mut tables.tallies, &key, tally)?;
+        let Some(counts) = counts else { return clear(&mut tables.row_counts, partition).map(|()| bytes) };
+        bytes += put(&mut tables.row_counts, &key, counts)?;
     }
     Ok(bytes)
 }
 
 /// Computes the row counts of `partition` again, and adds its missing expiries. Returns the number of bytes written.
 pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Result<u64, StoreFailure> {
-    let (mut tallies, mut bytes) = (Tallies::new(), 0);
+    let (mut row_counts, mut bytes) = (PartitionRowCounts::new(), 0);
     for row in with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
         let (key, value) = row.map_err(failed)?;
         let Some(key) = RowKey::decode(key.value()) else { continue };
         let facts = RowFacts::of_stored(&key, value.value());
-        tallies.entry(keyspace_of(&key)).or_default().add(&facts.tally);
+        row_counts.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
         bytes += expiries::reschedule(&mut tables.expiries, &key, None, facts.expiry)?;
     }
 
-    clear(&mut tables.tallies, partition)?;
-    for (keyspace, tally) in tallies {
-        bytes += put(&mut tables.tallies, &tally_key(partition, keyspace), tally)?;
+    clear(&mut tables.row_counts, partition)?;
+    for (keyspace, counts) in row_counts {
+        bytes += put(&mut tables.row_counts, &row_counts_key(partition, keyspace), counts)?;
     }
     Ok(bytes)
 }
@@ -117,21 +117,21 @@ pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Resul
 pub(super) fn read(
     table: &impl ReadableTable<&'static [u8], &'static [u8]>,
     prefix: &[u8],
-    mut each: impl FnMut(Partition, KeyspaceId, RowTally),
+    mut each: impl FnMut(Partition, KeyspaceId, RowCounts),
 ) -> Result<(), StoreFailure> {
     for pair in with_range(prefix, |range| table.range::<&[u8]>(range)).map_err(failed)? {
         let (key, sealed) = pair.map_err(failed)?;
-        if let Some(tally) = decode(key.value(), sealed.value())
+        if let Some(counts) = decode(key.value(), sealed.value())
             && let Some((partition, keyspace)) = key.value().split_first_chunk::<PARTITION_BYTES>()
             && let Ok(keyspace) = keyspace.try_into()
         {
-            each(decode_partition(*partition), KeyspaceId(u64::from_be_bytes(keyspace)), tally);
+            each(decode_partition(*partition), KeyspaceId(u64::from_be_bytes(keyspace)), counts);
         }
     }
     Ok(())
 }
 
-pub(super) fn tally_key(partition: Partition, keyspace: KeyspaceId) -> Vec<u8> {
+pub(super) fn row_counts_key(partition: Partition, keyspace: KeyspaceId) -> Vec<u8> {
     Extent { partition, keyspace: Some(keyspace) }.prefix()
 }
 
@@ -140,23 +140,23 @@ fn clear(table: &mut Bytes<'_>, partition: Partition) -> Result<(), StoreFailure
 }
 
 /// Writes a row count, or removes it if it has no rows. Returns the number of bytes written.
-fn put(table: &mut Bytes<'_>, key: &[u8], tally: RowTally) -> Result<u64, StoreFailure> {
-    if tally.rows() == 0 {
+fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, StoreFailure> {
+    if counts.rows() == 0 {
         table.remove(key).map_err(failed)?;
         return Ok(0);
     }
-    let RowTally { live, tombstones, expired, hints, bytes } = tally;
+    let RowCounts { live, tombstones, expired, hints, bytes } = counts;
     let numbers = [live, tombstones, expired, hints, bytes].map(u64::to_be_bytes);
-    let sealed = seal(SealedKind::Tally, key, &[&[VERSION], numbers.as_flattened()]);
+    let sealed = seal(SealedKind::RowCounts, key, &[&[VERSION], numbers.as_flattened()]);
     table.insert(key, sealed.as_slice()).map_err(failed)?;
     Ok((key.len() + sealed.len()) as u64)
 }
 
-fn decode(key: &[u8], sealed: &[u8]) -> Option<RowTally> {
-    let (&VERSION, numbers) = unseal(SealedKind::Tally, key, sealed)?.split_first()? else { return None };
+fn decode(key: &[u8], sealed: &[u8]) -> Option<RowCounts> {
+    let (&VERSION, numbers) = unseal(SealedKind::RowCounts, key, sealed)?.split_first()? else { return None };
     let (numbers, []) = numbers.as_chunks::<8>() else { return None };
     let [live, tombstones, expired, hints, bytes] = <[[u8; 8]; 5]>::try_from(numbers).ok()?.map(u64::from_be_bytes);
-    Some(RowTally { live, tombstones, expired, hints, bytes })
+    Some(RowCounts { live, tombstones, expired, hints, bytes })
 }
 
 const VERSION: u8 = 1;

@@ -13,8 +13,8 @@ use crate::engine::failed;
 use crate::progress::RowsAt;
 
 use super::{
-    COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID,
-    TALLIES, state_number,
+    COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
+    STORE_ID, state_number,
 };
 
 /// The rows file as of one commit.
@@ -23,7 +23,7 @@ pub(crate) struct Snapshot {
     pub(super) digests: ReadBytes,
     pub(super) feed: ReadBytes,
     pub(super) counts: ReadBytes,
-    pub(super) tallies: ReadBytes,
+    pub(super) row_counts: ReadBytes,
     pub(super) expiries: ReadBytes,
     pub(super) store_id: u64,
     /// See `PEAK_BYTES`; 0 if it is missing.
@@ -51,7 +51,7 @@ impl Snapshot {
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
-            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
             store_id: number(STORE_ID)?,
             peak_bytes: count(PEAK_BYTES)?,

@@ -18,14 +18,14 @@ use crate::engine::failed;
 use crate::engine::metered::FetchMeter;
 use crate::hint::{is_hint_partition, keyspace_of};
 use crate::key::{Extent, RowKey, decode_partition};
-use crate::maintenance::row_counts::{RowTally, Stock};
+use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::{Sweep, Swept};
 use crate::row::Row;
 use crate::rowset::{CommittedChunk, WriteVolume};
 
 use super::dropping::{Removal, counted, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, put_counts};
-use super::partition_counts::RowCounts;
+use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
 use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
@@ -33,9 +33,9 @@ use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
 /// The findings of one pass over the row counts.
 #[derive(Default)]
 struct Survey {
-    stock: Stock,
+    row_stats: RowStats,
     /// The sum of the row counts of each partition.
-    partitions: BTreeMap<Partition, RowTally>,
+    partitions: BTreeMap<Partition, RowCounts>,
     /// Partitions with rows of a dropped keyspace.
     dropped: Vec<(Partition, KeyspaceId)>,
 }
@@ -61,7 +61,7 @@ impl DueRow {
 
         let frees_little = weight.saturating_sub(self.object.weight()) < FREED_KEYS_MIN * key.as_bytes().len();
         let is_due_again = || self.ends_at.is_some() || !self.object.expiring().is_empty();
-        let is_postponed = work.room >= DiskSpace::Scarce && frees_little && is_due_again();
+        let is_postponed = work.free_space >= DiskSpace::Scarce && frees_little && is_due_again();
         (!is_postponed).then_some(self.object)
     }
 }
@@ -93,7 +93,7 @@ impl RowsWriter {
             swept.is_unfinished = true;
         } else if !survey.dropped.is_empty() {
             let bounds = self.bounds;
-            self.change_rows(|_, tables| purge(tables, &survey.dropped, bounds, &mut swept))?;
+            self.change_rows(|_, tables| remove_dropped(tables, &survey.dropped, bounds, &mut swept))?;
             swept.is_unfinished = true;
         }
         if let Some(by) = work.expired_by {
@@ -101,7 +101,7 @@ impl RowsWriter {
             self.remove_ended(&mut swept)?;
         }
         if let Some(pass) = &work.pass {
-            self.forget(pass, &mut swept)?;
+            self.purge(pass, &mut swept)?;
         }
         // A row that has both expired values and ended actors loses the actors first, and is due again.
         swept.expired.reverse();
@@ -112,7 +112,7 @@ impl RowsWriter {
             survey = self.reader().snapshot().survey(work)?;
         }
 
-        swept.stock = survey.stock;
+        swept.row_stats = survey.row_stats;
         self.compact(work.may_compact, &mut swept, throttle)?;
         Ok(swept)
     }
@@ -129,7 +129,7 @@ impl RowsWriter {
     fn next_uncounted(&mut self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
         for pair in self.reader().snapshot().counts.iter().map_err(failed)? {
             let (key, sealed) = pair.map_err(failed)?;
-            let counts = RowCounts::decode(key.value(), sealed.value());
+            let counts = PartitionCounts::decode(key.value(), sealed.value());
             let Some((counts, partition)) = counts.zip(key.value().try_into().ok().map(decode_partition)) else {
                 continue;
             };
@@ -228,22 +228,22 @@ impl RowsWriter {
 impl Snapshot {
     fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
         let mut survey = Survey::default();
-        row_counts::read(&self.tallies, &[], |partition, keyspace, tally| {
-            survey.stock.keyspaces.entry(keyspace).or_default().add(&tally);
-            survey.stock.tallies_count += 1;
-            survey.partitions.entry(partition).or_default().add(&tally);
+        row_counts::read(&self.row_counts, &[], |partition, keyspace, counts| {
+            survey.row_stats.keyspaces.entry(keyspace).or_default().add(&counts);
+            survey.row_stats.entries_count += 1;
+            survey.partitions.entry(partition).or_default().add(&counts);
             if work.dropped.contains(&keyspace) {
                 survey.dropped.push((partition, keyspace));
             }
         })?;
         let first = self.expiries.first().map_err(failed)?;
-        survey.stock.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
+        survey.row_stats.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
         Ok(survey)
     }
 }
 
 /// Removes rows of dropped keyspaces, partition by partition, until the work of one chunk is done.
-fn purge(
+fn remove_dropped(
     tables: &mut RowTables<'_>,
     dropped: &[(Partition, KeyspaceId)],
     bounds: Bounds,
@@ -260,9 +260,9 @@ fn purge(
         swept.purged.insert(partition);
 
         // Finding the keyspace's entries takes a pass over the feed, so they go with its last rows.
-        let tally_key = row_counts::tally_key(partition, keyspace);
-        if next.is_none() || tables.tallies.get(tally_key.as_slice()).map_err(failed)?.is_none() {
-            tables.tallies.remove(tally_key.as_slice()).map_err(failed)?;
+        let row_counts_key = row_counts::row_counts_key(partition, keyspace);
+        if next.is_none() || tables.row_counts.get(row_counts_key.as_slice()).map_err(failed)?.is_none() {
+            tables.row_counts.remove(row_counts_key.as_slice()).map_err(failed)?;
             let mut counts = counted(tables, partition)?.unwrap_or_default();
             examined_count += counts.entries;
             feed::remove(&mut tables.feed, &mut counts, partition, |key| keyspace_of(key) == keyspace)?;

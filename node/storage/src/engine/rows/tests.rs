@@ -20,7 +20,7 @@ use redb::ReadableTable;
 use redb::backends::InMemoryBackend;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, Partition};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, Partition, ReplicationClass};
 use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::time::{Hlc, WallTime};
 
@@ -30,7 +30,7 @@ use super::*;
 use crate::effect::{Flush, ScanId, ScanRequest, StoreDone};
 use crate::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
 use crate::maintenance::dropping::{DropId, DropRows};
-use crate::maintenance::row_counts::{RowTally, Stock};
+use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::Sweep;
 use crate::memtable::{Delta, Memtable};
 use crate::row::Row;
@@ -59,7 +59,7 @@ enum Step {
     /// Copies one chunk of rows, and replaces the file after the last one.
     Compact,
     /// The disk has this free space from now on.
-    Room(DiskSpace),
+    FreeSpace(DiskSpace),
     SpoilRow(usize, usize),
     SpoilDigests(u8, usize),
     SpoilCounts(u8, usize),
@@ -76,7 +76,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..2u16, any::<Option<bool>>(), 0..8u64, 0..3usize).prop_map(|(at, lww, kept, chunks)| Step::Drop(at, lww, kept, chunks)),
         3 => (any::<u8>(), any::<Option<bool>>()).prop_map(|(by, lww)| Step::Sweep(by, lww)),
         8 => Just(Step::Compact),
-        2 => prop_oneof![Just(DiskSpace::Enough), Just(DiskSpace::Scarce)].prop_map(Step::Room),
+        2 => prop_oneof![Just(DiskSpace::Enough), Just(DiskSpace::Scarce)].prop_map(Step::FreeSpace),
         1 => (0..KEYS_COUNT, any::<usize>()).prop_map(|(row, bit)| Step::SpoilRow(row, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilDigests(which, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilCounts(which, bit)),
@@ -126,7 +126,7 @@ struct World {
     /// Partitions with damage outside of the rows.
     spoiled: BTreeSet<Partition>,
     last_flush: Option<Flush>,
-    room: DiskSpace,
+    free_space: DiskSpace,
     dots: u64,
     lsn: u64,
 }
@@ -141,7 +141,7 @@ impl World {
         let damaged = BTreeSet::new();
         let spoiled = BTreeSet::new();
         let lww = Arc::new(LwwKeyspaces([(LWW, None)].into()));
-        Self { writer, lww, model, damaged, spoiled, last_flush: None, room: DiskSpace::Enough, dots: 0, lsn: 0 }
+        Self { writer, lww, model, damaged, spoiled, last_flush: None, free_space: DiskSpace::Enough, dots: 0, lsn: 0 }
     }
 
     /// Creates a world in which every row was written once.
@@ -188,11 +188,11 @@ impl World {
                 self.drop_rows(Extent { partition: partition(at), keyspace: lww.map(keyspace) }, kept, chunks);
             }
             Step::Sweep(by, lww) => {
-                let stock = self.sweep(by.into(), lww.map(keyspace));
-                self.check_swept(by.into(), &stock);
+                let row_stats = self.sweep(by.into(), lww.map(keyspace));
+                self.check_swept(by.into(), &row_stats);
             }
             Step::Compact => _ = self.compact(),
-            Step::Room(room) => self.room = room,
+            Step::FreeSpace(free_space) => self.free_space = free_space,
             Step::SpoilRow(row, bit) => {
                 // The model cannot tell whether the copy has the row from before the damage.
                 self.writer.repeat_in_copy(None).unwrap();
@@ -258,7 +258,7 @@ impl World {
     }
 
     fn ingest(&mut self, rows: &[IngestRow]) -> WriteVolume {
-        let rules = RowRules { lww: &self.lww, digest_key: &DIGEST_KEY, room: self.room };
+        let rules = RowRules { lww: &self.lww, digest_key: &DIGEST_KEY, free_space: self.free_space };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
     }
 
@@ -300,7 +300,7 @@ impl World {
 
     fn frozen(&mut self, frozen: Memtable) -> Flush {
         Flush {
-            room: self.room,
+            free_space: self.free_space,
             rows: Arc::new(frozen),
             replay_from: Some(Lsn(self.lsn)),
             is_first: true,
@@ -380,7 +380,7 @@ impl World {
     }
 
     fn every_pair(&self) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
-        [ROWS, DIGESTS, FEED, COUNTS, TALLIES, EXPIRIES].map(|table| self.pairs(table)).to_vec()
+        [ROWS, DIGESTS, FEED, COUNTS, ROW_COUNTS, EXPIRIES].map(|table| self.pairs(table)).to_vec()
     }
 
     fn put(&self, table: Pairs, key: &[u8], value: &[u8]) {
@@ -421,7 +421,7 @@ impl World {
 }
 
 fn partition(index: u16) -> Partition {
-    Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+    Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
 }
 
 fn keyspace(is_lww: bool) -> KeyspaceId {

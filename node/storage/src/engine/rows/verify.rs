@@ -25,8 +25,8 @@ use crate::rowset::VerifyReport;
 
 use super::digests::{BucketSums, bucket_of};
 use super::feed::{lsn_of, row_key};
-use super::partition_counts::RowCounts;
-use super::row_counts::{self, RowFacts, Tallies};
+use super::partition_counts::PartitionCounts;
+use super::row_counts::{self, PartitionRowCounts, RowFacts};
 use super::snapshot::{ReadBytes, Snapshot};
 use super::{RowsWriter, expiries, with_range};
 
@@ -83,7 +83,7 @@ impl Snapshot {
         let size = |partition: Partition| {
             let key = encode_partition(partition);
             let sealed = self.counts.get(key.as_slice()).map_err(failed)?;
-            let counts = sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())).unwrap_or_default();
+            let counts = sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value())).unwrap_or_default();
             Ok((partition, Amount { keys: counts.rows, bytes: counts.bytes }))
         };
         self.partitions()?.into_iter().map(size).collect()
@@ -121,7 +121,7 @@ impl Snapshot {
 
             let object = row.and_then(|row| Object::decode(row.object).ok());
             let facts = RowFacts::of(&key, value.value().len(), object.as_ref(), row.and_then(|row| row.ends_at));
-            objects.tallies.entry(keyspace_of(&key)).or_default().add(&facts.tally);
+            objects.row_counts.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
             if let Some(at) = facts.expiry {
                 let entry = expiries::entry_key(at, &key);
                 objects.lacks_expiries |= self.expiries.get(entry.as_slice()).map_err(failed)?.is_none();
@@ -152,7 +152,7 @@ impl Snapshot {
         report.partitions += 1;
         let rows = self.verify_rows(partition, objects, report)?;
         self.verify_digests(partition, &rows, report)?;
-        self.verify_tallies(partition, &rows, objects, report)?;
+        self.verify_row_counts(partition, &rows, objects, report)?;
         let (floor, entries) = self.verify_counts(partition, &rows, report)?;
         let found = self.verify_feed(partition, floor, rows.listed, report)?;
         if entries.is_some_and(|entries| entries != found) {
@@ -215,19 +215,19 @@ impl Snapshot {
         Ok(())
     }
 
-    fn verify_tallies(
+    fn verify_row_counts(
         &self,
         partition: Partition,
         rows: &Rows,
         objects: &VerifiedObjects,
         report: &mut VerifyReport,
     ) -> Result<(), StoreFailure> {
-        let mut stored = Tallies::new();
-        row_counts::read(&self.tallies, &encode_partition(partition), |_, keyspace, tally| {
-            stored.insert(keyspace, tally);
+        let mut stored = PartitionRowCounts::new();
+        row_counts::read(&self.row_counts, &encode_partition(partition), |_, keyspace, counts| {
+            stored.insert(keyspace, counts);
         })?;
         let is_unchanged = objects.last.is_none() || objects.sums == rows.sums && objects.bytes() == rows.bytes;
-        if is_unchanged && stored != objects.tallies || objects.lacks_expiries {
+        if is_unchanged && stored != objects.row_counts || objects.lacks_expiries {
             report.uncounted.push(partition);
         }
         Ok(())
@@ -246,7 +246,7 @@ impl Snapshot {
             // The partition is empty.
             return Ok((Lsn::default(), None));
         }
-        let counts = sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value()));
+        let counts = sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value()));
         if counts.is_none_or(|counts| (counts.rows, counts.bytes) != (rows.sums.rows_count(), rows.bytes)) {
             note(report, || format!("the counts of {partition:?} are wrong or unreadable"));
             report.counts_wrong.push(partition);
@@ -312,7 +312,7 @@ pub(super) struct VerifiedObjects {
     /// The row with which the last chunk ended.
     last: Option<RowKey>,
     sums: BucketSums,
-    tallies: Tallies,
+    row_counts: PartitionRowCounts,
     /// Whether a row with expiring values has no entry in the expiries.
     lacks_expiries: bool,
     /// The rows that are damaged in spite of a right checksum, with their lsn.
@@ -321,7 +321,7 @@ pub(super) struct VerifiedObjects {
 
 impl VerifiedObjects {
     fn bytes(&self) -> u64 {
-        self.tallies.values().map(|tally| tally.bytes).sum()
+        self.row_counts.values().map(|counts| counts.bytes).sum()
     }
 }
 

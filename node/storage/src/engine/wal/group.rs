@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 
-use crate::effect::LogRecord;
+use crate::effect::WalRecord;
 use crate::key::RowKey;
 
 use super::block::{BLOCK_BYTES, whole_blocks};
@@ -62,8 +62,8 @@ impl<'a> Group<'a> {
     }
 
     /// Decodes the records; `None` if they are invalid.
-    pub(super) fn records(&self) -> Option<Vec<LogRecord>> {
-        let mut records: Vec<LogRecord> = Vec::new();
+    pub(super) fn records(&self) -> Option<Vec<WalRecord>> {
+        let mut records: Vec<WalRecord> = Vec::new();
         let mut body = Fields(self.body);
         let mut previous = self.previous;
         for _ in 0..self.records_count {
@@ -80,17 +80,17 @@ impl<'a> Group<'a> {
 }
 
 /// Returns the length of a group with `records`.
-pub(super) fn group_bytes(records: &[LogRecord]) -> usize {
+pub(super) fn group_bytes(records: &[WalRecord]) -> usize {
     whole_blocks(HEAD_BYTES + records.iter().map(record_bytes).sum::<usize>())
 }
 
-/// Returns how many of `records`, from the first on, make a group that fits into `room` bytes.
-pub(super) fn fitting(records: &[LogRecord], room: u64) -> usize {
+/// Returns how many of `records`, from the first on, make a group that fits into `capacity` bytes.
+pub(super) fn fitting(records: &[WalRecord], capacity: u64) -> usize {
     let mut bytes = HEAD_BYTES;
     let mut count = 0;
     for record in records {
         bytes += record_bytes(record);
-        if whole_blocks(bytes) as u64 > room || (count > 0 && bytes > GROUP_BYTES_MAX) {
+        if whole_blocks(bytes) as u64 > capacity || (count > 0 && bytes > GROUP_BYTES_MAX) {
             break;
         }
         count += 1;
@@ -100,7 +100,7 @@ pub(super) fn fitting(records: &[LogRecord], room: u64) -> usize {
 
 /// Writes the group of `records` into `out`, and fills the rest with zeros. `previous` is the last record
 /// before the group.
-pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogRecord]) {
+pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[WalRecord]) {
     let body_bytes: usize = records.iter().map(record_bytes).sum();
     let first = records.first().map_or(previous, |record| record.lsn);
     let last = records.last().map_or(previous, |record| record.lsn);
@@ -130,7 +130,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogR
     sum.copy_from_slice(&checksum(place.store_id, place.offset, rest));
 }
 
-fn record_bytes(record: &LogRecord) -> usize {
+fn record_bytes(record: &WalRecord) -> usize {
     RECORD_HEAD_BYTES + record.key.as_bytes().len() + record.delta.len()
 }
 
@@ -189,13 +189,13 @@ impl<'a> Fields<'a> {
         Some(taken)
     }
 
-    fn record(&mut self) -> Option<LogRecord> {
+    fn record(&mut self) -> Option<WalRecord> {
         let lsn = self.lsn()?;
         let [flags] = self.take()?;
         let (key_bytes, delta_bytes) = (self.length()?, self.length()?);
         let key = RowKey::decode(self.bytes(key_bytes)?)?;
         let delta = Bytes::copy_from_slice(self.bytes(delta_bytes)?);
-        (flags <= 1).then_some(LogRecord { lsn, key, delta, heals: flags == 1 })
+        (flags <= 1).then_some(WalRecord { lsn, key, delta, heals: flags == 1 })
     }
 }
 
@@ -209,20 +209,20 @@ const RECORD_HEAD_BYTES: usize = 8 + 1 + 4 + 4;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::address;
-    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 
     use super::*;
 
     const PLACE: Place = Place { store_id: 7, epoch: 3, offset: 4096 };
 
-    fn record(lsn: u64, delta_bytes: usize) -> LogRecord {
+    fn record(lsn: u64, delta_bytes: usize) -> WalRecord {
         let place = address::Place { keyspace: KeyspaceId(9), collection: "c".into(), key: format!("{lsn}").into() };
-        let key = RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 }, &place);
-        LogRecord { lsn: Lsn(lsn), key, delta: vec![b'd'; delta_bytes].into(), heals: lsn.is_multiple_of(2) }
+        let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 }, &place);
+        WalRecord { lsn: Lsn(lsn), key, delta: vec![b'd'; delta_bytes].into(), heals: lsn.is_multiple_of(2) }
     }
 
     /// Creates a file with one group after its first block.
-    fn file(records: &[LogRecord]) -> Vec<u8> {
+    fn file(records: &[WalRecord]) -> Vec<u8> {
         let mut file = vec![0; BLOCK_BYTES + group_bytes(records)];
         write(&mut file[BLOCK_BYTES..], PLACE, Lsn(4), records);
         file
@@ -272,10 +272,10 @@ mod tests {
     fn a_group_takes_as_many_records_as_fit() {
         let records: Vec<_> = (5..105).map(|lsn| record(lsn, 100)).collect();
         for blocks in 1..4 {
-            let room = blocks * BLOCK_BYTES as u64;
-            let count = fitting(&records, room);
-            assert!(group_bytes(&records[..count]) as u64 <= room);
-            assert!(group_bytes(&records[..=count]) as u64 > room);
+            let capacity = blocks * BLOCK_BYTES as u64;
+            let count = fitting(&records, capacity);
+            assert!(group_bytes(&records[..count]) as u64 <= capacity);
+            assert!(group_bytes(&records[..=count]) as u64 > capacity);
         }
         assert_eq!(fitting(&records, 0), 0);
         let large = [record(5, GROUP_BYTES_MAX), record(6, 1)];

@@ -8,13 +8,13 @@
 //! Units: lsns; a loss is a range of them. Source: docs/design/storage.md#write-ahead-log.
 //! Invariants: only groups with a correct checksum are visited, in the order in which they were written.
 //! Records at or below `replay_from` are in the rows; they are neither visited nor reported as missing. Two
-//! kinds of damage cannot be detected: in the very last group while nothing follows it (see `Log::seal`), and
+//! kinds of damage cannot be detected: in the very last group while nothing follows it (see `Wal::seal`), and
 //! a newest segment that was deleted.
 
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use crate::effect::{LogRecord, StoreFailure};
+use crate::effect::{StoreFailure, WalRecord};
 use crate::engine::disk::Disk;
 
 use super::block::{BLOCK_BYTES, Blocks};
@@ -60,7 +60,7 @@ pub enum Damaged {
 
 /// The state from which the WAL continues.
 #[derive(Debug)]
-pub(super) struct LogTail {
+pub(super) struct WalTail {
     pub(super) replayed: Replayed,
     /// Segments with records above `replay_from`, in order.
     pub(super) full: Vec<Segment>,
@@ -88,8 +88,8 @@ pub(super) fn read<D: Disk>(
     disk: &D,
     store_id: u64,
     replay_from: Lsn,
-    visit: &mut dyn FnMut(LogRecord),
-) -> Result<LogTail, StoreFailure> {
+    visit: &mut dyn FnMut(WalRecord),
+) -> Result<WalTail, StoreFailure> {
     let files = files(disk)?;
     let next_number = files.last().map_or(1, |(number, _)| number + 1);
     let mut candidates = Vec::new();
@@ -114,7 +114,7 @@ pub(super) fn read<D: Disk>(
         if segment.records.is_some() { full.push(segment) } else { free.push(segment) }
     }
 
-    Ok(LogTail { replayed: replay.replayed, full, free, next_epoch, next_number, tail })
+    Ok(WalTail { replayed: replay.replayed, full, free, next_epoch, next_number, tail })
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ struct Candidate {
 /// Reads a segment's header. Without a readable header, the epoch is that of the segment's newest group,
 /// because the segment may still be in use.
 fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate, StoreFailure> {
-    let file = disk.open_log(&name)?;
+    let file = disk.open_wal(&name)?;
     let bytes = file.len()?;
     let mut header = None;
     if bytes >= BLOCK_BYTES as u64 {
@@ -178,7 +178,7 @@ fn groups(content: &[u8], store_id: u64) -> impl Iterator<Item = (usize, Group<'
 struct Replay<'a> {
     store_id: u64,
     replay_from: Lsn,
-    visit: &'a mut dyn FnMut(LogRecord),
+    visit: &'a mut dyn FnMut(WalRecord),
     replayed: Replayed,
     /// End of the last good group or header.
     end: Option<(String, u64)>,
@@ -201,7 +201,7 @@ impl Replay<'_> {
             }
         }
 
-        let content = content(&disk.open_log(&segment.name)?, segment.bytes)?;
+        let content = content(&disk.open_wal(&segment.name)?, segment.bytes)?;
         let epoch = segment.epoch;
         let mut end = BLOCK_BYTES;
         let mut last = None;
@@ -245,7 +245,7 @@ impl Replay<'_> {
         self.replayed.last = self.replayed.last.max(group.last);
     }
 
-    fn record(&mut self, record: LogRecord) {
+    fn record(&mut self, record: WalRecord) {
         if record.lsn > self.replay_from {
             self.replayed.records_count += 1;
             (self.visit)(record);

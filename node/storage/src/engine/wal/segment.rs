@@ -105,9 +105,9 @@ pub(super) struct Unfinished<F> {
 
 impl<F: StorageBackend> Unfinished<F> {
     /// Starts to create a file of `bytes` bytes, and removes any other unfinished one.
-    pub(super) fn begin<D: Disk<LogFile = F>>(disk: &D, bytes: u64) -> Result<Self, StoreFailure> {
+    pub(super) fn begin<D: Disk<WalFile = F>>(disk: &D, bytes: u64) -> Result<Self, StoreFailure> {
         clear_unfinished(disk)?;
-        let file = disk.open_log(NEW_FILE)?;
+        let file = disk.open_wal(NEW_FILE)?;
         let unfinished = Self { file, bytes, filled: 0 };
         let sized = unfinished.file.set_len(bytes);
         unfinished.kept(disk, sized)?;
@@ -115,14 +115,14 @@ impl<F: StorageBackend> Unfinished<F> {
     }
 
     /// Fills the file with zeros up to `through`. Returns whether it is complete.
-    pub(super) fn fill<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<bool, StoreFailure> {
+    pub(super) fn fill<D: Disk<WalFile = F>>(&mut self, disk: &D, through: u64) -> Result<bool, StoreFailure> {
         let filled = self.write_zeros(through.min(self.bytes));
         self.kept(disk, filled)?;
         Ok(self.filled == self.bytes)
     }
 
     /// Completes the file, and makes it durable under the name of `number`.
-    pub(super) fn finish<D: Disk<LogFile = F>>(mut self, disk: &D, number: u64) -> Result<Segment, StoreFailure> {
+    pub(super) fn finish<D: Disk<WalFile = F>>(mut self, disk: &D, number: u64) -> Result<Segment, StoreFailure> {
         let synced = self.write_zeros(self.bytes).and_then(|()| self.file.sync_data());
         self.kept(disk, synced)?;
         let name = format!("{PREFIX}{number:06}");

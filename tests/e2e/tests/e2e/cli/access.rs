@@ -32,10 +32,10 @@ fn http_with(servers: &Servers, request: &str, headers: &str, body: &str) -> (u1
         "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
     )
     .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap();
-    (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap();
+    (status, response.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
 #[test]
@@ -72,8 +72,8 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     let session = serde_json::from_str::<Value>(&granted).unwrap()["session"].as_str().unwrap().to_owned();
     let write = format!(r#"[{{"at": "app/user:ada/visits", "session": "{session}:1", "counter_add": 1}}]"#);
     for (token, said) in [(&ada, r#""status":200"#), (&create("bob", "write:app"), "session_expired")] {
-        let (_, answers) = http(&servers, "POST /v1/batch", Some(token), &write);
-        assert!(answers.contains(said), "a session belongs to one name: {answers}");
+        let (_, responses) = http(&servers, "POST /v1/batch", Some(token), &write);
+        assert!(responses.contains(said), "a session belongs to one name: {responses}");
     }
     assert_eq!(http(&servers, "GET /healthz", None, "").0, 200);
     let mut events = events(&servers, &ada, "/v1/data/app/user:ada/");

@@ -16,13 +16,13 @@ use super::servers::Servers;
 
 /// An HTTP response.
 #[derive(Debug)]
-struct Answer {
+struct Response {
     status: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
+impl Response {
     /// Returns the error code in the body, as listed in docs/errors.md.
     fn code(&self) -> String {
         assert!(self.head.contains("application/problem+json"), "{self:?}");
@@ -32,33 +32,33 @@ impl Answer {
 }
 
 /// Sends these bytes and returns the response; `None` if the server closes the connection without one.
-fn say(servers: &Servers, bytes: &[u8]) -> Option<Answer> {
+fn say(servers: &Servers, bytes: &[u8]) -> Option<Response> {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
     // The server may respond and close the connection before it has read everything.
     let _ = stream.write_all(bytes);
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = [0; 4096];
     // A server that has refused an upload keeps the connection open for the rest of it.
-    while !is_complete(&answer)
+    while !is_complete(&response)
         && let Ok(count @ 1..) = stream.read(&mut chunk)
     {
-        answer.extend_from_slice(&chunk[..count]);
+        response.extend_from_slice(&chunk[..count]);
     }
 
-    let text = String::from_utf8(answer).unwrap();
+    let text = String::from_utf8(response).unwrap();
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
+    Some(Response { status, head: head.to_lowercase(), body: body.to_owned() })
 }
 
 /// Returns whether a response has the whole body that its head announces.
-fn is_complete(answer: &[u8]) -> bool {
-    String::from_utf8_lossy(answer).split_once("\r\n\r\n").is_some_and(|(head, body)| {
+fn is_complete(response: &[u8]) -> bool {
+    String::from_utf8_lossy(response).split_once("\r\n\r\n").is_some_and(|(head, body)| {
         head.lines().any(|line| line.eq_ignore_ascii_case(&format!("content-length: {}", body.len())))
     })
 }
 
-fn ask(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Answer {
+fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Response {
     let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let body = if (method, path) == ("PUT", "/v1/keyspaces/app") { r#"{"conflict":"lww"}"# } else { "{}" };
     let length = body.len();
@@ -68,7 +68,7 @@ fn ask(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Answ
 
 /// Lists all methods and paths in the server's own description, so that the test covers every endpoint.
 fn endpoints(servers: &Servers) -> Vec<(String, String)> {
-    let description = ask(servers, "GET", "/v1/openapi.json", None);
+    let description = send_request(servers, "GET", "/v1/openapi.json", None);
     let description: Value = serde_json::from_str(&description.body).unwrap();
     let names = [("{keyspace}", "app"), ("{name}", "app"), ("{collection}", "c"), ("{key}", "k")];
     let mut endpoints = vec![("GET".to_owned(), "/metrics".to_owned())];
@@ -93,28 +93,28 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
     let servers = server();
     let other = servers.run(0, &["token", "create", "other", "--grant", "admin:other"]).ok();
     // Endpoints that reveal no data.
-    let to_strangers = BTreeSet::from([("GET", "/v1/openapi.json")]);
+    let to_unauthenticated = BTreeSet::from([("GET", "/v1/openapi.json")]);
     // Endpoints that every client needs.
     let to_all_known = BTreeSet::from([("GET", "/v1/keyspaces"), ("GET", "/v1/status"), ("POST", "/v1/sessions")]);
 
     for (method, path) in &endpoints(&servers) {
         let endpoint = (method.as_str(), path.as_str());
-        if to_strangers.contains(&endpoint) {
+        if to_unauthenticated.contains(&endpoint) {
             continue;
         }
         for token in [None, Some("shoal_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), Some("a.b.c"), Some("")] {
-            let refused = ask(&servers, method, path, token);
+            let refused = send_request(&servers, method, path, token);
             assert_eq!((refused.status, &*refused.code()), (401, "unauthenticated"), "{endpoint:?} {token:?}");
         }
         // The items of a batch are refused one by one.
         if endpoint == ("POST", "/v1/batch") {
             continue;
         }
-        let answer = ask(&servers, method, path, Some(other.trim()));
+        let response = send_request(&servers, method, path, Some(other.trim()));
         if to_all_known.contains(&endpoint) {
-            assert!(answer.status < 300 && !answer.body.contains("\"app\""), "{endpoint:?}: {answer:?}");
+            assert!(response.status < 300 && !response.body.contains("\"app\""), "{endpoint:?}: {response:?}");
         } else {
-            assert_eq!((answer.status, &*answer.code()), (403, "forbidden"), "{endpoint:?}");
+            assert_eq!((response.status, &*response.code()), (403, "forbidden"), "{endpoint:?}");
         }
     }
 }
@@ -130,7 +130,7 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
     };
     let get = |target: &str| format!("GET {target} HTTP/1.1\r\n{badge}\r\n");
     let long = "x".repeat(3 << 20);
-    let stranger = "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
+    let unauthenticated = "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
 
     // Errors of the API have a code; errors of the HTTP protocol have none.
     let cases: Vec<(&str, String, u16, &str)> = vec![
@@ -151,13 +151,13 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
         ("an invalid keyspace name", get("/v1/data/%00/c/k"), 400, "bad_request"),
         ("an invalid parameter", get("/v1/data/app/c/k?r=many"), 400, "bad_request"),
         ("an unknown parameter", get("/v1/data/app/c/k?x=1"), 400, "bad_request"),
-        ("a large body without a token, refused before it is sent", stranger.into(), 401, "unauthenticated"),
+        ("a large body without a token, refused before it is sent", unauthenticated.into(), 401, "unauthenticated"),
     ];
     for (what, request, status, code) in cases {
-        let answer = say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no response"));
-        assert_eq!(answer.status, status, "{what}: {answer:?}");
+        let response = say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no response"));
+        assert_eq!(response.status, status, "{what}: {response:?}");
         if !code.is_empty() {
-            assert_eq!(answer.code(), code, "{what}");
+            assert_eq!(response.code(), code, "{what}");
         }
     }
 
@@ -178,9 +178,9 @@ fn a_client_above_its_rate_limit_is_told_when_to_retry_and_does_so() {
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let token = servers.run(0, &["token", "create", "busy", "--grant", "write:app"]).ok();
     let refused = loop {
-        let answer = ask(&servers, "GET", "/v1/data/app/c/", Some(token.trim()));
-        if answer.status != 200 {
-            break answer;
+        let response = send_request(&servers, "GET", "/v1/data/app/c/", Some(token.trim()));
+        if response.status != 200 {
+            break response;
         }
     };
     assert_eq!((refused.status, &*refused.code()), (429, "rate_limited"));
@@ -203,7 +203,7 @@ fn memory_bytes(servers: &Servers) -> usize {
 
 /// A client without a token sends pings and does not read the responses.
 #[test]
-fn unread_answers_to_pings_use_no_memory() {
+fn unread_responses_to_pings_use_no_memory() {
     let servers = server();
     let before = memory_bytes(&servers);
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
@@ -251,11 +251,11 @@ async fn datagrams_of_clients_do_not_keep_the_packets_that_they_arrived_in() {
     for _ in 0..4 {
         let connection =
             endpoint.connect(servers.address(0).parse().unwrap(), NODE_SERVER_NAME).unwrap().await.unwrap();
-        let room = connection.datagram_send_buffer_space();
+        let capacity = connection.datagram_send_buffer_space();
         for _ in 0..1_500 {
             // The server may have closed the connection, because no hello has come.
             let _ = connection.send_datagram(vec![0].into());
-            while connection.datagram_send_buffer_space() < room && connection.close_reason().is_none() {
+            while connection.datagram_send_buffer_space() < capacity && connection.close_reason().is_none() {
                 tokio::task::yield_now().await;
             }
         }
@@ -330,7 +330,7 @@ async fn thousands_of_idle_and_slow_connections_do_not_lock_out_other_clients() 
     let request = b"PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n1";
     for (round, bytes) in request.chunks(8).enumerate() {
         over_tcp.dribble(&servers, bytes);
-        assert_eq!(ask(&servers, "GET", "/healthz", None).status, 200);
+        assert_eq!(send_request(&servers, "GET", "/healthz", None).status, 200);
         servers.run(0, &["put", "app/c/k", &round.to_string()]).ok();
         assert_eq!(servers.run(0, &["get", "app/c/k"]).ok(), format!("{round}\n"));
     }

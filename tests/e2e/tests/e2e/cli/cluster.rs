@@ -138,7 +138,7 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     let load = Load::begin(&servers);
     // The rate of the transfer is limited, so a kill at the first rows interrupts it.
     let takes = |status: &Value| {
-        let count = |figure: &str| status["metrics"][figure].as_u64().unwrap_or_default();
+        let count = |metric: &str| status["metrics"][metric].as_u64().unwrap_or_default();
         count("repair_keys_transfer") + count("repair_keys_anti_entropy") > 0
             && count("repair_partitions_never_clean") > 0
     };

@@ -73,7 +73,8 @@ fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
     let (key, wrong) = ("core/reports/today", u64::MAX.to_string());
     dev.run(&["put", key, "1", "--fence", &wrong]).ok();
     dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
-    let without_token = ask(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
+    let without_token =
+        send_request(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
     assert_eq!(without_token.0, 400);
 
     dev.run(&["refence", key, "--wrong", &wrong, "--fence", "7"]).ok();
@@ -81,7 +82,7 @@ fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
     dev.run(&["refence", key, "--wrong", &wrong, "--fence", "6"]).fails("fenced", 5);
     dev.run(&["put", key, "2", "--fence", "6"]).fails("fenced", 5);
     dev.run(&["put", key, "2", "--fence", "7"]).ok();
-    assert_eq!(ask(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
+    assert_eq!(send_request(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
 }
 
 #[test]
@@ -130,16 +131,16 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     assert_eq!(exported.matches("lamp").count(), 1);
     assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");
 
-    let stock = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
+    let row_stats = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
     let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
     let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
-    let (old_version, old_fence) = (stock(), fence());
+    let (old_version, old_fence) = (row_stats(), fence());
 
     dev.run(&["keyspace", "drop", "core"]).ok();
     let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);
     assert!(restored.err.contains("advance the sequences"), "{}", restored.err);
     restored.ok();
-    assert!(stock() > old_version && fence() > old_fence);
+    assert!(row_stats() > old_version && fence() > old_fence);
     assert_eq!(dev.run(&["add", "core/stock/lamp", "1"]).ok(), "5\n");
 }
 
@@ -176,7 +177,7 @@ fn each_update_of_a_benchmark_counts_once() {
 }
 
 /// Sends a request with one more header. Returns the status, the ETag and the document.
-fn ask(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
+fn send_request(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
     let mut stream = TcpStream::connect(dev.address(0)).unwrap();
     let usual = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
     write!(stream, "{method} /v1/{path} HTTP/1.0\r\n{usual}\r\n{header}\r\n\r\n{body}").unwrap();
@@ -190,7 +191,7 @@ fn ask(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, S
 #[test]
 fn http_has_the_usual_conditional_requests() {
     let dev = Dev::start();
-    let ada = |method, header: &str, body| ask(&dev, method, "data/core/names/ada", header, body);
+    let ada = |method, header: &str, body| send_request(&dev, method, "data/core/names/ada", header, body);
 
     let (status, first, _) = ada("PUT", "If-None-Match: *", "1");
     assert_eq!(status, 200);
@@ -202,26 +203,29 @@ fn http_has_the_usual_conditional_requests() {
     let (_, etag, record) = ada("GET", "Accept: */*", "");
     assert_eq!((etag, &record["values"][0]["json"]), (second, &json!(3)));
     assert_eq!(ada("PUT", "If-Match: nonsense", "4").0, 400);
-    assert_eq!(ask(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
+    assert_eq!(send_request(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
 
     // An idempotency key with an old stamp is replaced once. Then all repetitions get the first response.
-    for ticket in ["a:1", "b:2", "c:3", "d:4"] {
-        ada("POST", &format!("Shoal-Idempotency-Key: {ticket}"), r#"{"add":0}"#);
+    for idempotency_key in ["a:1", "b:2", "c:3", "d:4"] {
+        ada("POST", &format!("Shoal-Idempotency-Key: {idempotency_key}"), r#"{"add":0}"#);
     }
     let (status, _, refusal) = ada("POST", "Shoal-Idempotency-Key: a:1", r#"{"add":1}"#);
     assert_eq!((status, &refusal["code"]), (409, &json!("idempotency_key_refused")));
-    let ticket = format!("Shoal-Idempotency-Key: {}", refusal["idempotency_key"].as_str().unwrap());
-    assert_eq!([0, 1].map(|_| ada("POST", &ticket, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
+    let idempotency_key = format!("Shoal-Idempotency-Key: {}", refusal["idempotency_key"].as_str().unwrap());
+    assert_eq!([0, 1].map(|_| ada("POST", &idempotency_key, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
 
     assert_eq!(
-        ada("POST", &ticket, r#"{"add":2}"#).2["code"],
+        ada("POST", &idempotency_key, r#"{"add":2}"#).2["code"],
         "idempotency_key_refused",
         "another write cannot use it"
     );
 
     let batch =
         r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;
-    let (_, _, answers) = ask(&dev, "POST", "batch", "Accept: */*", batch);
-    assert_eq!(answers[1]["code"], "exists");
-    assert_eq!(ask(&dev, "GET", "data/core/locks/a", "Accept: */*", "").2["lease"]["fence"], answers[0]["fence"]);
+    let (_, _, responses) = send_request(&dev, "POST", "batch", "Accept: */*", batch);
+    assert_eq!(responses[1]["code"], "exists");
+    assert_eq!(
+        send_request(&dev, "GET", "data/core/locks/a", "Accept: */*", "").2["lease"]["fence"],
+        responses[0]["fence"]
+    );
 }

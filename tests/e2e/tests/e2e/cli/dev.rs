@@ -12,10 +12,10 @@ fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16,
     let headers = headers.iter().fold(String::new(), |all, header| all + header + "\r\n");
     let request = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    Some((answer.split(' ').nth(1)?.parse().ok()?, answer))
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).ok()?;
+    let response = String::from_utf8_lossy(&response).into_owned();
+    Some((response.split(' ').nth(1)?.parse().ok()?, response))
 }
 
 #[test]
@@ -138,9 +138,9 @@ fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses()
 #[test]
 fn a_new_node_says_that_its_list_of_the_largest_collections_is_incomplete() {
     let dev = Dev::start_one();
-    let (_, answer) = http(dev.address(0), "GET /v1/collections", &[], "").unwrap();
-    let answer: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
-    assert!(answer["unverified_partitions"].as_u64().unwrap() > 0, "{answer}");
+    let (_, response) = http(dev.address(0), "GET /v1/collections", &[], "").unwrap();
+    let response: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert!(response["unverified_partitions"].as_u64().unwrap() > 0, "{response}");
 }
 
 #[test]

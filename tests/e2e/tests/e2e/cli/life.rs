@@ -82,7 +82,7 @@ fn two_of_three_nodes_serve_requests_but_one_alone_does_not() {
 }
 
 #[test]
-fn a_directory_admits_one_cluster_with_a_fixed_number_of_nodes() {
+fn a_directory_accepts_one_cluster_with_a_fixed_number_of_nodes() {
     let dev = Dev::start();
     dev.run(&["dev", "--port-base", "1"]).fails("data_dir", 1);
     let (_, place, _) = dev.interrupt();

@@ -8,15 +8,15 @@ use super::servers::Servers;
 const KEY: &str = "app/users/ada";
 
 /// Returns the pending handoffs that the responding nodes report: (by, to, partitions, hints).
-fn owed(status: &Value) -> Vec<(String, String, usize, u64)> {
+fn pending_handoffs(status: &Value) -> Vec<(String, String, usize, u64)> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let of = |view: &Value| {
-        let owed = view["report"]["pending_handoffs"].as_array().cloned().unwrap_or_default();
+        let pending = view["report"]["pending_handoffs"].as_array().cloned().unwrap_or_default();
         let one = |one: &Value| {
             let partitions = one["partitions"].as_array().unwrap().len();
             (text(&view["name"]), text(&one["to"]), partitions, one["hints"]["keys"].as_u64().unwrap())
         };
-        owed.iter().map(one).collect::<Vec<_>>()
+        pending.iter().map(one).collect::<Vec<_>>()
     };
     status.as_array().unwrap().iter().flat_map(of).collect()
 }
@@ -33,7 +33,7 @@ fn preference(servers: &Servers) -> (Vec<usize>, usize) {
 }
 
 #[test]
-fn missed_writes_and_moving_data_are_visible_in_the_command_line() {
+fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     let mut servers = Servers::start_first(4);
     servers.until_held_by(&[0, 1, 2, 3]);
     servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).ok();
@@ -49,12 +49,12 @@ fn missed_writes_and_moving_data_are_visible_in_the_command_line() {
     servers.until_says(via, &["members"], |members| members.as_array().unwrap().iter().any(has_left));
     servers.run(via, &["put", KEY, "2"]).ok();
     servers.run(via, &["put", KEY, "3", "--blind", "--sloppy", "--w", "3"]).ok();
-    let is_owed = |status: &Value| {
-        let owed = owed(status);
-        owed.iter().any(|(_, to, partitions, _)| *to == name(away) && *partitions > 0)
-            && owed.iter().any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
+    let is_pending = |status: &Value| {
+        let pending = pending_handoffs(status);
+        pending.iter().any(|(_, to, partitions, _)| *to == name(away) && *partitions > 0)
+            && pending.iter().any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
     };
-    let status = servers.until_says(via, &["repair", "status"], is_owed);
+    let status = servers.until_says(via, &["repair", "status"], is_pending);
     let silent: Vec<&Value> = status.as_array().unwrap().iter().filter(|view| view["responded"] == false).collect();
     assert_eq!(silent.len(), 1, "{status}");
     assert!(servers.run(via, &["repair", "status"]).ok().contains("no response"));
@@ -80,7 +80,7 @@ fn missed_writes_and_moving_data_are_visible_in_the_command_line() {
     servers.start_again(away);
     let has_all = |status: &Value| {
         status.as_array().unwrap().iter().filter(|view| view["responded"] == true).count() == 4
-            && owed(status).is_empty()
+            && pending_handoffs(status).is_empty()
     };
     servers.until_says(via, &["repair", "status"], has_all);
     assert!(servers.run(away, &["repair", "status"]).ok().contains("No pending handoffs"));

@@ -124,7 +124,7 @@ impl Servers {
         wanted.sort();
         let mut last = String::new();
         while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
-            let (layouts, members) = (self.ask(index, &["cluster", "status"])?, self.ask(index, &["members"])?);
+            let (layouts, members) = (self.request(index, &["cluster", "status"])?, self.request(index, &["members"])?);
             let holds = |node: &&Value| node["role"]["state"] == "active";
             let nodes = layouts["nodes"].as_array().ok_or("no nodes")?.iter();
             let mut found: Vec<String> =
@@ -145,9 +145,9 @@ impl Servers {
     pub(super) fn until_says(&self, index: usize, arguments: &[&str], is_so: impl Fn(&Value) -> bool) -> Value {
         let mut last = String::new();
         loop {
-            let seen = match self.ask(index, arguments) {
-                Ok(answer) if is_so(&answer) => return answer,
-                Ok(answer) => answer.to_string(),
+            let seen = match self.request(index, arguments) {
+                Ok(response) if is_so(&response) => return response,
+                Ok(response) => response.to_string(),
                 Err(error) => error,
             };
             if seen != last {
@@ -164,9 +164,9 @@ impl Servers {
         let mut last = String::new();
         while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
             let passed_s = begin.elapsed().as_secs();
-            let figures = &self.ask(index, &["status"])?["metrics"];
-            let never = &figures["repair_partitions_never_clean"];
-            let age_s = figures["repair_partitions_clean_age_max_s"].as_u64().ok_or("no age")?;
+            let metrics = &self.request(index, &["status"])?["metrics"];
+            let never = &metrics["repair_partitions_never_clean"];
+            let age_s = metrics["repair_partitions_clean_age_max_s"].as_u64().ok_or("no age")?;
             let is_equal = *never == 0 && age_s + 1 < passed_s;
             if is_equal { Ok(()) } else { Err(format!("{}: {never} never, {age_s} s ago", name(index))) }
         }) {
@@ -178,7 +178,7 @@ impl Servers {
     }
 
     /// Returns the response of a server as JSON.
-    fn ask(&self, index: usize, arguments: &[&str]) -> Result<Value, String> {
+    fn request(&self, index: usize, arguments: &[&str]) -> Result<Value, String> {
         let done = self.run(index, &[&["--json", "--timeout", "2"], arguments].concat());
         if done.code != Some(0) {
             return Err(done.err);

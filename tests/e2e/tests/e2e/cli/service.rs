@@ -42,7 +42,7 @@ impl Supervised {
     }
 
     /// Sends a request. The node closes the connection after its response.
-    fn ask(&self, first_line: &str, headers: &str, body: &str) -> TcpStream {
+    fn request(&self, first_line: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let length = body.len();
         let head = format!("{first_line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
@@ -51,16 +51,16 @@ impl Supervised {
     }
 
     fn is_told(&self, first_line: &str, headers: &str, body: &str) -> String {
-        let mut answer = String::new();
-        self.ask(first_line, headers, body).read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        self.request(first_line, headers, body).read_to_string(&mut response).unwrap();
+        response
     }
 
     fn create_keyspace(&self) -> String {
         let headers = "Content-Type: application/json\r\nX-Request-Id: release-7\r\n";
-        let answer = self.is_told("PUT /v1/keyspaces/app", headers, r#"{"conflict":"siblings"}"#);
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
-        answer
+        let response = self.is_told("PUT /v1/keyspaces/app", headers, r#"{"conflict":"siblings"}"#);
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+        response
     }
 }
 
@@ -94,7 +94,7 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     let mut service = Supervised::start();
     service.create_keyspace();
     // A client waits for changes, so the node does not end by itself yet.
-    let mut watching = service.ask("GET /v1/data/app/list/", "Accept: text/event-stream\r\n", "");
+    let mut watching = service.request("GET /v1/data/app/list/", "Accept: text/event-stream\r\n", "");
     let mut seen = String::new();
     while !seen.contains("caught_up") {
         let mut bytes = [0; 1024];
@@ -106,9 +106,9 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     signal("-TERM", service.node.id());
     assert_eq!(service.hears(), "STOPPING=1");
     // The supervisor is told before the node's thread is.
-    let mut answers = std::iter::repeat_with(|| service.is_told("GET /readyz", "", ""));
-    let answer = answers.find(|answer| !answer.starts_with("HTTP/1.1 200")).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("the node is stopping\n"), "{answer}");
+    let mut responses = std::iter::repeat_with(|| service.is_told("GET /readyz", "", ""));
+    let response = responses.find(|response| !response.starts_with("HTTP/1.1 200")).unwrap();
+    assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("the node is stopping\n"), "{response}");
     signal("-TERM", service.node.id());
     assert_eq!(service.node.wait().unwrap().code(), Some(1));
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::caller::{Lone, config, serving};
-use super::web::page::{Answer, send_over};
+use super::web::page::{Response, send_over};
 
 /// A node with two keyspaces: in `kv` the last write wins, `app` keeps siblings.
 struct Api(Lone);
@@ -25,7 +25,7 @@ impl Api {
     }
 
     /// Sends a request; `line` is its method and path.
-    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Answer {
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Response {
         send_to(self.0.address(), line, headers, body).await
     }
 
@@ -35,19 +35,19 @@ impl Api {
     }
 }
 
-async fn send_to(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Answer {
+async fn send_to(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Response {
     let host = address.to_string();
     let headers = [&[("host", &*host)], headers].concat();
     send_over(TcpStream::connect(address).await.unwrap(), line, &headers, body.as_ref()).await
 }
 
-fn document(answer: &Answer) -> Value {
-    serde_json::from_slice(&answer.body).unwrap()
+fn document(response: &Response) -> Value {
+    serde_json::from_slice(&response.body).unwrap()
 }
 
 /// Returns the status of a response, and whether its error text contains `name`.
-fn refusal(answer: &Answer, name: &str) -> (u16, bool) {
-    (answer.status, document(answer)["detail"].as_str().is_some_and(|detail| detail.contains(name)))
+fn refusal(response: &Response, name: &str) -> (u16, bool) {
+    (response.status, document(response)["detail"].as_str().is_some_and(|detail| detail.contains(name)))
 }
 
 #[tokio::test]
@@ -99,13 +99,13 @@ async fn a_compressed_body_is_refused() {
 }
 
 async fn heard(mut stream: TcpStream) -> String {
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    String::from_utf8(answer).unwrap()
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    String::from_utf8(response).unwrap()
 }
 
 #[tokio::test]
-async fn a_client_that_sends_its_whole_refused_upload_first_still_receives_the_answer() {
+async fn a_client_that_sends_its_whole_refused_upload_first_still_receives_the_response() {
     let api = Api::start().await;
     // The body exceeds the buffers of the operating system.
     let film = vec![b'x'; 24 << 20];
@@ -123,15 +123,15 @@ async fn a_client_that_sends_its_whole_refused_upload_first_still_receives_the_a
 #[tokio::test]
 async fn a_client_that_announces_a_body_above_the_limit_is_refused_before_it_sends_it() {
     let api = Api::start().await;
-    let ask = async |bytes: usize| {
+    let send = async |bytes: usize| {
         let mut stream = TcpStream::connect(api.0.address()).await.unwrap();
         let head = "PUT /v1/data/kv/film HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length:";
         stream.write_all(format!("{head} {bytes}\r\n\r\n").as_bytes()).await.unwrap();
-        let mut answer = vec![0; 12];
-        stream.read_exact(&mut answer).await.unwrap();
-        String::from_utf8(answer).unwrap()
+        let mut response = vec![0; 12];
+        stream.read_exact(&mut response).await.unwrap();
+        String::from_utf8(response).unwrap()
     };
-    assert_eq!((ask(20_000).await, ask(20 << 20).await), ("HTTP/1.1 100".to_owned(), "HTTP/1.1 413".to_owned()));
+    assert_eq!((send(20_000).await, send(20 << 20).await), ("HTTP/1.1 100".to_owned(), "HTTP/1.1 413".to_owned()));
 }
 
 #[tokio::test]
@@ -170,8 +170,8 @@ async fn an_expiry_is_refused_if_no_register_is_written() {
     assert_eq!(refusal(&api.send("PUT /v1/keyspaces/short", &[], settings).await, "ttl"), (400, true));
 
     let batch = r#"[{"at": "kv/a", "put": 1}, {"at": "kv/b", "path": ["f"], "put": 1}, {"at": "kv/c", "flag": true}]"#;
-    let answers = document(&api.send("POST /v1/batch?expires_in=60", &[], batch).await);
-    assert_eq!([0, 1, 2].map(|n| answers[n]["status"].as_u64().unwrap()), [200, 200, 400]);
+    let responses = document(&api.send("POST /v1/batch?expires_in=60", &[], batch).await);
+    assert_eq!([0, 1, 2].map(|n| responses[n]["status"].as_u64().unwrap()), [200, 200, 400]);
     assert!(api.read("kv/a").await["values"][0]["expires_at"].is_u64());
 }
 
@@ -250,7 +250,7 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_short_its_body_is() {
+async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_small_its_body_is() {
     let data = tempfile::tempdir().unwrap();
     let mut config = config(data.path(), "a");
     config.limits.node.client_bytes_max = 512 << 10;
@@ -268,7 +268,7 @@ async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_short_its_
 }
 
 #[tokio::test]
-async fn a_listing_of_a_whole_keyspace_has_short_pages_if_its_client_has_little_room() {
+async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_capacity() {
     let data = tempfile::tempdir().unwrap();
     let mut config = config(data.path(), "a");
     config.limits.node.client_bytes_max = 512 << 10;
@@ -282,8 +282,8 @@ async fn a_listing_of_a_whole_keyspace_has_short_pages_if_its_client_has_little_
 
     for (path, member) in [("data/app/", "rows"), ("keyspaces/app/collections", "collections")] {
         let (mut query, mut count) = (Some(String::new()), 0);
-        while let Some(asked) = query {
-            let page = document(&send_to(address, &format!("GET /v1/{path}{asked}"), &[], "").await);
+        while let Some(requested) = query {
+            let page = document(&send_to(address, &format!("GET /v1/{path}{requested}"), &[], "").await);
             count += page[member].as_array().unwrap_or_else(|| panic!("{page}")).len();
             query = page["cursor"].as_str().map(|cursor| format!("?cursor={cursor}"));
         }
@@ -359,9 +359,10 @@ async fn a_crowded_key_takes_numbered_writes_at_least_once_and_is_deleted_with_i
     let open = async || document(&api.send("POST /v1/sessions", &[], "").await)["session"].as_str().unwrap().to_owned();
     let add = async |session: &str, number: u32| {
         let header = format!("{session}:{number}");
-        let answer = api.send("POST /v1/data/app/likes", &[("shoal-session", &header)], r#"{"counter_add": 1}"#).await;
-        assert_eq!(answer.status, 200, "{}", document(&answer));
-        document(&answer)["at_least_once"] == true
+        let response =
+            api.send("POST /v1/data/app/likes", &[("shoal-session", &header)], r#"{"counter_add": 1}"#).await;
+        assert_eq!(response.status, 200, "{}", document(&response));
+        document(&response)["at_least_once"] == true
     };
     let first = open().await;
     assert!(!add(&first, 1).await);

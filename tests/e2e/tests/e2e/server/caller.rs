@@ -110,8 +110,8 @@ pub(super) struct Caller {
     send: SendStream,
     receive: RecvStream,
     frames: FrameReader,
-    /// The number of requests sent with `try_ask`.
-    asked_count: u64,
+    /// The number of requests sent with `try_send`.
+    requests_count: u64,
 }
 
 impl Caller {
@@ -134,7 +134,7 @@ impl Caller {
         let connection = endpoint.connect(address, NODE_SERVER_NAME).unwrap().await?;
         let (send, receive) = connection.open_bi().await?;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        Ok(Self { _endpoint: endpoint, connection, send, receive, frames, asked_count: 0 })
+        Ok(Self { _endpoint: endpoint, connection, send, receive, frames, requests_count: 0 })
     }
 
     /// Returns the connection with both directions of its stream, for a caller that only passes bytes on.
@@ -143,13 +143,13 @@ impl Caller {
     }
 
     /// Connects as a client, but sends no hello.
-    pub(super) async fn stranger(address: SocketAddr) -> Self {
+    pub(super) async fn unauthenticated(address: SocketAddr) -> Self {
         Self::dial(address, ALPN_CLIENT, &secret(1), None).await.unwrap()
     }
 
     /// Connects as a client and completes the handshake.
     pub(super) async fn client(address: SocketAddr) -> Self {
-        let mut caller = Self::stranger(address).await;
+        let mut caller = Self::unauthenticated(address).await;
         caller.say(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS)).await;
         let _: Welcome = caller.hear(FrameKind::Welcome).await;
         caller
@@ -157,7 +157,7 @@ impl Caller {
 
     /// Connects as a client with an access token, and completes the handshake.
     pub(super) async fn with_token(address: SocketAddr, token: String) -> Self {
-        let mut caller = Self::stranger(address).await;
+        let mut caller = Self::unauthenticated(address).await;
         let hello = ClientHello { access_token: Some(token), ..client_hello(PROTOCOL_VERSIONS) };
         caller.say(FrameKind::Hello, 0, &hello).await;
         let _: Welcome = caller.hear(FrameKind::Welcome).await;
@@ -197,11 +197,11 @@ impl Caller {
 
     /// Sends a request. If the node has closed the connection, the error is its reason, or `None` if the
     /// reason was lost behind unread data.
-    pub(super) async fn try_ask(&mut self, asked: ClientRequest) -> Result<(), Option<ApplicationClose>> {
-        self.asked_count += 1;
+    pub(super) async fn try_send(&mut self, request: ClientRequest) -> Result<(), Option<ApplicationClose>> {
+        self.requests_count += 1;
         let mut out = BytesMut::new();
-        let call = ClientCall { deadline_ms: 5_000, request: asked };
-        write_frame(&mut out, FrameKind::Request, RequestId(self.asked_count), |out| codec::encode_to(&call, out));
+        let call = ClientCall { deadline_ms: 5_000, request };
+        write_frame(&mut out, FrameKind::Request, RequestId(self.requests_count), |out| codec::encode_to(&call, out));
         match self.send.write_all(&out).await {
             Ok(()) => Ok(()),
             Err(WriteError::ConnectionLost(ConnectionError::ApplicationClosed(close))) => Err(Some(close)),
@@ -210,12 +210,12 @@ impl Caller {
         }
     }
 
-    pub(super) async fn ask(&mut self, request: u64, asked: ClientRequest) {
-        self.say(FrameKind::Request, request, &ClientCall { deadline_ms: 5_000, request: asked }).await;
+    pub(super) async fn send_request(&mut self, request: u64, body: ClientRequest) {
+        self.say(FrameKind::Request, request, &ClientCall { deadline_ms: 5_000, request: body }).await;
     }
 
     /// Sends several requests for the status in one write, so that the node reads all of them at once.
-    pub(super) async fn ask_at_once(&mut self, requests: &[u64]) {
+    pub(super) async fn send_at_once(&mut self, requests: &[u64]) {
         let mut out = BytesMut::new();
         let call = ClientCall { deadline_ms: 5_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
         for request in requests {
@@ -252,15 +252,15 @@ impl Caller {
         self.receive.read_chunk(1, true).await.is_err()
     }
 
-    pub(super) async fn answer(&mut self) -> (u64, Result<ClientResponse, RequestError>) {
+    pub(super) async fn response(&mut self) -> (u64, Result<ClientResponse, RequestError>) {
         let frame = self.frame().await;
         assert_eq!(frame.kind, FrameKind::Response);
         (frame.request.0, codec::decode(&frame.body).unwrap())
     }
 
     pub(super) async fn status(&mut self) -> Status {
-        self.ask(99, ClientRequest::Cluster(ClusterRequest::Status)).await;
-        match self.answer().await {
+        self.send_request(99, ClientRequest::Cluster(ClusterRequest::Status)).await;
+        match self.response().await {
             (99, Ok(ClientResponse::Status(status))) => *status,
             other => panic!("expected a status, found {other:?}"),
         }

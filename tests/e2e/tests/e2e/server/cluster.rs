@@ -1,6 +1,6 @@
 //! Three nodes that find each other, lose contact, and find each other again.
 
-use shoal_client::{Class, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_client::{Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
 
@@ -81,7 +81,7 @@ async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
 }
 
 pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 3, r: 0, w: 0 },
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Collection,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

@@ -122,32 +122,32 @@ fn gossip_of_earlier_versions_is_read() {
 
 /// Plays a client's session, and expects the same kind of response to each request as in the recording.
 #[tokio::test]
-async fn a_client_of_an_earlier_version_gets_the_answers_that_it_knows() {
+async fn a_client_of_an_earlier_version_gets_the_responses_that_it_knows() {
     for (file, lines) in recordings() {
         let pair = script::Pair::start(None).await;
-        let mut caller = Caller::stranger(pair.a.facts().local_address).await;
+        let mut caller = Caller::unauthenticated(pair.a.facts().local_address).await;
         let mut learned = Learned::default();
-        let mut answers = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for Line { frame, .. } in lines.iter().filter(|line| line.is_client) {
             if matches!(frame.kind, FrameKind::Hello | FrameKind::Request) {
                 caller.say_body(frame.kind, frame.request.0, &learned.translate(&frame.body)).await;
                 continue;
             }
-            while !answers.contains_key(&frame.request) {
-                let answer = caller.frame().await;
-                answers.insert(answer.request, answer);
+            while !responses.contains_key(&frame.request) {
+                let response = caller.frame().await;
+                responses.insert(response.request, response);
             }
-            let answer = answers.remove(&frame.request).unwrap();
-            let (expected, found) = (variant(&frame.body), variant(&answer.body));
-            assert_eq!((answer.kind, found), (frame.kind, expected), "{file}, request {}", frame.request.0);
-            learned.learn(&frame.body, &answer.body);
+            let response = responses.remove(&frame.request).unwrap();
+            let (expected, found) = (variant(&frame.body), variant(&response.body));
+            assert_eq!((response.kind, found), (frame.kind, expected), "{file}, request {}", frame.request.0);
+            learned.learn(&frame.body, &response.body);
         }
     }
 }
 
 /// Sends each sample of a request, and expects responses that are not the refusal of an unknown request.
 #[tokio::test]
-async fn a_node_of_an_earlier_version_gets_answers_that_it_knows() {
+async fn a_node_of_an_earlier_version_gets_responses_that_it_knows() {
     for (file, lines) in recordings() {
         let node = Lone::start().await;
         let frames = || lines.iter().filter(|line| !line.is_client).map(|line| &line.frame);
@@ -158,9 +158,9 @@ async fn a_node_of_an_earlier_version_gets_answers_that_it_knows() {
         let _: PeerHello = caller.hear(FrameKind::Welcome).await;
         for request in frames().filter(|frame| frame.kind == FrameKind::Request) {
             caller.say_body(FrameKind::Request, request.request.0, &request.body).await;
-            let answer: PeerResponse = caller.hear(FrameKind::Response).await;
+            let response: PeerResponse = caller.hear(FrameKind::Response).await;
             let what = variant(&request.body);
-            assert_ne!(answer, PeerResponse::Refused(Refusal::Unsupported), "{file}: {what}");
+            assert_ne!(response, PeerResponse::Refused(Refusal::Unsupported), "{file}: {what}");
         }
     }
 }

@@ -52,8 +52,8 @@ async fn a_client_that_trusts_the_clusters_ca_accepts_every_name_of_a_node() {
     for name in ["127.0.0.1", "::1", "localhost", "db.example", "192.0.2.1"] {
         let host = if name == "::1" { "[::1]" } else { name };
         let stream = dial(address, name, &own_authority()).await.unwrap();
-        let answer = fetch_over(stream, "/v1/keyspaces", &[("host", host), ("authorization", &token)]).await;
-        assert_eq!(answer.status, 200, "{name}");
+        let response = fetch_over(stream, "/v1/keyspaces", &[("host", host), ("authorization", &token)]).await;
+        assert_eq!(response.status, 200, "{name}");
     }
     assert!(dial(address, "evil.example", &own_authority()).await.is_err());
     let foreign = HttpsAuthority::derive(&secret(2)).unwrap();

@@ -8,7 +8,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
-use shoal_protocol::id::{Class, KeyspaceId};
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_protocol::object::Conflict;
 use shoal_server::config::ServerConfig;
 use shoal_server::config::limits::{LinkLimits, ServerLimits};
@@ -26,7 +26,7 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     // The client sends requests and reads nothing, until the responses exceed the buffers of the transport and
     // the node.
     let close = loop {
-        match caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
+        match caller.try_send(ClientRequest::Cluster(ClusterRequest::Status)).await {
             Ok(()) => assert_eq!(bystander.status().await.node, node.server.facts().node),
             Err(Some(close)) => break close,
             Err(None) => caller = Caller::client(node.address()).await,
@@ -47,7 +47,7 @@ async fn a_client_that_reads_nothing_for_too_long_loses_its_connection_below_the
     let node = Lone::start_with(LinkLimits { stalled_ms_max: 50, ..LinkLimits::default() }).await;
     let mut caller = Caller::client(node.address()).await;
     let close = loop {
-        match caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
+        match caller.try_send(ClientRequest::Cluster(ClusterRequest::Status)).await {
             Ok(()) => {}
             Err(Some(close)) => break close,
             Err(None) => caller = Caller::client(node.address()).await,
@@ -66,14 +66,14 @@ async fn a_client_that_loses_its_place_to_another_one_frees_its_memory() {
     limits.load.connections_max = 1;
     let server = serving(ServerConfig { limits, ..config(data.path(), "a") }).await;
     let held_bytes = async || {
-        let figures = server.status().await.unwrap().figures;
-        figures.into_iter().find(|(name, _)| name == "client_held_bytes").unwrap().1
+        let metrics = server.status().await.unwrap().metrics;
+        metrics.into_iter().find(|(name, _)| name == "client_held_bytes").unwrap().1
     };
 
     // The client reads nothing, so its responses pile up.
     let mut caller = Caller::client(server.facts().local_address).await;
     while held_bytes().await < 50_000 {
-        caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await.unwrap();
+        caller.try_send(ClientRequest::Cluster(ClusterRequest::Status)).await.unwrap();
     }
     let _next = Caller::client(server.facts().local_address).await;
     while held_bytes().await > 0 {
@@ -104,7 +104,7 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 }
 
 fn creation() -> ClientRequest {
-    let class = Class { n: 3, r: 0, w: 0 };
+    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Key;
     let conflict = Conflict::Lww;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
@@ -124,23 +124,23 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
     let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); BATCH_COUNT_MAX + 1];
     let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
     one.say(FrameKind::Request, 1, &large).await;
-    assert!(matches!(one.answer().await, (1, Err(RequestError::Limit { .. }))));
+    assert!(matches!(one.response().await, (1, Err(RequestError::Limit { .. }))));
 
     // This request stays unfinished and takes memory from all others.
     one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
     other.say(FrameKind::Request, 1, &large).await;
-    assert!(matches!(other.answer().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.. }))));
+    assert!(matches!(other.response().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.. }))));
     assert_eq!(other.status().await.node, node.facts().node);
 
     // When its client disconnects, the memory is released.
     drop(one);
     loop {
         other.say(FrameKind::Request, 2, &large).await;
-        match other.answer().await {
+        match other.response().await {
             (2, Err(RequestError::Overloaded { .. })) => {}
             (2, Err(RequestError::Limit { .. })) => break,
-            answer => panic!("{answer:?}"),
+            response => panic!("{response:?}"),
         }
     }
 }
@@ -154,8 +154,8 @@ async fn above_the_request_limit_requests_are_overloaded() {
     let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
     one.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
-    other.ask(1, ClientRequest::Keyspace(KeyspaceRequest::List)).await;
-    let answer = other.answer().await;
-    assert!(matches!(answer, (1, Err(RequestError::Overloaded { .. }))), "{answer:?}");
+    other.send_request(1, ClientRequest::Keyspace(KeyspaceRequest::List)).await;
+    let response = other.response().await;
+    assert!(matches!(response, (1, Err(RequestError::Overloaded { .. }))), "{response:?}");
     assert!(matches!(other.status().await, status if status.serving.is_ok()));
 }

@@ -74,9 +74,9 @@ async fn nodes_with_different_secrets_never_join_and_report_the_reason() {
 async fn a_node_with_another_secret_does_not_join_a_running_cluster() {
     let data = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).await.unwrap();
-    let stranger = one_of_two(data.path(), "a", free_address(), cluster.address(0), 1);
-    let stranger = Server::start(stranger).await.unwrap();
-    status_when(&stranger, |status| warns(status, ANOTHER_SECRET)).await;
+    let outsider = one_of_two(data.path(), "a", free_address(), cluster.address(0), 1);
+    let outsider = Server::start(outsider).await.unwrap();
+    status_when(&outsider, |status| warns(status, ANOTHER_SECRET)).await;
     for index in 0..3 {
         assert_eq!(cluster.running(index).unwrap().status().await.unwrap().members.len(), 3);
     }

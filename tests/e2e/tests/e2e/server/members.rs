@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, MemberView, QuorumMode};
+use shoal_client::{
+    Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, MemberView, QuorumMode, ReplicationClass,
+};
 use shoal_protocol::client::Status;
 use shoal_protocol::id::NodeId;
 use shoal_server::auth::secret::ClusterSecrets;
@@ -172,14 +174,14 @@ async fn a_second_process_with_a_copy_of_the_data_waits_until_the_first_has_ende
     copy(&two.config_of_b.data_dir, copied.path());
     let before = two.start_b().await.status().await.unwrap().incarnation;
 
-    let double = start_again(&two.config_of_b, copied.path()).await;
-    status_when(&double, waits_for_another).await;
+    let duplicate = start_again(&two.config_of_b, copied.path()).await;
+    status_when(&duplicate, waits_for_another).await;
     two.mint(two.b.as_ref().unwrap()).await;
     let b = two.b.as_ref().unwrap().status().await.unwrap();
     assert_eq!((b.incarnation, b.members[0].catching_up), (before, false));
 
     two.kill_b().await;
-    assert!(double.serves().await);
+    assert!(duplicate.serves().await);
 }
 
 /// This happens if the files of a deployment are copied to another machine and started there.
@@ -191,13 +193,13 @@ async fn a_second_copy_of_a_deployment_does_not_affect_the_running_cluster() {
     let before = [two.a.status().await.unwrap(), b.status().await.unwrap()];
 
     let (empty_a, empty_b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let double_of_a = start_again(&two.config_of_a, empty_a.path()).await;
-    let double_of_b = start_again(&two.config_of_b, empty_b.path()).await;
-    status_when(&double_of_a, waits_for_another).await;
-    status_when(&double_of_b, waits_for_another).await;
+    let duplicate_of_a = start_again(&two.config_of_a, empty_a.path()).await;
+    let duplicate_of_b = start_again(&two.config_of_b, empty_b.path()).await;
+    status_when(&duplicate_of_a, waits_for_another).await;
+    status_when(&duplicate_of_b, waits_for_another).await;
     two.mint(b).await;
-    double_of_a.kill().await;
-    double_of_b.kill().await;
+    duplicate_of_a.kill().await;
+    duplicate_of_b.kill().await;
 
     two.mint(&two.a).await;
     for (server, before) in [(&two.a, &before[0]), (b, &before[1])] {
@@ -231,7 +233,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 const ON_BOTH: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 2, r: 0, w: 0 },
+    class: ReplicationClass { n: 2, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

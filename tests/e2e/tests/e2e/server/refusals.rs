@@ -16,13 +16,13 @@ use shoal_server::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, Role};
 
 use super::caller::{Caller, Lone, client_hello, config, peer_hello, secret, serving};
 
-const STRANGER: NodeId = NodeId(7);
+const UNKNOWN_NODE: NodeId = NodeId(7);
 
 #[tokio::test]
 async fn a_certificate_of_another_secret_is_refused_by_every_protocol() {
     let node = Lone::start().await;
     for alpn in [ALPN_PEER, ALPN_GOSSIP, ALPN_CLIENT] {
-        let foreign = Some((secret(2), Role::Node(STRANGER)));
+        let foreign = Some((secret(2), Role::Node(UNKNOWN_NODE)));
         // With TLS 1.3 the client finishes the handshake first, so the refusal may come during the handshake
         // or just after it.
         if let Ok(mut caller) = Caller::dial(node.address(), alpn, &secret(1), foreign).await {
@@ -42,13 +42,13 @@ async fn a_node_of_another_secret_is_not_trusted() {
 #[tokio::test]
 async fn the_protocol_for_nodes_needs_the_senders_own_node_certificate() {
     let node = Lone::start().await;
-    let hello = peer_hello(node.cluster(), STRANGER);
+    let hello = peer_hello(node.cluster(), UNKNOWN_NODE);
     for role in [None, Some(Role::Client), Some(Role::Node(NodeId(8)))] {
         let mut caller = Caller::peer(node.address(), role).await;
         caller.say(FrameKind::Hello, 0, &hello).await;
         assert!(matches!(caller.goodbye().await, RequestError::Incompatible { .. }), "{role:?}");
     }
-    let mut caller = Caller::peer(node.address(), Some(Role::Node(STRANGER))).await;
+    let mut caller = Caller::peer(node.address(), Some(Role::Node(UNKNOWN_NODE))).await;
     caller.say(FrameKind::Hello, 0, &hello).await;
     let welcome: PeerHello = caller.hear(FrameKind::Welcome).await;
     assert_eq!(welcome.member.node, node.server.facts().node);
@@ -57,7 +57,7 @@ async fn the_protocol_for_nodes_needs_the_senders_own_node_certificate() {
 #[tokio::test]
 async fn the_gossip_protocol_needs_the_senders_own_node_certificate() {
     let node = Lone::start().await;
-    let hello = peer_hello(node.cluster(), STRANGER);
+    let hello = peer_hello(node.cluster(), UNKNOWN_NODE);
     for role in [None, Some(Role::Client), Some(Role::Node(NodeId(8)))] {
         let mut caller = Caller::gossip(node.address(), role).await;
         caller.datagram(b"before any hello");
@@ -71,8 +71,8 @@ async fn the_gossip_protocol_needs_the_senders_own_node_certificate() {
 #[tokio::test]
 async fn invalid_gossip_messages_have_no_effect() {
     let node = Lone::start().await;
-    let mut caller = Caller::gossip(node.address(), Some(Role::Node(STRANGER))).await;
-    caller.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), STRANGER)).await;
+    let mut caller = Caller::gossip(node.address(), Some(Role::Node(UNKNOWN_NODE))).await;
+    caller.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), UNKNOWN_NODE)).await;
     let welcome: PeerHello = caller.hear(FrameKind::Welcome).await;
     assert_eq!(welcome.member.node, node.server.facts().node);
     for n in 0..1_000_usize {
@@ -81,7 +81,7 @@ async fn invalid_gossip_messages_have_no_effect() {
         caller.say(FrameKind::Gossip, 0, &garbage).await;
     }
     // The node handles frames in order, so this response means that it has read all others.
-    caller.ask(1, ClientRequest::Cluster(ClusterRequest::Status)).await;
+    caller.send_request(1, ClientRequest::Cluster(ClusterRequest::Status)).await;
     assert!(matches!(caller.goodbye().await, RequestError::BadRequest { .. }));
     let status = node.server.status().await.unwrap();
     assert_eq!(status.members.len(), 1, "{status:?}");
@@ -91,15 +91,15 @@ async fn invalid_gossip_messages_have_no_effect() {
 #[tokio::test]
 async fn a_node_of_another_cluster_name_is_refused() {
     let node = Lone::start().await;
-    let mut caller = Caller::peer(node.address(), Some(Role::Node(STRANGER))).await;
-    caller.say(FrameKind::Hello, 0, &peer_hello(ClusterId(1), STRANGER)).await;
+    let mut caller = Caller::peer(node.address(), Some(Role::Node(UNKNOWN_NODE))).await;
+    caller.say(FrameKind::Hello, 0, &peer_hello(ClusterId(1), UNKNOWN_NODE)).await;
     assert!(matches!(caller.goodbye().await, RequestError::Incompatible { .. }));
 }
 
 #[tokio::test]
 async fn a_missing_common_protocol_version_is_reported() {
     let node = Lone::start().await;
-    let mut caller = Caller::stranger(node.address()).await;
+    let mut caller = Caller::unauthenticated(node.address()).await;
     caller.say(FrameKind::Hello, 0, &client_hello((900, 901))).await;
     assert!(matches!(caller.goodbye().await, RequestError::Incompatible { .. }));
 }
@@ -130,17 +130,17 @@ async fn a_malformed_frame_closes_only_its_own_connection_with_a_reason() {
 }
 
 #[tokio::test]
-async fn before_its_hello_a_client_can_send_only_a_short_hello() {
+async fn before_its_hello_a_client_can_send_only_a_small_hello() {
     let node = Lone::start().await;
-    let mut caller = Caller::stranger(node.address()).await;
+    let mut caller = Caller::unauthenticated(node.address()).await;
     caller.say_bytes(&(1_u32 << 20).to_be_bytes()).await;
     assert!(matches!(caller.goodbye().await, RequestError::Limit { .. }));
 
-    let mut caller = Caller::stranger(node.address()).await;
-    caller.ask(1, ClientRequest::Cluster(ClusterRequest::Status)).await;
+    let mut caller = Caller::unauthenticated(node.address()).await;
+    caller.send_request(1, ClientRequest::Cluster(ClusterRequest::Status)).await;
     assert!(matches!(caller.goodbye().await, RequestError::BadRequest { .. }));
 
-    let mut caller = Caller::stranger(node.address()).await;
+    let mut caller = Caller::unauthenticated(node.address()).await;
     caller.say_body(FrameKind::Hello, 0, b"\x93\x01").await;
     assert!(matches!(caller.goodbye().await, RequestError::BadRequest { .. }));
 }
@@ -150,13 +150,13 @@ async fn a_malformed_body_fails_only_its_own_request() {
     let node = Lone::start().await;
     let mut caller = Caller::client(node.address()).await;
     caller.say_body(FrameKind::Request, 5, &[0xff; 32]).await;
-    let (request, result) = caller.answer().await;
+    let (request, result) = caller.response().await;
     assert_eq!(request, 5);
     assert!(matches!(result, Err(RequestError::BadRequest { .. })));
     caller.status().await;
 
-    let mut peer = Caller::peer(node.address(), Some(Role::Node(STRANGER))).await;
-    peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), STRANGER)).await;
+    let mut peer = Caller::peer(node.address(), Some(Role::Node(UNKNOWN_NODE))).await;
+    peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), UNKNOWN_NODE)).await;
     let _: PeerHello = peer.hear(FrameKind::Welcome).await;
     peer.say_body(FrameKind::Request, 6, &[0xff; 32]).await;
     assert_eq!(peer.hear::<PeerResponse>(FrameKind::Response).await, PeerResponse::Refused(Refusal::Malformed));
@@ -169,13 +169,13 @@ async fn a_request_that_only_a_newer_version_knows_is_unsupported_and_the_connec
     let call = codec::encode(&(5_000_u32, "New"));
     let mut caller = Caller::client(node.address()).await;
     caller.say_body(FrameKind::Request, 5, &call).await;
-    assert_eq!(caller.answer().await, (5, Err(RequestError::Unsupported)));
+    assert_eq!(caller.response().await, (5, Err(RequestError::Unsupported)));
     caller.status().await;
 
     // The same with the view and the compaction epoch of a node.
     let call = codec::encode(&(5_000_u32, (), 0_u32, "New"));
-    let mut peer = Caller::peer(node.address(), Some(Role::Node(STRANGER))).await;
-    peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), STRANGER)).await;
+    let mut peer = Caller::peer(node.address(), Some(Role::Node(UNKNOWN_NODE))).await;
+    peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), UNKNOWN_NODE)).await;
     let _: PeerHello = peer.hear(FrameKind::Welcome).await;
     for _ in 0..2 {
         peer.say_body(FrameKind::Request, 6, &call).await;
@@ -184,17 +184,17 @@ async fn a_request_that_only_a_newer_version_knows_is_unsupported_and_the_connec
 }
 
 #[tokio::test]
-async fn each_of_many_concurrent_requests_is_answered_with_its_own_id() {
+async fn each_of_many_concurrent_requests_gets_a_response_with_its_own_id() {
     let node = Lone::start().await;
     let mut caller = Caller::client(node.address()).await;
     for request in 0..500 {
-        caller.ask(request, ClientRequest::Cluster(ClusterRequest::Status)).await;
+        caller.send_request(request, ClientRequest::Cluster(ClusterRequest::Status)).await;
     }
-    let mut answered = std::collections::BTreeSet::new();
+    let mut responded = std::collections::BTreeSet::new();
     for _ in 0..500 {
-        let (request, result) = caller.answer().await;
+        let (request, result) = caller.response().await;
         assert!(matches!(result, Ok(ClientResponse::Status(_))));
-        assert!(answered.insert(request));
+        assert!(responded.insert(request));
     }
 }
 
@@ -203,24 +203,24 @@ async fn above_its_request_limit_a_connection_gets_overloaded_and_can_continue()
     let node = Lone::start_with(LinkLimits { in_flight_count_max: 2, ..LinkLimits::default() }).await;
     let mut caller = Caller::client(node.address()).await;
     for _ in 0..AT_ONCE_ATTEMPTS {
-        caller.ask_at_once(&[1, 2, 3]).await;
-        let mut answers = [caller.answer().await, caller.answer().await, caller.answer().await];
-        answers.sort_by_key(|(request, _)| *request);
-        match answers {
+        caller.send_at_once(&[1, 2, 3]).await;
+        let mut responses = [caller.response().await, caller.response().await, caller.response().await];
+        responses.sort_by_key(|(request, _)| *request);
+        match responses {
             [(1, Ok(_)), (2, Ok(_)), (3, Err(RequestError::Overloaded { .. }))] => return drop(caller.status().await),
             [(1, Ok(_)), (2, Ok(_)), (3, Ok(_))] => {}
-            _ => panic!("{answers:?}"),
+            _ => panic!("{responses:?}"),
         }
     }
     panic!("no request was refused");
 }
 
 #[tokio::test]
-async fn the_id_of_an_unanswered_request_cannot_be_reused() {
+async fn the_id_of_a_request_in_flight_cannot_be_reused() {
     let node = Lone::start().await;
     let mut caller = Caller::client(node.address()).await;
     for _ in 0..AT_ONCE_ATTEMPTS {
-        caller.ask_at_once(&[1, 1]).await;
+        caller.send_at_once(&[1, 1]).await;
         for _ in 0..2 {
             let frame = caller.frame().await;
             if frame.kind == FrameKind::Goodbye {

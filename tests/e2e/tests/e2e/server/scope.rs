@@ -10,13 +10,13 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, KeyspaceId, PARTITIONS_COUNT};
+use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT, ReplicationClass};
 use shoal_protocol::object::{Conflict, Operation, Value};
 
 use super::caller::{Caller, Lone};
 
 const OWN: &str = "user:ada";
-const CLASS: Class = Class { n: 1, r: 0, w: 0 };
+const CLASS: ReplicationClass = ReplicationClass { n: 1, r: 0, w: 0 };
 
 fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: bool) -> ClientRequest {
     let prefix = Bytes::new();
@@ -32,13 +32,13 @@ async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
     let quorum = QuorumMode::Strict;
     let spec = KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec });
-    let Ok(ClientResponse::Keyspace(keyspace)) = ask(caller, creation).await else { panic!("no keyspace") };
+    let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else { panic!("no keyspace") };
     keyspace.id
 }
 
-async fn ask(caller: &mut Caller, request: ClientRequest) -> Result<ClientResponse, RequestError> {
-    caller.ask(1, request).await;
-    caller.answer().await.1
+async fn send_request(caller: &mut Caller, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+    caller.send_request(1, request).await;
+    caller.response().await.1
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
         let place = Place { keyspace, collection: collection.into(), key: "k".into() };
         let operation = Operation::AddSibling { value: Value::json("1") };
         let write = Operate { place, operation, context: None, w: None, quorum: None };
-        assert!(ask(&mut caller, ClientRequest::Data(DataRequest::Operate(write))).await.is_ok());
+        assert!(send_request(&mut caller, ClientRequest::Data(DataRequest::Operate(write))).await.is_ok());
     }
 
     let names = ["", "\0", "a", OWN, "user:ad", "user:ada\0", "user:adb", "user:0", "\u{10ffff}"];
@@ -63,7 +63,7 @@ async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
             let cursor = Some(codec::encode(&position).freeze());
             for reverse in [false, true] {
                 let scope = ScanScope::Collection(OWN.into());
-                match ask(&mut caller, scan(keyspace, scope, cursor.clone(), reverse)).await {
+                match send_request(&mut caller, scan(keyspace, scope, cursor.clone(), reverse)).await {
                     Ok(ClientResponse::Page(page)) => {
                         assert!(page.rows.iter().all(|row| row.collection == OWN), "{position:?}: {page:?}");
                         pages_count += 1;

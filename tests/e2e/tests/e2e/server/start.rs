@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
 use shoal_protocol::id::ClusterId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::{ConfigError, ServerConfig};
@@ -134,7 +134,7 @@ async fn a_node_with_three_stores_keeps_its_data_and_refuses_another_number() {
     server.shutdown().await.unwrap();
     for store in ["", "cell-1", "cell-2"] {
         let disk = DirectoryDisk::open(data.path().join(store)).unwrap();
-        let records = StoppedStore::open(&disk).unwrap().inspect().unwrap().log_records_count;
+        let records = StoppedStore::open(&disk).unwrap().inspect().unwrap().wal_records_count;
         assert!(records > 0 && records < 30, "{records} of 30 records in {store:?}");
     }
 
@@ -160,7 +160,7 @@ async fn client_of(server: &RunningServer) -> Client {
 }
 
 const BY_KEY: KeyspaceSpec = KeyspaceSpec {
-    class: Class { n: 1, r: 0, w: 0 },
+    class: ReplicationClass { n: 1, r: 0, w: 0 },
     layout: KeyspaceLayout::Key,
     conflict: Conflict::Siblings,
     quorum: QuorumMode::Strict,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
 use shoal_server::Server;
 use shoal_server::config::ServerConfig;
 use shoal_server::config::traces::TraceConfig;
@@ -69,18 +69,18 @@ fn attribute(of: &Json, key: &str) -> String {
 /// coordinator may have asked an additional replica because one was slow.
 fn is_whole(trace: &[&Json], name: &str, replicas_count: usize) -> bool {
     let Some(request) = trace.iter().find(|span| span["name"] == name) else { return false };
-    let asked: Vec<_> = trace.iter().filter(|span| span["parentSpanId"] == request["spanId"]).collect();
-    let nodes: BTreeSet<_> = asked.iter().map(|span| attribute(span, "shoal.node")).collect();
-    let answered = asked.iter().filter(|ask| {
-        let is_answer = |span: &&&Json| span["parentSpanId"] == ask["spanId"] && span["node"] != ask["node"];
+    let requests: Vec<_> = trace.iter().filter(|span| span["parentSpanId"] == request["spanId"]).collect();
+    let nodes: BTreeSet<_> = requests.iter().map(|span| attribute(span, "shoal.node")).collect();
+    let responded = requests.iter().filter(|request| {
+        let is_response = |span: &&&Json| span["parentSpanId"] == request["spanId"] && span["node"] != request["node"];
         // The coordinator asks its own replica without a message.
-        ask["kind"] == 1 || trace.iter().any(|span| is_answer(&span))
+        request["kind"] == 1 || trace.iter().any(|span| is_response(&span))
     });
-    nodes.len() >= replicas_count && answered.count() >= replicas_count
+    nodes.len() >= replicas_count && responded.count() >= replicas_count
 }
 
 #[tokio::test]
-async fn a_request_and_all_replicas_that_it_asks_share_one_trace() {
+async fn a_request_and_all_its_replica_requests_share_one_trace() {
     let mut collector = Collector::start().await;
     let data: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut servers = Vec::new();
@@ -103,7 +103,7 @@ async fn a_request_and_all_replicas_that_it_asks_share_one_trace() {
     }
     let facts = servers[0].facts();
     let client = Client::connect(&format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin)).await.unwrap();
-    let class = Class { n: 3, r: 0, w: 0 };
+    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
@@ -111,13 +111,13 @@ async fn a_request_and_all_replicas_that_it_asks_share_one_trace() {
     let people = client.keyspace("app").await.unwrap().collection("people").unwrap();
     people.counter("visits").unwrap().add(1).await.unwrap();
 
-    let ask = async |trace: &str, flags: &str| {
+    let send = async |trace: &str, flags: &str| {
         let parent = format!("00-{trace}-00f067aa0ba902b7-{flags}");
         fetch(facts.local_address, "/v1/data/app/people/visits", &[("traceparent", &parent)]).await
     };
     let [unrecorded, recorded] = ["1".repeat(32), "2".repeat(32)];
-    assert_eq!(ask(&unrecorded, "00").await.status, 200);
-    assert_eq!(ask(&recorded, "01").await.status, 200);
+    assert_eq!(send(&unrecorded, "00").await.status, 200);
+    assert_eq!(send(&recorded, "01").await.status, 200);
 
     // A read asks as many replicas as it needs, a write asks all.
     while !is_whole(&collector.of(&recorded), "get", 2) {

@@ -22,9 +22,12 @@ async fn puts_and_gets(page: &mut Page) {
     let place = place(page).await;
     let operation = Operation::Put { value: Value::json("\"Ada\"") };
     let put = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
-    assert!(matches!(page.ask(ClientRequest::Data(DataRequest::Operate(put))).await, Ok(ClientResponse::Written(_))));
+    assert!(matches!(
+        page.send_request(ClientRequest::Data(DataRequest::Operate(put))).await,
+        Ok(ClientResponse::Written(_))
+    ));
     let get = Get { place, r: None, min_ctx: None };
-    let Ok(ClientResponse::Got(got)) = page.ask(ClientRequest::Data(DataRequest::Get(get))).await else {
+    let Ok(ClientResponse::Got(got)) = page.send_request(ClientRequest::Data(DataRequest::Get(get))).await else {
         panic!("not read")
     };
     assert_ne!(Object::decode(&got.object).unwrap(), Object::default());
@@ -50,7 +53,7 @@ async fn a_closed_webtransport_session_ends_the_connection() {
     let node = Lone::start().await;
     let origin = format!("http://{}", node.address());
     let page = Page::welcomed(webtransport(node.address(), "/shoal/wt", &origin).await.unwrap()).await;
-    let (_endpoint, connection, _settings, (mut request, _answer)) = *page.beside.downcast::<Session>().unwrap();
+    let (_endpoint, connection, _settings, (mut request, _response)) = *page.beside.downcast::<Session>().unwrap();
     request.finish().unwrap();
     assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
 }
@@ -108,23 +111,23 @@ async fn frames_can_be_split_and_joined_across_websocket_messages() {
             page.stream.flush().await.unwrap();
         }
     }
-    let mut answered: Vec<u64> = Vec::new();
+    let mut responded: Vec<u64> = Vec::new();
     for _ in 1..=52 {
-        answered.push(page.frame().await.unwrap().request.0);
+        responded.push(page.frame().await.unwrap().request.0);
     }
-    answered.sort_unstable();
-    assert!(answered.into_iter().eq(1..=52));
+    responded.sort_unstable();
+    assert!(responded.into_iter().eq(1..=52));
 }
 
 #[tokio::test]
 async fn a_websocket_message_of_more_than_64_kib_is_not_read() {
     let node = Lone::start().await;
-    let is_answered = async |bytes_count| {
-        let answer = page::say_in_one_message(node.address(), bytes_count).await;
-        answer.is_some_and(|message| message.is_binary())
+    let has_response = async |bytes_count| {
+        let response = page::say_in_one_message(node.address(), bytes_count).await;
+        response.is_some_and(|message| message.is_binary())
     };
-    assert!(is_answered(page::MESSAGE_BYTES_MAX / 2).await);
-    assert!(!is_answered(page::MESSAGE_BYTES_MAX + 1).await);
+    assert!(has_response(page::MESSAGE_BYTES_MAX / 2).await);
+    assert!(!has_response(page::MESSAGE_BYTES_MAX + 1).await);
 }
 
 #[tokio::test]
@@ -139,9 +142,9 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
     {
         let is_allowed = status == 200;
         assert_eq!(websocket(address, Some(origin)).await.is_ok(), is_allowed, "{origin}");
-        let answer = fetch(address, "/shoal.json", &[("origin", origin)]).await;
-        assert_eq!(answer.status, status, "{origin}");
-        let readable_by = answer.header("access-control-allow-origin");
+        let response = fetch(address, "/shoal.json", &[("origin", origin)]).await;
+        assert_eq!(response.status, status, "{origin}");
+        let readable_by = response.header("access-control-allow-origin");
         assert_eq!(readable_by, is_allowed.then_some(origin));
     }
 

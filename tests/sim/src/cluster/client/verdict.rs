@@ -43,7 +43,7 @@ impl Client {
                         Err(error) => {
                             judge(world, &error);
                             let may_have_happened = error.may_have_happened();
-                            let why = GiveUp { may_have_happened, answer: Some(error), sent: true };
+                            let why = GiveUp { may_have_happened, response: Some(error), sent: true };
                             self.fail(world, history, task, &why);
                         }
                     }
@@ -66,7 +66,7 @@ impl Client {
                 history.keys[write.key].writes[write.write].fate = fate;
                 let text = || format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound));
                 world.trace_event(CLIENTS + self.index, "gives up", &[], text);
-                let hopeless = why.answer.as_ref().is_some_and(|answer| !answer.is_retryable());
+                let hopeless = why.response.as_ref().is_some_and(|response| !response.is_retryable());
                 if why.is_crowded() {
                     self.fall_back(world, history, &write);
                 } else if fate == Fate::Unknown && !hopeless {

@@ -3,7 +3,7 @@
 use shoal_core::cluster::ring::{Intent, Layout, NodeRole, Ring};
 use shoal_protocol::id::Partition;
 
-use super::{Tale, figure};
+use super::{Tale, metric};
 use crate::cluster::world::World;
 
 /// Dynamo, Figure 2 and §4.6.
@@ -97,7 +97,7 @@ pub fn replica_synchronisation() -> String {
     let begin = story.talk_len();
     ["A", "B", "C"].into_iter().for_each(|name| story.boot(name));
     story.rest();
-    story.tell_comparison(begin, None);
+    story.tell_exchange(begin, None);
     story.tell_held();
     story.text
 }
@@ -119,12 +119,12 @@ pub fn join_with_transfer() -> String {
     story.say("X starts, and joins the layout. While the old and the new layout are both active, a client writes D2.");
     let begin = story.talk_len();
     story.boot("X");
-    story.until(|sim| sim.world.status(0).is_some_and(|status| figure(&status, "layouts") == 2));
+    story.until(|sim| sim.world.status(0).is_some_and(|status| metric(&status, "layouts") == 2));
     story.put("B", "D2", Some(&read), 2);
 
     story.say("X pulls the partition from two of its old replicas. This is the first one:");
     story.rest();
-    story.tell_comparison(begin, Some("X"));
+    story.tell_exchange(begin, Some("X"));
 
     story.say("All nodes have the data that the new layout assigns to them, and the old layout is retired.");
     story.tell_held();

@@ -9,20 +9,20 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
-use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+use shoal_protocol::repair::{RepairRequest, RepairResponse};
 
 use super::{CLASS, Tale};
-use crate::cluster::world::Question;
+use crate::cluster::world::OverheardRequest;
 
 impl Tale {
     /// Returns the number of requests recorded so far.
     pub(super) fn talk_len(&self) -> usize {
-        self.sim.world.overheard.as_ref().map_or(0, |talk| talk.questions.len())
+        self.sim.world.overheard.as_ref().map_or(0, |talk| talk.requests.len())
     }
 
     /// Adds the requests since `begin` that nodes sent on behalf of a client.
     pub(super) fn tell_requests(&mut self, begin: usize) {
-        self.tell(begin..self.talk_len(), |question| match &question.request {
+        self.tell(begin..self.talk_len(), |overheard| match &overheard.request {
             PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => {
                 matches!(cause, ApplyCause::Write | ApplyCause::ReadRepair)
             }
@@ -32,7 +32,7 @@ impl Tale {
 
     /// Adds the writes that nodes have handed over since `begin`.
     pub(super) fn tell_handoff(&mut self, begin: usize) {
-        self.tell(begin..self.talk_len(), |question| match &question.request {
+        self.tell(begin..self.talk_len(), |overheard| match &overheard.request {
             PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => *cause == ApplyCause::Handoff,
             _ => false,
         });
@@ -41,10 +41,10 @@ impl Tale {
     /// Adds the first anti-entropy exchange since `begin` that found a difference, up to its last request about the
     /// difference. With `by`, only an exchange that this node began counts. Later exchanges with other nodes
     /// would show the same, or find nothing any more.
-    pub(super) fn tell_comparison(&mut self, begin: usize, by: Option<&str>) {
+    pub(super) fn tell_exchange(&mut self, begin: usize, by: Option<&str>) {
         let here = self.key.partition(CLASS);
-        let differs = |question: &Question| match &question.request {
-            PeerRequest::Repair(RepairAsk::Nodes { partition, .. } | RepairAsk::Keys { partition, .. }) => {
+        let differs = |overheard: &OverheardRequest| match &overheard.request {
+            PeerRequest::Repair(RepairRequest::Nodes { partition, .. } | RepairRequest::Keys { partition, .. }) => {
                 *partition == here
             }
             PeerRequest::Replica(ReplicaRequest::Scan(scan)) => scan.partition == here,
@@ -53,34 +53,36 @@ impl Tale {
             }
             _ => false,
         };
-        let questions = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.questions[begin..]);
-        let is_its = |question: &Question| by.is_none_or(|name| self.cast[question.pair.0] == name);
-        let is_descent =
-            |question: &&Question| is_its(question) && differs(question) && is_comparison(&question.request);
-        let Some(pair) = questions.iter().find(is_descent).map(|question| question.pair) else { return };
-        let last = questions.iter().rposition(|question| question.pair == pair && differs(question));
+        let requests = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.requests[begin..]);
+        let is_its = |overheard: &OverheardRequest| by.is_none_or(|name| self.cast[overheard.pair.0] == name);
+        let is_merkle_diff = |overheard: &&OverheardRequest| {
+            is_its(overheard) && differs(overheard) && is_anti_entropy(&overheard.request)
+        };
+        let Some(pair) = requests.iter().find(is_merkle_diff).map(|overheard| overheard.pair) else { return };
+        let last = requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
         let end = begin + last.map_or(0, |last| last + 1);
-        self.tell(begin..end, |question| question.pair == pair);
+        self.tell(begin..end, |overheard| overheard.pair == pair);
     }
 
-    fn tell(&mut self, range: Range<usize>, is_told: impl Fn(&Question) -> bool) {
+    fn tell(&mut self, range: Range<usize>, is_told: impl Fn(&OverheardRequest) -> bool) {
         let Some(talk) = &self.sim.world.overheard else { return };
         let mut text = String::new();
-        for question in talk.questions[range].iter().filter(|question| is_told(question)) {
-            let Some(what) = self.question(&question.request) else { continue };
-            let (from, to) = (self.cast[question.pair.0], self.cast[question.pair.1]);
-            let answer = question.answer.as_ref().map_or_else(|| "no response".into(), |answer| self.answer(answer));
-            text.push_str(&format!("    {:<54} {answer}\n", format!("{from} to {to}: {what}")));
+        for overheard in talk.requests[range].iter().filter(|overheard| is_told(overheard)) {
+            let Some(what) = self.request(&overheard.request) else { continue };
+            let (from, to) = (self.cast[overheard.pair.0], self.cast[overheard.pair.1]);
+            let response =
+                overheard.response.as_ref().map_or_else(|| "no response".into(), |response| self.response(response));
+            text.push_str(&format!("    {:<54} {response}\n", format!("{from} to {to}: {what}")));
         }
         self.text.push_str(&text);
     }
 
     /// Returns the text of a request; `None` if it concerns another key, or is not about data.
-    fn question(&self, request: &PeerRequest) -> Option<String> {
+    fn request(&self, request: &PeerRequest) -> Option<String> {
         match request {
-            PeerRequest::Replica(request) => self.replica_question(request),
-            PeerRequest::Repair(request) => self.repair_question(request),
-            PeerRequest::Node(NodeRequest::Owe { target, partition, .. }) => {
+            PeerRequest::Replica(request) => self.replica_request(request),
+            PeerRequest::Repair(request) => self.repair_request(request),
+            PeerRequest::Node(NodeRequest::NoteHandoff { target, partition, .. }) => {
                 let is_told = *partition == self.key.partition(CLASS);
                 is_told.then(|| format!("{} missed a write that you have", self.name_of(*target)))
             }
@@ -88,7 +90,7 @@ impl Tale {
         }
     }
 
-    fn replica_question(&self, request: &ReplicaRequest) -> Option<String> {
+    fn replica_request(&self, request: &ReplicaRequest) -> Option<String> {
         let here = self.key.partition(CLASS);
         let text = match request {
             ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
@@ -96,7 +98,7 @@ impl Tale {
                 ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
                 ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
                 ApplyCause::Unused => "what you bound is not used".into(),
-                ApplyCause::Exchange => format!("you lack {}", self.object(delta)),
+                ApplyCause::AntiEntropy => format!("you lack {}", self.object(delta)),
             },
             ReplicaRequest::Get { place, have, .. } if *place == self.key => match have {
                 Some(_) => "do you have the same?".into(),
@@ -104,11 +106,11 @@ impl Tale {
             },
             ReplicaRequest::Mint { place, .. } if *place == self.key => "write this for a client".into(),
             ReplicaRequest::Bind { place, .. } if *place == self.key => "bind this for a client".into(),
-            ReplicaRequest::Admit { place, delta, .. } if *place == self.key => {
+            ReplicaRequest::Validate { place, delta, .. } if *place == self.key => {
                 format!("validate {}", self.object(delta))
             }
             ReplicaRequest::Scan(scan) if scan.partition == here => "all rows of the partition?".into(),
-            ReplicaRequest::Hold { target, place, delta } if *place == self.key => {
+            ReplicaRequest::StoreHint { target, place, delta } if *place == self.key => {
                 format!("hint for {}: {}", self.name_of(*target), self.object(delta))
             }
             _ => return None,
@@ -116,16 +118,16 @@ impl Tale {
         Some(text)
     }
 
-    fn repair_question(&self, ask: &RepairAsk) -> Option<String> {
+    fn repair_request(&self, request: &RepairRequest) -> Option<String> {
         let here = self.key.partition(CLASS);
-        let text = match ask {
-            RepairAsk::Roots { partitions, .. } if partitions.contains(&here) => {
+        let text = match request {
+            RepairRequest::Roots { partitions, .. } if partitions.contains(&here) => {
                 format!("the roots of {} trees?", partitions.len())
             }
-            RepairAsk::Nodes { partition, level, nodes, .. } if *partition == here => {
+            RepairRequest::Nodes { partition, level, nodes, .. } if *partition == here => {
                 format!("what is below {} node of level {level}?", nodes.len())
             }
-            RepairAsk::Keys { partition, buckets, .. } if *partition == here => {
+            RepairRequest::Keys { partition, buckets, .. } if *partition == here => {
                 format!("the keys in {} bucket?", buckets.len())
             }
             _ => return None,
@@ -133,12 +135,12 @@ impl Tale {
         Some(text)
     }
 
-    fn answer(&self, answer: &PeerResponse) -> String {
-        match answer {
+    fn response(&self, response: &PeerResponse) -> String {
+        match response {
             PeerResponse::Applied(_) => "stored".into(),
             PeerResponse::Minted { delta, .. } => format!("stored {}", self.object(delta)),
             PeerResponse::Bound { delta, .. } => format!("it is {}", self.object(delta)),
-            PeerResponse::Admitted => "validated".into(),
+            PeerResponse::Validated => "validated".into(),
             PeerResponse::Same => "the same".into(),
             PeerResponse::State { object, .. } => self.object(object),
             PeerResponse::Rows { rows, .. } => {
@@ -147,12 +149,12 @@ impl Tale {
                 format!("{} rows, with {shown}", rows.len())
             }
             PeerResponse::Refused(refusal) => refusal.to_string(),
-            PeerResponse::Repair(RepairAnswer::Roots(hashes)) => format!("{} hashes", hashes.len()),
-            PeerResponse::Repair(RepairAnswer::Nodes(hashes)) => format!("{} hashes", hashes.len()),
-            PeerResponse::Repair(RepairAnswer::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
-            PeerResponse::Owed => "noted".into(),
-            PeerResponse::TooLong { .. } => "too large".into(),
-            PeerResponse::System { .. }
+            PeerResponse::Repair(RepairResponse::Roots(hashes)) => format!("{} hashes", hashes.len()),
+            PeerResponse::Repair(RepairResponse::Nodes(hashes)) => format!("{} hashes", hashes.len()),
+            PeerResponse::Repair(RepairResponse::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
+            PeerResponse::HandoffNoted => "noted".into(),
+            PeerResponse::TooLarge { .. } => "too large".into(),
+            PeerResponse::Metadata { .. }
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::Decided(_)
@@ -160,7 +162,7 @@ impl Tale {
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)
             | PeerResponse::Report(_)
-            | PeerResponse::Repair(RepairAnswer::Sizes(_)) => "told".into(),
+            | PeerResponse::Repair(RepairResponse::Sizes(_)) => "told".into(),
         }
     }
 
@@ -193,10 +195,10 @@ impl Tale {
 }
 
 /// Returns whether only anti-entropy sends such a request.
-fn is_comparison(request: &PeerRequest) -> bool {
+fn is_anti_entropy(request: &PeerRequest) -> bool {
     matches!(
         request,
         PeerRequest::Replica(ReplicaRequest::Scan(_))
-            | PeerRequest::Repair(RepairAsk::Nodes { .. } | RepairAsk::Keys { .. })
+            | PeerRequest::Repair(RepairRequest::Nodes { .. } | RepairRequest::Keys { .. })
     )
 }

@@ -9,7 +9,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::RequestId;
 
-use super::{ClientAsk, Event, Letter, Outcome, Outside, World};
+use super::{ClientMessage, Event, Letter, Outcome, Outside, World};
 use crate::cluster::mutant::Mutant;
 
 /// An open connection of a client to a node.
@@ -24,7 +24,7 @@ struct ClientLink {
 impl World {
     /// Sends a client's message to a node. `next` returns the response, if one arrives. Returns whether the message
     /// was sent.
-    pub fn ask(&mut self, client: usize, node: usize, attempt: u64, ask: ClientAsk) -> bool {
+    pub fn send_request(&mut self, client: usize, node: usize, attempt: u64, message: ClientMessage) -> bool {
         let pair = (self.hosts.len() + client, node);
         if !self.is_running(node) || !self.network.passes(pair) && self.dice.percent(50) {
             let after = self.dice.millis((0, 20));
@@ -32,7 +32,7 @@ impl World {
             return false;
         }
         if let Some(after) = self.network.delay(&mut self.dice, pair) {
-            self.agenda.plan(self.now + after, Event::Client(Box::new(Letter { client, node, attempt, ask })));
+            self.agenda.plan(self.now + after, Event::Client(Box::new(Letter { client, node, attempt, message })));
         }
         true
     }
@@ -40,7 +40,7 @@ impl World {
     /// Plans the end of an attempt.
     fn tell(&mut self, after: Duration, client: usize, attempt: u64, outcome: Outcome) {
         let outcome = Box::new(outcome);
-        self.agenda.plan(self.now + after, Event::Outside(Outside::Answer { client, attempt, outcome }));
+        self.agenda.plan(self.now + after, Event::Outside(Outside::Response { client, attempt, outcome }));
     }
 
     /// Tells a client that its connection has ended, after a random time.
@@ -50,7 +50,7 @@ impl World {
     }
 
     pub(super) fn deliver_letter(&mut self, letter: Letter) {
-        let Letter { client, node, attempt, ask } = letter;
+        let Letter { client, node, attempt, message } = letter;
         let now = self.clock(node);
         let Some(process) = &mut self.hosts[node].process else {
             self.lose(client, attempt);
@@ -58,9 +58,9 @@ impl World {
         };
         let now = process.node.on_time(now);
 
-        let grant = match &ask {
-            ClientAsk::Hello => None,
-            ClientAsk::Call(grant, _) => Some(*grant),
+        let grant = match &message {
+            ClientMessage::Hello => None,
+            ClientMessage::Call(grant, _) => Some(*grant),
         };
         let open = grant.and_then(|grant| process.clients.connection(client, grant.actor));
         let connection = if let Some(open) = open {
@@ -78,11 +78,11 @@ impl World {
                     return self.post(node, client, attempt, Outcome::Welcome(welcome));
                 }
                 Ok(welcome) => process.clients.open(client, welcome.session.actor),
-                Err(error) => return self.post(node, client, attempt, Outcome::Answer(Err(error))),
+                Err(error) => return self.post(node, client, attempt, Outcome::Response(Err(error))),
             }
         };
 
-        if let ClientAsk::Call(grant, call) = ask {
+        if let ClientMessage::Call(grant, call) = message {
             self.deliver_call(ClientLink { client, node, connection, session: grant }, attempt, &call);
         }
     }
@@ -93,16 +93,16 @@ impl World {
         self.trace_event(node, "request", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
         let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
         let request = RequestId(attempt);
-        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + ANSWER_SLACK;
+        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + RESPONSE_SLACK;
         let boot = self.hosts[node].boot;
         if let Some(process) = &mut self.hosts[node].process {
-            process.clients.ask(connection, request, due);
+            process.clients.note_request(connection, request, due);
         }
         if !self.calm && self.dice.permille(5) {
             let at = self.now + self.dice.millis((0, 100));
             self.agenda.plan(at, Event::Gone { node, boot, client, session });
         }
-        if self.mutant == Some(Mutant::NeverAnswer) && self.dice.permille(20) {
+        if self.mutant == Some(Mutant::NeverRespond) && self.dice.permille(20) {
             return;
         }
         self.feed(node, Input::ClientCall { connection, request, caller: Caller::operator(session.actor), call });
@@ -118,7 +118,7 @@ impl World {
         self.feed(node, Input::ClientsGone { connections: [connection].into() });
     }
 
-    pub(super) fn answer_client(
+    pub(super) fn respond_to_client(
         &mut self,
         node: usize,
         connection: ConnectionId,
@@ -129,12 +129,12 @@ impl World {
         self.trace_event(node, "response", &bytes, || format!("{}: {result:?}", request.0));
         let result = codec::decode(&bytes).expect("a response survives the codec");
         let Some(process) = &mut self.hosts[node].process else { return };
-        let mut answered = process.clients.answer(connection, request);
-        if self.mutant == Some(Mutant::AnswerTwice) && request.0.is_multiple_of(50) {
-            answered = process.clients.answer(connection, request);
+        let mut responded = process.clients.note_response(connection, request);
+        if self.mutant == Some(Mutant::RespondTwice) && request.0.is_multiple_of(50) {
+            responded = process.clients.note_response(connection, request);
         }
-        match answered {
-            Ok(Some(client)) => self.post(node, client, request.0, Outcome::Answer(result)),
+        match responded {
+            Ok(Some(client)) => self.post(node, client, request.0, Outcome::Response(result)),
             Ok(None) => {}
             Err(()) => {
                 self.find("one response by the deadline", format!("node {node} responds to {} again", request.0));
@@ -151,4 +151,4 @@ impl World {
 }
 
 /// Longest delay of a response after its deadline, because ticks can be late.
-const ANSWER_SLACK: Duration = Duration::from_millis(5);
+const RESPONSE_SLACK: Duration = Duration::from_millis(5);

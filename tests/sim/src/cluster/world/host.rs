@@ -13,7 +13,7 @@ use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_storage::StoreBudget;
 use shoal_storage::engine::Doubt;
 
-use super::EXCHANGE_PERIOD;
+use super::ANTI_ENTROPY_PERIOD;
 use super::open_calls::OpenCalls;
 use super::storage::Storage;
 use crate::cluster::disk::SimDisk;
@@ -65,7 +65,7 @@ pub(super) struct ClientConnections {
     clients: BTreeMap<ConnectionId, usize>,
     gone: BTreeSet<ConnectionId>,
     /// Open requests, each with the time by which the response is due.
-    asked: BTreeMap<(ConnectionId, RequestId), Instant>,
+    in_flight: BTreeMap<(ConnectionId, RequestId), Instant>,
     next: u64,
 }
 
@@ -101,40 +101,40 @@ impl ClientConnections {
         connection
     }
 
-    pub(super) fn ask(&mut self, connection: ConnectionId, request: RequestId, due: Instant) {
-        self.asked.insert((connection, request), due);
+    pub(super) fn note_request(&mut self, connection: ConnectionId, request: RequestId, due: Instant) {
+        self.in_flight.insert((connection, request), due);
     }
 
     /// Closes a connection. Returns its open requests, which get no response any more.
     pub(super) fn close(&mut self, connection: ConnectionId) -> Vec<RequestId> {
         self.connections.retain(|_, open| *open != connection);
         self.gone.insert(connection);
-        let asked: Vec<RequestId> =
-            self.asked.keys().filter(|(open, _)| *open == connection).map(|(_, request)| *request).collect();
-        self.asked.retain(|(open, _), _| *open != connection);
-        asked
+        let requested: Vec<RequestId> =
+            self.in_flight.keys().filter(|(open, _)| *open == connection).map(|(_, request)| *request).collect();
+        self.in_flight.retain(|(open, _), _| *open != connection);
+        requested
     }
 
     /// Takes a response from the node. Returns the client that gets it; `Ok(None)` if the client's connection
     /// has ended.
     ///
     /// The request does not exist, or already got its response.
-    pub(super) fn answer(&mut self, connection: ConnectionId, request: RequestId) -> Result<Option<usize>, ()> {
+    pub(super) fn note_response(&mut self, connection: ConnectionId, request: RequestId) -> Result<Option<usize>, ()> {
         if self.gone.contains(&connection) {
             return Ok(None);
         }
-        self.asked.remove(&(connection, request)).ok_or(())?;
+        self.in_flight.remove(&(connection, request)).ok_or(())?;
         Ok(self.clients.get(&connection).copied())
     }
 
     /// Returns the number of overdue responses.
     pub(super) fn overdue(&self, now: Instant) -> usize {
-        self.asked.values().filter(|due| **due < now).count()
+        self.in_flight.values().filter(|due| **due < now).count()
     }
 
     /// Returns every client that waits for a response, with its request.
     pub(super) fn waiting(&self) -> Vec<(usize, RequestId)> {
-        self.asked.keys().filter_map(|(open, request)| Some((*self.clients.get(open)?, *request))).collect()
+        self.in_flight.keys().filter_map(|(open, request)| Some((*self.clients.get(open)?, *request))).collect()
     }
 }
 
@@ -159,10 +159,10 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         limits: NodeLimits {
             objects: scenario.limits,
             handoff: scenario.handoff,
-            forgetting: scenario.forgetting,
-            storage: StoreBudget { bytes: scenario.storage.budget_bytes, log_bytes: 8 << 20 },
+            tombstone_gc: scenario.tombstone_gc,
+            storage: StoreBudget { bytes: scenario.storage.budget_bytes, wal_bytes: 8 << 20 },
             repair: RepairConfig {
-                anti_entropy_period_ms: EXCHANGE_PERIOD.as_millis() as usize,
+                anti_entropy_period_ms: ANTI_ENTROPY_PERIOD.as_millis() as usize,
                 scrub_period_s: scenario.scrub_period_s,
                 ..RepairConfig::default()
             },

@@ -6,12 +6,12 @@ use shoal_core::node::{Input, Node};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
-use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells};
-use shoal_storage::{CellId, CellPlace, LogEffect, Recovered, StoreDone, StoreEffect, StoreFailure};
+use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
 use super::host::{ClientConnections, Process};
-use super::storage::{Lane, Storage, StorageStep, describe};
+use super::storage::{IoThread, Storage, StorageStep, describe};
 use super::{Event, World};
 use crate::cluster::disk::{SimDisk, Survival};
 use crate::cluster::faults::{Act, DiskAct};
@@ -30,8 +30,8 @@ impl World {
             Act::Restore(node) => self.restore(node),
             Act::Hush(node, talk) => self.hosts[node].hushed = Some(talk),
             Act::Hear(node) => self.hosts[node].hushed = None,
-            Act::Copy(node) => self.double(node, self.hosts[node].disk.copy()),
-            Act::Double(node) => self.double(node, SimDisk::default()),
+            Act::Copy(node) => self.duplicate(node, self.hosts[node].disk.copy()),
+            Act::Duplicate(node) => self.duplicate(node, SimDisk::default()),
             Act::Lose(node) => {
                 self.crash(node);
                 self.hosts[node].is_lost = true;
@@ -58,9 +58,9 @@ impl World {
         self.calm = true;
         self.network.calm();
         self.check_originals();
-        for double in self.nodes()..self.hosts.len() {
-            self.crash(double);
-            self.hosts[double].is_lost = true;
+        for duplicate in self.nodes()..self.hosts.len() {
+            self.crash(duplicate);
+            self.hosts[duplicate].is_lost = true;
             // The original process may have given way to the other one. Then an operator has to start it again,
             // which happens here.
             self.profile.loser.into_iter().for_each(|original| self.halt(original));
@@ -187,7 +187,7 @@ impl World {
             place,
             incarnation: Actor::incarnation(self.dice.number()),
             cache_bytes: CACHE_BYTES,
-            log: LogOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
+            wal: WalOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
             reserve_bytes: 0,
             compaction_bytes_min: COMPACTION_BYTES_MIN,
             doubt: host.doubt[usize::from(place.cell.0)],
@@ -283,19 +283,19 @@ impl World {
     pub(super) fn push_storage(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
         let boot = self.hosts[node].boot;
         if self.mutant == Some(Mutant::AckBeforeSync)
-            && let StoreEffect::Log(LogEffect::Append(record)) = &effect
+            && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
         {
-            let done = StoreDone::Synced { through: record.lsn, log_end: 0 };
+            let done = StoreDone::Synced { through: record.lsn, wal_end: 0 };
             self.agenda.plan(self.now, Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) });
         }
         if matches!(self.mutant, Some(Mutant::SkipCovered | Mutant::LimitInMerge))
-            && let StoreEffect::Log(LogEffect::Append(record)) = &effect
+            && let StoreEffect::Wal(WalEffect::Append(record)) = &effect
         {
             let applied = Object::decode(&record.delta).expect("nodes log canonical deltas");
             self.shadows.entry((node, record.key.place())).or_default().merge_into(&applied);
         }
 
-        let Some(lane) = Lane::of(&effect) else {
+        let Some(io_thread) = IoThread::of(&effect) else {
             self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
             return;
         };
@@ -306,18 +306,19 @@ impl World {
         }
 
         // If reads have no thread of their own, the WAL's thread does them.
-        let lane = if lane == Lane::Reads && !self.profile.storage.has_reader { Lane::Log } else { lane };
-        let queue = storage.lane(lane);
+        let io_thread =
+            if io_thread == IoThread::Reads && !self.profile.storage.has_reader { IoThread::Wal } else { io_thread };
+        let queue = storage.io_thread(io_thread);
         queue.effects.push(effect);
         if !std::mem::replace(&mut queue.is_working, true) {
-            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
+            self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
         }
     }
 
-    fn lane_us(&self, lane: Lane) -> (u64, u64) {
-        match lane {
-            Lane::Log | Lane::Rows => self.profile.storage.write_us,
-            Lane::Reads => self.profile.storage.read_us,
+    fn io_us(&self, io_thread: IoThread) -> (u64, u64) {
+        match io_thread {
+            IoThread::Wal | IoThread::Rows => self.profile.storage.write_us,
+            IoThread::Reads => self.profile.storage.read_us,
         }
     }
 
@@ -331,7 +332,7 @@ impl World {
     /// Performs the next step of a running node's storage threads.
     pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
         match step {
-            StorageStep::Work(lane) => self.work(node, cell, lane),
+            StorageStep::Work(io_thread) => self.work(node, cell, io_thread),
             StorageStep::Reopen => self.reopen(node, cell),
             StorageStep::Done(done) => {
                 let text = format!("{} {}", cell.0, describe(&done));
@@ -350,18 +351,18 @@ impl World {
         }
     }
 
-    fn work(&mut self, node: usize, cell: CellId, lane: Lane) {
+    fn work(&mut self, node: usize, cell: CellId, io_thread: IoThread) {
         let all = self.dice.percent(80);
         let Some(process) = &mut self.hosts[node].process else { return };
         let storage = &mut process.storage[usize::from(cell.0)];
-        let queue = storage.lane(lane);
+        let queue = storage.io_thread(io_thread);
         let count = if all { queue.effects.len() } else { self.dice.index(queue.effects.len()) + 1 };
         let batch: Vec<StoreEffect> = queue.effects.drain(..count.min(queue.effects.len())).collect();
         let again = !queue.effects.is_empty();
         queue.is_working = again;
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
         if again {
-            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
+            self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
         }
         self.done(node, cell, done);
     }

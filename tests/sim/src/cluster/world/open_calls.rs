@@ -25,7 +25,7 @@ impl OpenCalls {
 
     pub(super) fn note_effects(&mut self, effects: &[Effect]) {
         for effect in effects {
-            if let Effect::AnswerPeer { link, request, .. } | Effect::DropPeerCall { link, request } = effect {
+            if let Effect::RespondToPeer { link, request, .. } | Effect::DropPeerCall { link, request } = effect {
                 self.0.remove(&(*link, *request));
             }
         }

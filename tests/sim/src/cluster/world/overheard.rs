@@ -11,30 +11,30 @@ use super::Pair;
 #[derive(Debug, Default)]
 pub struct Overheard {
     /// In the order in which they were sent.
-    pub questions: Vec<Question>,
-    /// Index in `questions`, by connection and request.
-    asked: BTreeMap<(u64, RequestId), usize>,
+    pub requests: Vec<OverheardRequest>,
+    /// Index in `requests`, by connection and request.
+    in_flight: BTreeMap<(u64, RequestId), usize>,
 }
 
 /// A request between two nodes.
 #[derive(Clone, Debug)]
-pub struct Question {
+pub struct OverheardRequest {
     /// The sender and the receiver.
     pub pair: Pair,
     pub request: PeerRequest,
     /// The last response that was sent.
-    pub answer: Option<PeerResponse>,
+    pub response: Option<PeerResponse>,
 }
 
 impl Overheard {
-    pub(super) fn ask(&mut self, id: (u64, RequestId), pair: Pair, request: &PeerRequest) {
-        self.asked.insert(id, self.questions.len());
-        self.questions.push(Question { pair, request: request.clone(), answer: None });
+    pub(super) fn note_request(&mut self, id: (u64, RequestId), pair: Pair, request: &PeerRequest) {
+        self.in_flight.insert(id, self.requests.len());
+        self.requests.push(OverheardRequest { pair, request: request.clone(), response: None });
     }
 
-    pub(super) fn answer(&mut self, id: (u64, RequestId), response: &PeerResponse) {
-        if let Some(at) = self.asked.get(&id) {
-            self.questions[*at].answer = Some(response.clone());
+    pub(super) fn note_response(&mut self, id: (u64, RequestId), response: &PeerResponse) {
+        if let Some(at) = self.in_flight.get(&id) {
+            self.requests[*at].response = Some(response.clone());
         }
     }
 }

@@ -86,17 +86,17 @@ impl World {
     }
 
     /// Starts a second process under the machine's name, on this disk.
-    pub(super) fn double(&mut self, node: usize, disk: SimDisk) {
-        let Some(double) = self.profile.double_of(node) else { return };
+    pub(super) fn duplicate(&mut self, node: usize, disk: SimDisk) {
+        let Some(duplicate) = self.profile.duplicate_of(node) else { return };
         self.count(if disk.files().is_empty() { "empty duplicates" } else { "copies" });
         if let Some(original) = &self.hosts[node].process {
             self.stale.originals.entry(node).or_insert(original.node.incarnation());
         }
-        self.crash(double);
-        self.hosts[double].disk = disk;
-        self.hosts[double].is_lost = false;
+        self.crash(duplicate);
+        self.hosts[duplicate].disk = disk;
+        self.hosts[duplicate].is_lost = false;
         self.stale.copied = None;
-        self.boot(double);
+        self.boot(duplicate);
     }
 
     /// Checks the nodes with a second process: the first process must still serve, as the same incarnation.
@@ -137,7 +137,7 @@ impl World {
         } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
             && began == Some(incarnation)
             && !witnesses.is_empty()
-            && !witnesses.iter().any(|witness| self.can_ask(node, *witness))
+            && !witnesses.iter().any(|witness| self.can_reach(node, *witness))
         {
             self.count("older disks that no reachable node could detect");
             self.wipe(node);
@@ -147,10 +147,10 @@ impl World {
 
     /// Returns whether this machine runs the second process of the node that loses its disk.
     fn is_copy(&self, node: usize) -> bool {
-        self.profile.loser.is_some_and(|loser| self.profile.double_of(loser) == Some(node))
+        self.profile.loser.is_some_and(|loser| self.profile.duplicate_of(loser) == Some(node))
     }
 
-    fn can_ask(&self, from: usize, to: usize) -> bool {
+    fn can_reach(&self, from: usize, to: usize) -> bool {
         let host = &self.hosts[to];
         let passes = self.network.passes((from, to)) && self.network.passes((to, from));
         host.process.is_some() && host.still_until <= self.now && passes

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::time::Instant;
 use shoal_storage::engine::Engine;
-use shoal_storage::{LogEffect, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect};
+use shoal_storage::{ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect, WalEffect};
 
 use crate::cluster::disk::SimDisk;
 
@@ -17,23 +17,23 @@ use crate::cluster::disk::SimDisk;
 pub(super) struct Storage {
     /// `None` from a failure until it is reopened.
     pub(super) engine: Option<Engine<SimDisk>>,
-    lanes: [LaneQueue; 3],
+    io_threads: [IoQueue; 3],
     last_done: BTreeMap<u8, Instant>,
 }
 
 /// An I/O thread of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
-    Log,
+pub(super) enum IoThread {
+    Wal,
     Rows,
     Reads,
 }
 
-impl Lane {
+impl IoThread {
     /// Returns the I/O thread that performs this effect; `None` for a reopening.
     pub(super) fn of(effect: &StoreEffect) -> Option<Self> {
         match effect {
-            StoreEffect::Log(_) => Some(Self::Log),
+            StoreEffect::Wal(_) => Some(Self::Wal),
             StoreEffect::Rows(_) => Some(Self::Rows),
             StoreEffect::Reads(_) => Some(Self::Reads),
             StoreEffect::Reopen => None,
@@ -43,7 +43,7 @@ impl Lane {
 
 /// The queue of one I/O thread.
 #[derive(Debug, Default)]
-pub(super) struct LaneQueue {
+pub(super) struct IoQueue {
     pub(super) effects: Vec<StoreEffect>,
     pub(super) is_working: bool,
 }
@@ -52,7 +52,7 @@ pub(super) struct LaneQueue {
 #[derive(Debug)]
 pub(super) enum StorageStep {
     /// An I/O thread performs effects from its queue.
-    Work(Lane),
+    Work(IoThread),
     /// The node receives a completion.
     Done(Box<StoreDone>),
     /// The engine is opened again.
@@ -61,18 +61,18 @@ pub(super) enum StorageStep {
 
 impl Storage {
     pub(super) fn new(engine: Engine<SimDisk>) -> Self {
-        Self { engine: Some(engine), lanes: Default::default(), last_done: BTreeMap::new() }
+        Self { engine: Some(engine), io_threads: Default::default(), last_done: BTreeMap::new() }
     }
 
     /// Returns the queue of an I/O thread.
-    pub(super) fn lane(&mut self, lane: Lane) -> &mut LaneQueue {
-        &mut self.lanes[lane as usize]
+    pub(super) fn io_thread(&mut self, io_thread: IoThread) -> &mut IoQueue {
+        &mut self.io_threads[io_thread as usize]
     }
 
     /// Removes the failed engine and its queues.
     pub(super) fn bury(&mut self) {
         self.engine = None;
-        self.lanes = Default::default();
+        self.io_threads = Default::default();
     }
 
     /// Returns when the node receives this completion: at `earliest`, or later to keep the order.
@@ -112,12 +112,12 @@ fn kind(done: &StoreDone) -> u8 {
 /// Describes a completion for the trace.
 pub(super) fn describe(done: &StoreDone) -> String {
     match done {
-        StoreDone::Synced { through, log_end } => format!("synced {} {log_end}", through.0),
+        StoreDone::Synced { through, wal_end } => format!("synced {} {wal_end}", through.0),
         StoreDone::Loaded { rows, at } => format!("loaded {} at {at:?}", rows.len()),
         StoreDone::Scanned(page) => format!("scanned {} {}", page.id.0, page.rows.len()),
         StoreDone::Flushed { replay_from, .. } => format!("flushed {replay_from:?}"),
         StoreDone::Leased(leases) => format!("leased {leases:?}"),
-        StoreDone::Persisted { ticket } => format!("persisted {}", ticket.0),
+        StoreDone::Persisted { persist_id } => format!("persisted {}", persist_id.0),
         StoreDone::Failed(failure) => format!("failed {failure}"),
         StoreDone::Reopened(recovered) => {
             format!("reopened {:?} {}", recovered.rows, recovered.memtable.last().0)
@@ -133,7 +133,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::PartlyVerified { partition } => format!("partly verified {partition:?}"),
         StoreDone::Weighed { weight } => format!("weighed {weight}"),
         StoreDone::Spare { bytes } => format!("spare {bytes}"),
-        StoreDone::Space(room) => format!("space {room:?}"),
+        StoreDone::Space(free_space) => format!("space {free_space:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
         StoreDone::Repair(RepairEvent::Keys { id, keys }) => format!("keys {} {}", id.0, keys.keys.len()),
         StoreDone::Repair(event) => format!("{event:?}"),
@@ -143,10 +143,12 @@ pub(super) fn describe(done: &StoreDone) -> String {
 /// Describes an effect for the trace.
 pub(super) fn describe_effect(effect: &StoreEffect) -> String {
     match effect {
-        StoreEffect::Log(LogEffect::Append(record)) => format!("append {}", record.lsn.0),
-        StoreEffect::Log(LogEffect::Trim { replay_from }) => format!("trim {}", replay_from.0),
-        StoreEffect::Log(LogEffect::Lease(leases)) => format!("lease {leases:?}"),
-        StoreEffect::Log(LogEffect::Persist { ticket, bytes, .. }) => format!("persist {} {}", ticket.0, bytes.len()),
+        StoreEffect::Wal(WalEffect::Append(record)) => format!("append {}", record.lsn.0),
+        StoreEffect::Wal(WalEffect::Trim { replay_from }) => format!("trim {}", replay_from.0),
+        StoreEffect::Wal(WalEffect::Lease(leases)) => format!("lease {leases:?}"),
+        StoreEffect::Wal(WalEffect::Persist { persist_id, bytes, .. }) => {
+            format!("persist {} {}", persist_id.0, bytes.len())
+        }
         StoreEffect::Rows(RowsEffect::Flush(flush)) => format!("flush {:?}", flush.replay_from),
         StoreEffect::Rows(RowsEffect::Ingest(ingest)) => format!("ingest {} {}", ingest.id.0, ingest.rows.len()),
         StoreEffect::Rows(RowsEffect::Drop(work)) => format!("drop {} {:?} {}", work.id.0, work.extent, work.through.0),

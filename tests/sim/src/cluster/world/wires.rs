@@ -8,13 +8,13 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Lsn, NodeId, RefillCount, RequestId};
-use shoal_protocol::object::{Object, admit};
+use shoal_protocol::object::{Object, validate};
 use shoal_protocol::peer::{
     Applied, ApplyCause, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
     StoreGeneration,
 };
 
-use super::compared::ReceivedRequest;
+use super::exchanges::ReceivedRequest;
 use super::host::{seed_address, wall};
 use super::{Event, Pair, Parcel, World};
 use crate::cluster::faults::Talk;
@@ -28,12 +28,12 @@ impl World {
     }
 
     /// Sends any request to a node, in the name of another one.
-    pub fn probe_as(&mut self, from: NodeId, node: usize, ask: PeerRequest) -> RequestId {
+    pub fn probe_as(&mut self, from: NodeId, node: usize, body: PeerRequest) -> RequestId {
         self.probes_count += 1;
         let request = RequestId(self.probes_count);
         if let Some(process) = &self.hosts[node].process {
             let view = Some(process.node.hello().view);
-            let call = PeerCall::new(Duration::from_secs(10), view, ask);
+            let call = PeerCall::new(Duration::from_secs(10), view, body);
             self.feed(node, Input::PeerCall { link: PROBE, from, request, call });
         }
         request
@@ -96,7 +96,7 @@ impl World {
         let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else { return };
         match self.greet(to, from, &own) {
             Ok(()) => {}
-            Err(RequestError::Doubled { .. }) => return self.feed(from, Input::Doubled),
+            Err(RequestError::DuplicateNode { .. }) => return self.feed(from, Input::DuplicateNode),
             Err(_) => return,
         }
         if self.greet(from, to, &hello).is_err() {
@@ -118,7 +118,7 @@ impl World {
         let verdict = process.node.greet(now, hello, &mut effects);
         self.perform(node, effects);
         self.plan_tick(node);
-        let is_alone = self.profile.doubles.is_empty();
+        let is_alone = self.profile.duplicates.is_empty();
         if let Err(error) = &verdict
             && (is_alone && !matches!(error, RequestError::NotServing { .. }))
         {
@@ -131,8 +131,8 @@ impl World {
     }
 
     /// Closes a node's connections with the other process of a node that it has accepted, as a real host does.
-    fn supersede(&mut self, node: usize, admitted: usize) {
-        let is_other = |other: &usize| *other != admitted && self.id(*other) == self.id(admitted);
+    fn supersede(&mut self, node: usize, accepted: usize) {
+        let is_other = |other: &usize| *other != accepted && self.id(*other) == self.id(accepted);
         if let Some(other) = (0..self.hosts.len()).find(is_other) {
             self.network.close_by_callee((other, node));
             self.disconnect((node, other));
@@ -155,7 +155,9 @@ impl World {
         let boot = connection.boot;
 
         let talk = match call.request {
-            PeerRequest::Node(NodeRequest::CompareSystem { .. } | NodeRequest::JoinSystem { .. }) => Some(Talk::System),
+            PeerRequest::Node(NodeRequest::CompareMetadata { .. } | NodeRequest::JoinMetadata { .. }) => {
+                Some(Talk::Metadata)
+            }
             PeerRequest::Replica(ReplicaRequest::Apply { cause: ApplyCause::Handoff, .. }) => Some(Talk::Handoff),
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
@@ -168,7 +170,7 @@ impl World {
         {
             let bytes = codec::encode(&PeerResponse::Same).freeze();
             let boot = self.hosts[from].boot;
-            let forged = Parcel { from: to, to: from, boot, epoch, request, is_answer: true, bytes };
+            let forged = Parcel { from: to, to: from, boot, epoch, request, is_response: true, bytes };
             self.agenda.plan(self.now, Event::Peer(Box::new(forged)));
             return;
         }
@@ -179,17 +181,17 @@ impl World {
             PeerRequest::Replica(
                 ReplicaRequest::Mint { .. }
                     | ReplicaRequest::Propose(_)
-                    | ReplicaRequest::Admit { .. }
-                    | ReplicaRequest::Hold { .. }
+                    | ReplicaRequest::Validate { .. }
+                    | ReplicaRequest::StoreHint { .. }
             )
         );
 
         let bytes = codec::encode(&call).freeze();
         self.trace_event(from, "calls", &bytes, || format!("{to} {}: {:?}", request.0, call.request));
         if let Some(overheard) = &mut self.overheard {
-            overheard.ask((epoch, request), (from, to), &call.request);
+            overheard.note_request((epoch, request), (from, to), &call.request);
         }
-        self.send(Parcel { from, to, boot, epoch, request, is_answer: false, bytes }, once);
+        self.send(Parcel { from, to, boot, epoch, request, is_response: false, bytes }, once);
     }
 
     /// Sends a gossip message. It needs no connection, and is never duplicated.
@@ -200,7 +202,7 @@ impl World {
         }
     }
 
-    pub(super) fn send_answer(&mut self, node: usize, link: LinkId, request: RequestId, response: PeerResponse) {
+    pub(super) fn send_response(&mut self, node: usize, link: LinkId, request: RequestId, response: PeerResponse) {
         if link == PROBE {
             self.probes.insert(request, response);
             return;
@@ -218,16 +220,16 @@ impl World {
             return;
         }
         let response =
-            self.compared.answered(ReceivedRequest { node, link: link.0, request }, caller, self.mutant, response);
-        let admitted = self.mutant == Some(Mutant::AdmittedIsAck) && matches!(response, PeerResponse::Admitted);
+            self.exchanges.on_response(ReceivedRequest { node, link: link.0, request }, caller, self.mutant, response);
+        let accepted = self.mutant == Some(Mutant::ValidatedIsAck) && matches!(response, PeerResponse::Validated);
 
-        let bytes = codec::encode(&if admitted { applied() } else { response.clone() }).freeze();
+        let bytes = codec::encode(&if accepted { applied() } else { response.clone() }).freeze();
         self.trace_event(node, "replies", &bytes, || format!("{caller} {}: {response:?}", request.0));
         if let Some(overheard) = &mut self.overheard {
-            overheard.answer((link.0, request), &response);
+            overheard.note_response((link.0, request), &response);
         }
         let boot = self.hosts[caller].boot;
-        self.send(Parcel { from: node, to: caller, boot, epoch: link.0, request, is_answer: true, bytes }, false);
+        self.send(Parcel { from: node, to: caller, boot, epoch: link.0, request, is_response: true, bytes }, false);
     }
 
     fn send(&mut self, parcel: Parcel, once: bool) {
@@ -244,14 +246,14 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, parcel: Parcel) {
-        let Parcel { from, to, boot, epoch, request, is_answer, bytes } = parcel;
+        let Parcel { from, to, boot, epoch, request, is_response, bytes } = parcel;
         if self.hosts[to].running() != Some(boot) || !self.network.passes((from, to)) {
             return;
         }
 
-        self.trace_event(to, "hears", &bytes, || format!("{from} {} {is_answer}", request.0));
+        self.trace_event(to, "hears", &bytes, || format!("{from} {} {is_response}", request.0));
         let node = self.hosts[from].config.node;
-        if is_answer {
+        if is_response {
             if self.network.connections.get(&(to, from)).is_none_or(|open| open.epoch != epoch) {
                 return;
             }
@@ -259,13 +261,17 @@ impl World {
             if matches!(response, PeerResponse::Leases { .. }) {
                 self.has_seen(from, to);
             }
-            self.feed(to, Input::PeerAnswer { from: node, request, response });
+            self.feed(to, Input::PeerResponse { from: node, request, response });
         } else {
             let mut call: PeerCall = codec::decode(&bytes).expect("a call survives the codec");
-            self.compared.asked(ReceivedRequest { node: to, link: epoch, request }, self.mutant, &mut call.request);
+            self.exchanges.on_request(
+                ReceivedRequest { node: to, link: epoch, request },
+                self.mutant,
+                &mut call.request,
+            );
             self.forge_view(to, &mut call);
             match self.mutated(to, &call.request) {
-                Some(answer) => self.send_answer(to, LinkId(epoch), request, answer),
+                Some(response) => self.send_response(to, LinkId(epoch), request, response),
                 None => self.feed(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
             }
         }
@@ -289,7 +295,7 @@ impl World {
     fn mutated(&self, node: usize, request: &PeerRequest) -> Option<PeerResponse> {
         let (place, delta, cause) = match request {
             PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. }) => (place, delta, Some(*cause)),
-            PeerRequest::Replica(ReplicaRequest::Admit { place, delta, .. }) => (place, delta, None),
+            PeerRequest::Replica(ReplicaRequest::Validate { place, delta, .. }) => (place, delta, None),
             request => {
                 let refused = PeerResponse::Refused(Refusal::NotSynced);
                 // The node itself merges the objects that anti-entropy finds. So these mutants refuse its requests.
@@ -302,7 +308,7 @@ impl World {
         let delta = || Object::decode(delta).expect("nodes send canonical deltas");
         match self.mutant? {
             Mutant::NoRepair => (cause == Some(ApplyCause::ReadRepair)).then(applied),
-            Mutant::HintForgotten => (cause == Some(ApplyCause::Handoff)).then(applied),
+            Mutant::HintDropped => (cause == Some(ApplyCause::Handoff)).then(applied),
             Mutant::SkipCovered => {
                 let delta = delta();
                 let actor = delta.context().actors().filter(|actor| actor.is_session()).last()?;
@@ -311,7 +317,7 @@ impl World {
             }
             Mutant::LimitInMerge => {
                 cause?;
-                let over = admit(held()?, &delta(), &self.profile.limits, wall(self.now, 0)).err()?;
+                let over = validate(held()?, &delta(), &self.profile.limits, wall(self.now, 0)).err()?;
                 let reason = over.to_string();
                 Some(PeerResponse::Refused(Refusal::Request(RequestError::BadRequest { reason })))
             }
@@ -320,9 +326,9 @@ impl World {
             | Mutant::TruncatedRanges
             | Mutant::QuorumOfOne
             | Mutant::FreshDot
-            | Mutant::AdmittedIsAck
-            | Mutant::AnswerTwice
-            | Mutant::NeverAnswer
+            | Mutant::ValidatedIsAck
+            | Mutant::RespondTwice
+            | Mutant::NeverRespond
             | Mutant::WaitForAll
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
@@ -337,8 +343,8 @@ const fn is_repair(request: &PeerRequest) -> bool {
     matches!(
         request,
         PeerRequest::Repair(_)
-            | PeerRequest::Replica(ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. })
-            | PeerRequest::Node(NodeRequest::Owe { .. } | NodeRequest::Report)
+            | PeerRequest::Replica(ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. })
+            | PeerRequest::Node(NodeRequest::NoteHandoff { .. } | NodeRequest::Report)
     )
 }
 

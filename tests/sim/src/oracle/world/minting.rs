@@ -84,7 +84,7 @@ impl World {
             None => Means { prev, totals: None, implies: Marks::default() },
         };
         let binding = self.bind(op, &live, &means);
-        self.courses.push(Course { admitted: true, ..self.course(binding) });
+        self.courses.push(Course { validated: true, ..self.course(binding) });
         self.say(|world| format!("r{at} mints {}", world.told(op, prev)));
 
         let attempt = self.attempt(op);
@@ -150,7 +150,7 @@ impl World {
     }
 
     fn course(&self, binding: usize) -> Course {
-        Course { session: None, binding, invoked_at: self.step, verdict: Verdict::Open, attempts: 0, admitted: false }
+        Course { session: None, binding, invoked_at: self.step, verdict: Verdict::Open, attempts: 0, validated: false }
     }
 
     fn told(&self, op: usize, prev: u64) -> String {

@@ -53,8 +53,8 @@ fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
             _ => {}
         }
         business.work(day);
-        let today = business.stage.forgetting(0).today;
-        while business.stage.forgetting(0).today == today {
+        let today = business.stage.gc(0).today;
+        while business.stage.gc(0).today == today {
             business.stage.pause(1);
         }
     }

@@ -19,7 +19,7 @@ const DROPPED: KeyspaceId = KeyspaceId(9);
 fn filled() -> SimDisk {
     let disk = SimDisk::default();
     let mut rig = Rig::open(&disk).unwrap();
-    rig.turn();
+    rig.step();
     let mut rows = Vec::new();
     for (keyspace, count) in [(STAYS, 70), (DROPPED, 400)] {
         for number in 0..count {
@@ -43,14 +43,14 @@ fn filled() -> SimDisk {
 fn sweep(rig: &mut Rig, second: u64) -> Compaction {
     rig.store.sweep(Instant(second * 1_000_000), None, true, &mut rig.out);
     rig.settle();
-    rig.store.stock().compaction
+    rig.store.row_stats().compaction
 }
 
 /// Compacts the file, with writes and flushes between the chunks, until that is done or the disk stops.
 fn compact(disk: &SimDisk) -> History {
     let (mut history, mut random) = (History::default(), random(1));
     let Ok(mut rig) = Rig::open(disk) else { return history };
-    rig.turn();
+    rig.step();
     for second in 0.. {
         let is_over = sweep(&mut rig, second) == Compaction::Needless;
         history.go_on(&mut rig, &mut random, 1);

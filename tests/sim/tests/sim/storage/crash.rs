@@ -4,7 +4,7 @@ use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{Rig, check, workload};
 use shoal_testkit::tier;
 
-const TURNS: usize = 20;
+const ITERATIONS: usize = 20;
 
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
@@ -15,7 +15,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
             break;
         }
         let whole = SimDisk::default();
-        let history = workload(&whole, seed, TURNS);
+        let history = workload(&whole, seed, ITERATIONS);
         // Seeds with little work do not count.
         if history.synced_count <= 40 || history.blobs_persisted == 0 {
             continue;
@@ -25,7 +25,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
             for survival in Survival::ALL {
                 let disk = SimDisk::default();
                 disk.crash_at(point);
-                let history = workload(&disk, seed, TURNS);
+                let history = workload(&disk, seed, ITERATIONS);
                 let image = disk.crash(survival, seed * 1_000_003 + point);
                 check(&image, &history, &format!("seed {seed}, crash at {point}, {survival:?}"));
                 images += 1;
@@ -43,12 +43,12 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
             break;
         }
         let whole = SimDisk::default();
-        workload(&whole, seed, TURNS);
+        workload(&whole, seed, ITERATIONS);
 
         for point in tier::sample("first crash points", 4, (1..=whole.operations()).step_by(11)) {
             let disk = SimDisk::default();
             disk.crash_at(point);
-            let history = workload(&disk, seed, TURNS);
+            let history = workload(&disk, seed, ITERATIONS);
             let first = disk.crash(Survival::SomeSectors, seed + point);
 
             // Recovery opens the store, replays the WAL and flushes the replayed records.

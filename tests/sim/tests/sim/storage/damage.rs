@@ -8,7 +8,7 @@ use shoal_protocol::object::{Element, Object, Operation, Value};
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, random, workload};
 use shoal_storage::engine::wal::BLOCK_BYTES;
-use shoal_storage::engine::{Disk, Doubt, Engine, Lane, OpenError, OpenOptions};
+use shoal_storage::engine::{Disk, Doubt, Engine, IoThread, OpenError, OpenOptions};
 use shoal_storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
 use shoal_testkit::tier;
 
@@ -225,19 +225,19 @@ fn store_with_three_records() -> (SimDisk, [&'static str; 3]) {
     }
     // A sealed WAL, as after a clean stop, makes damage in the last record distinguishable from an incomplete
     // write.
-    rig.engine.log.idle();
+    rig.engine.wal.idle();
     drop(rig);
     (disk, texts)
 }
 
 #[test]
-fn a_damaged_log_record_is_detected_and_never_returned() {
+fn a_damaged_wal_record_is_detected_and_never_returned() {
     let (disk, texts) = store_with_three_records();
     for text in texts {
         let copy = disk.copy();
-        let bytes = copy.bytes(LOG_FILE);
+        let bytes = copy.bytes(WAL_FILE);
         let places = (0..bytes.len() - text.len()).filter(|at| &bytes[*at..at + text.len()] == text.as_bytes());
-        places.for_each(|at| copy.flip(LOG_FILE, at, 0));
+        places.for_each(|at| copy.flip(WAL_FILE, at, 0));
         let rig = Rig::open(&copy).unwrap();
         assert_eq!(rig.recovered.damaged_records, 1, "{text}");
         let entry = rig.recovered.memtable.get(&key(0)).expect("two records are sound");
@@ -247,20 +247,20 @@ fn a_damaged_log_record_is_detected_and_never_returned() {
 }
 
 #[test]
-fn a_missing_log_record_is_detected_by_the_record_after_it() {
+fn a_missing_wal_record_is_detected_by_the_record_after_it() {
     let (disk, texts) = store_with_three_records();
     assert_eq!(Rig::open(&disk).unwrap().recovered.damaged_records, 0);
     for text in texts {
         let copy = disk.copy();
-        let mut bytes = copy.bytes(LOG_FILE);
+        let mut bytes = copy.bytes(WAL_FILE);
         let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
         bytes[at / BLOCK_BYTES * BLOCK_BYTES..][..BLOCK_BYTES].fill(0);
-        copy.put(LOG_FILE, bytes);
+        copy.put(WAL_FILE, bytes);
         assert_eq!(Rig::open(&copy).unwrap().recovered.damaged_records, 1, "{text}");
     }
 }
 
-const LOG_FILE: &str = "log-000001";
+const WAL_FILE: &str = "log-000001";
 
 #[test]
 fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as_before() {

@@ -29,7 +29,7 @@ struct Done {
 fn workload(disk: &SimDisk, seed: u64) -> Done {
     let mut done = Done::default();
     let Ok(mut rig) = Rig::open(disk) else { return done };
-    rig.turn();
+    rig.step();
     done.history.go_on(&mut rig, &mut random(seed), 6);
     rig.settle();
     done.history.note(&rig);
@@ -154,7 +154,7 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
 }
 
 /// Returns a store with a large set under each key, and a small delta for each that is synced and not flushed.
-fn with_short_deltas_for_long_rows(disk: &SimDisk) -> (Rig, History) {
+fn with_small_deltas_for_large_rows(disk: &SimDisk) -> (Rig, History) {
     let (mut rig, mut history) = (Rig::open_within(disk, &options(), ONE_PIECE).unwrap(), History::default());
     for element in [Element::Text("x".repeat(200_000)), Element::Int(1)] {
         for key in (0..KEYS_COUNT).map(key) {
@@ -169,10 +169,10 @@ fn with_short_deltas_for_long_rows(disk: &SimDisk) -> (Rig, History) {
 #[test]
 fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
     let disk = SimDisk::default();
-    let (mut rig, history) = with_short_deltas_for_long_rows(&disk);
+    let (mut rig, history) = with_small_deltas_for_large_rows(&disk);
     let last = rig.store.flush_all(&mut rig.out);
     let drop = rig.store.drop_rows(EXTENT, last, &mut rig.out).unwrap();
-    rig.turn();
+    rig.step();
     assert!(is_dropped(&rig, drop) && rig.store.flushed_through() < last);
 
     let done = Done { history, is_complete: true, dropped: true, later: None };

@@ -6,16 +6,16 @@ use shoal_storage::engine::{OpenError, OpenOptions};
 use shoal_storage::{StoreEvent, StoreFailure};
 use shoal_testkit::tier;
 
-const TURNS: usize = 20;
+const ITERATIONS: usize = 20;
 
 #[test]
 fn an_io_error_at_any_point_loses_nothing_synced() {
     let whole = SimDisk::default();
-    workload(&whole, 1, TURNS);
+    workload(&whole, 1, ITERATIONS);
     for point in tier::sample("error points", 25, 1..=whole.operations()) {
         let disk = SimDisk::default();
         disk.error_at(point);
-        let history = workload(&disk, 1, TURNS);
+        let history = workload(&disk, 1, ITERATIONS);
         // Either the process reopens the files, or the machine loses power as well.
         for survival in Survival::ALL {
             check(&disk.crash_copy(survival, point), &history, &format!("error at {point}, {survival:?}"));
@@ -27,7 +27,7 @@ fn an_io_error_at_any_point_loses_nothing_synced() {
 #[test]
 fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
     let whole = SimDisk::default();
-    workload(&whole, 1, TURNS);
+    workload(&whole, 1, ITERATIONS);
 
     let mut failed = 0;
     for point in tier::sample("error points", 25, 1..=whole.operations()) {
@@ -35,7 +35,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
         let Ok(mut rig) = Rig::open(&disk) else { panic!("a healthy disk") };
         let mut history = History::default();
         disk.error_at(disk.operations() + point);
-        history.go_on(&mut rig, &mut random(1), TURNS);
+        history.go_on(&mut rig, &mut random(1), ITERATIONS);
         let Some(failure) = rig.failure() else { continue };
         failed += 1;
         drop(rig);
@@ -54,7 +54,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
 fn a_failed_sync_is_never_acknowledged() {
     let mut failed = 0;
     let whole = SimDisk::default();
-    workload(&whole, 2, TURNS);
+    workload(&whole, 2, ITERATIONS);
 
     for point in 1..=whole.operations() {
         let disk = SimDisk::default();
@@ -80,7 +80,7 @@ fn a_failed_sync_is_never_acknowledged() {
 #[test]
 fn a_read_error_stops_the_store_until_it_is_reopened() {
     let disk = SimDisk::default();
-    let history = workload(&disk, 3, TURNS);
+    let history = workload(&disk, 3, ITERATIONS);
 
     let mut failures = 0;
     for point in 1..40 {

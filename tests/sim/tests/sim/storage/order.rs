@@ -26,13 +26,13 @@ struct World {
     rig: Rig,
     history: History,
     random: ChaCha8Rng,
-    logs: VecDeque<StoreEffect>,
+    wal_effects: VecDeque<StoreEffect>,
     rows: VecDeque<StoreEffect>,
     reads: VecDeque<StoreEffect>,
     /// Responses by kind; responses of one kind arrive in order.
     done: BTreeMap<u8, VecDeque<StoreDone>>,
     /// The last durable record of the engine.
-    logged: Lsn,
+    appended: Lsn,
     walks: BTreeMap<ScanId, Walk>,
     walks_finished: usize,
     failures: usize,
@@ -67,11 +67,11 @@ impl World {
             rig,
             history: History::default(),
             random: random(seed),
-            logs: VecDeque::new(),
+            wal_effects: VecDeque::new(),
             rows: VecDeque::new(),
             reads: VecDeque::new(),
             done: BTreeMap::new(),
-            logged: Lsn::default(),
+            appended: Lsn::default(),
             walks: BTreeMap::new(),
             walks_finished: 0,
             failures: 0,
@@ -88,7 +88,7 @@ impl World {
             }
             25..40 => self.look(),
             40..48 => self.begin_walk(),
-            48..62 => self.log(),
+            48..62 => self.perform_wal(),
             62..66 => self.write_rows(),
             66..80 => self.read(),
             _ => self.deliver(),
@@ -98,7 +98,7 @@ impl World {
 
         let synced = self.rig.store.synced();
         assert!(self.refused.iter().all(|lsn| *lsn > synced), "a delta that was never stored is reported as synced");
-        assert!(synced <= self.logged, "a record is reported as synced before it is durable");
+        assert!(synced <= self.appended, "a record is reported as synced before it is durable");
         assert!(
             synced.0 == 0 || synced.0 < self.rig.store.leases().lsns_end,
             "a record is reported as synced before its lease is durable"
@@ -107,12 +107,12 @@ impl World {
     }
 
     fn drain(&mut self) {
-        while !(self.logs.is_empty()
+        while !(self.wal_effects.is_empty()
             && self.rows.is_empty()
             && self.reads.is_empty()
             && self.done.values().all(VecDeque::is_empty))
         {
-            self.log();
+            self.perform_wal();
             self.write_rows();
             self.read();
             self.deliver();
@@ -148,10 +148,10 @@ impl World {
         };
         let expected = self.history.applied.iter().map(|applied| applied.key.clone()).filter(|key| covers(&scan, key));
         let walk = Walk { expected: expected.collect(), scan, rows: Vec::new() };
-        self.ask(walk);
+        self.request(walk);
     }
 
-    fn ask(&mut self, walk: Walk) {
+    fn request(&mut self, walk: Walk) {
         let id = self.rig.store.scan(&walk.scan, &mut self.rig.out);
         self.walks.insert(id, walk);
     }
@@ -186,23 +186,23 @@ impl World {
         } else {
             let place = walk.rows.last().unwrap().place();
             walk.scan.after = Some((place.collection, place.key));
-            self.ask(walk);
+            self.request(walk);
         }
     }
 
     fn sort_effects(&mut self) {
         for effect in std::mem::take(&mut self.rig.out) {
             match effect {
-                StoreEffect::Log(_) | StoreEffect::Reopen => self.logs.push_back(effect),
+                StoreEffect::Wal(_) | StoreEffect::Reopen => self.wal_effects.push_back(effect),
                 StoreEffect::Rows(_) => self.rows.push_back(effect),
                 StoreEffect::Reads(_) => self.reads.push_back(effect),
             }
         }
     }
 
-    fn log(&mut self) {
-        let count = self.logs.len().min(1 + below(&mut self.random, 4) as usize);
-        let effects = self.logs.drain(..count).collect();
+    fn perform_wal(&mut self) {
+        let count = self.wal_effects.len().min(1 + below(&mut self.random, 4) as usize);
+        let effects = self.wal_effects.drain(..count).collect();
         self.perform(effects);
     }
 
@@ -220,7 +220,7 @@ impl World {
     fn perform(&mut self, effects: Vec<StoreEffect>) {
         for done in self.rig.engine.perform(effects) {
             if let StoreDone::Synced { through, .. } = &done {
-                self.logged = *through;
+                self.appended = *through;
             }
 
             let kind = match &done {
@@ -268,17 +268,17 @@ impl World {
         self.rig.engine = engine;
         self.rig.out.clear();
         self.rig.events.clear();
-        self.logs.clear();
+        self.wal_effects.clear();
         self.rows.clear();
         self.reads.clear();
         self.done.retain(|kind, _| *kind == 1 || *kind == 2);
         self.walks.clear();
 
-        let survived = self.history.applied.iter().take_while(|applied| applied.lsn <= self.logged).count();
+        let survived = self.history.applied.iter().take_while(|applied| applied.lsn <= self.appended).count();
         assert!(survived >= self.history.synced_count);
         self.history.applied.truncate(survived);
         self.rig.take_in(StoreDone::Reopened(Box::new(recovered)));
-        self.logged = self.logged.max(self.rig.store.synced());
+        self.appended = self.appended.max(self.rig.store.synced());
     }
 }
 

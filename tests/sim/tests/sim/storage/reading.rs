@@ -7,8 +7,8 @@ use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, LWW, Rig, SIBLINGS, key, partition};
 use shoal_storage::{
-    DiskSpace, FeedId, FeedRequest, LwwKeyspaces, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep,
-    Visible, WatchRequest,
+    DiskSpace, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect,
+    Sweep, Visible,
 };
 
 #[test]
@@ -41,7 +41,7 @@ fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
 }
 
 #[test]
-fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
+fn searches_for_absent_keys_next_to_large_rows_count_what_they_fetch() {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-long")), 1_100_000));
 
@@ -53,8 +53,8 @@ fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
 }
 
 #[test]
-fn a_page_of_the_feed_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
-    let mut rig = with_short_rows_beside_long_ones();
+fn a_page_of_the_feed_ends_after_few_small_rows_that_share_the_pages_of_large_ones() {
+    let mut rig = with_small_rows_beside_large_ones();
     let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
     let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
@@ -78,11 +78,17 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
 }
 
 #[test]
-fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
-    let mut rig = with_short_rows_beside_long_ones();
+fn a_sweep_ends_after_few_small_rows_that_share_the_pages_of_large_ones() {
+    let mut rig = with_small_rows_beside_large_ones();
     let (dropped, lww) = Default::default();
-    let sweep =
-        Sweep { dropped, expired_by: Some(WallTime(2)), lww, may_compact: false, pass: None, room: DiskSpace::Enough };
+    let sweep = Sweep {
+        dropped,
+        expired_by: Some(WallTime(2)),
+        lww,
+        may_compact: false,
+        pass: None,
+        free_space: DiskSpace::Enough,
+    };
     let done = rig.engine.perform(vec![StoreEffect::Rows(RowsEffect::Sweep(sweep))]);
     let [StoreDone::Swept(swept)] = &done[..] else { panic!("{done:?}") };
     assert!((1..8).contains(&swept.expired.len()) && swept.is_unfinished, "{} rows", swept.expired.len());
@@ -92,7 +98,7 @@ fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
 fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     rig.settle();
-    let request = WatchRequest { partition: partition(), place: &key(0).place(), after: Lsn(0), principal: None };
+    let request = NewWatch { partition: partition(), place: &key(0).place(), after: Lsn(0), principal: None };
     let watch = rig.store.watch(request, &mut rig.out);
     let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
     assert!(matches!(before_the_commit[..], [StoreDone::FeedRead { .. }]));
@@ -104,7 +110,7 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
 }
 
 /// Returns a store with eight large rows, each between two small ones whose values have expired.
-fn with_short_rows_beside_long_ones() -> Rig {
+fn with_small_rows_beside_large_ones() -> Rig {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
         let expires_at = ["a", "c"].contains(&name).then_some(WallTime(1));

@@ -93,7 +93,7 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
                     follower.read(&mut rig, rows_max, bytes_max);
                     pages += 1;
                 }
-                4 => rig.turn(),
+                4 => rig.step(),
                 _ => {
                     let (key, delta) = history.next_delta(&mut random);
                     history.apply(&mut rig, key, delta);
@@ -183,7 +183,7 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
                 }
                 3 => {
                     rig.store.read_digests(partition(), &mut rig.out);
-                    rig.turn();
+                    rig.step();
                     let through = rig.events.iter().rev().find_map(|event| match event {
                         StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.through),
                         _ => None,
@@ -205,7 +205,7 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
                     }
                     (lists, short) = (lists + 1, short + usize::from(changes.len() < all.len()));
                 }
-                5 | 6 => rig.turn(),
+                5 | 6 => rig.step(),
                 _ => {
                     let (key, delta) = history.next_delta(&mut random);
                     history.apply(&mut rig, key, delta);
@@ -345,12 +345,12 @@ fn flushes_go_on_while_a_large_partition_is_verified_and_count_as_no_damage() {
     let mut rig = Rig::open(&SimDisk::default()).unwrap();
     let mut history = History::default();
     let value = Value::json(format!("\"{}\"", "x".repeat(200 << 10)));
-    let long = |number| (key(number), history.delta(&key(number), Operation::Put { value: value.clone() }));
-    ingest(&mut rig, (0..KEYS_COUNT).map(long).collect());
+    let large = |number| (key(number), history.delta(&key(number), Operation::Put { value: value.clone() }));
+    ingest(&mut rig, (0..KEYS_COUNT).map(large).collect());
 
     rig.events.clear();
     rig.store.verify(partition(), &mut rig.out);
-    rig.turn();
+    rig.step();
     // The first chunk has passed this row.
     let delta = history.delta(&key(0), Operation::AddSibling { value });
     history.apply(&mut rig, key(0), delta);

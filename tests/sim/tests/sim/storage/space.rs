@@ -5,8 +5,8 @@ use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::object::Object;
 use shoal_sim::cluster::disk::{SimDisk, Space};
 use shoal_sim::storage::{Rig, key, options};
-use shoal_storage::engine::{Engine, Lane, OpenOptions};
-use shoal_storage::{DiskSpace, LogEffect, LogRecord, StoreDone, StoreEffect};
+use shoal_storage::engine::{Engine, IoThread, OpenOptions};
+use shoal_storage::{DiskSpace, StoreDone, StoreEffect, WalEffect, WalRecord};
 
 #[test]
 fn space_is_scarce_before_a_flush_would_take_it() {
@@ -16,12 +16,12 @@ fn space_is_scarce_before_a_flush_would_take_it() {
     disk.set_space(Space::Reserve(used as u64 + (18 << 20)));
 
     // The WAL takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
-    let record = LogRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
-    let done = engine.perform(vec![StoreEffect::Log(LogEffect::Append(record))]);
+    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
+    let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
     assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");
 
-    engine.perform(vec![StoreEffect::Log(LogEffect::Trim { replay_from: Lsn(1) })]);
-    assert!(matches!(engine.into_lanes().0.idle()[..], [StoreDone::Space(DiskSpace::Enough), ..]));
+    engine.perform(vec![StoreEffect::Wal(WalEffect::Trim { replay_from: Lsn(1) })]);
+    assert!(matches!(engine.into_io_threads().0.idle()[..], [StoreDone::Space(DiskSpace::Enough), ..]));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Element, Object, Operation};
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, KEYS_COUNT, Rig, below, key, partition, random};
-use shoal_storage::{Changed, RowKey, StoreEffect, StoreEvent, WatchId, WatchRequest};
+use shoal_storage::{Changed, NewWatch, RowKey, StoreEffect, StoreEvent, WatchId};
 use shoal_testkit::tier;
 
 /// Watches a key or a collection.
@@ -83,7 +83,7 @@ fn a_watcher_receives_the_last_state_of_every_key() {
                     history.note_applied(key.clone(), delta.clone(), Lsn(0));
                     rig.store.ingest(vec![(key, delta.encode())], &mut rig.out);
                 }
-                2 | 3 => rig.turn(),
+                2 | 3 => rig.step(),
                 4 => {
                     let watcher = &mut watchers[usize::try_from(below(&mut random, 2)).unwrap()];
                     told += watcher.go_on(&mut rig);
@@ -135,7 +135,7 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
     for number in [0, 6, 9] {
         let delta = history.delta(&key(number), Operation::SetClear);
         history.apply(&mut rig, key(number), delta);
-        rig.turn();
+        rig.step();
         assert!(rig.out.is_empty(), "the watch causes unnecessary reads: {:?}", rig.out);
     }
     assert!(!rig.events.iter().any(|event| matches!(event, StoreEvent::Changed(_))));
@@ -181,6 +181,6 @@ fn many_old_watches_read_only_a_few_pages_at_a_time() {
     assert_eq!(told, 100);
 }
 
-fn request(place: &Place, after: Lsn) -> WatchRequest<'_> {
-    WatchRequest { partition: partition(), place, after, principal: None }
+fn request(place: &Place, after: Lsn) -> NewWatch<'_> {
+    NewWatch { partition: partition(), place, after, principal: None }
 }

@@ -14,22 +14,22 @@ fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
             world.add_faults(12);
             world.run_for(RUN);
             assert_eq!(world.formed.len(), 1, "seed {seed}");
-            assert_eq!(world.system(0).state().formed().unwrap().stores().len(), nodes_count);
+            assert_eq!(world.metadata(0).state().formed().unwrap().stores().len(), nodes_count);
             world.assert_equal();
         }
     }
 }
 
 #[test]
-fn rival_proposals_with_too_few_members_form_exactly_one_layout() {
+fn competing_proposals_with_too_few_members_form_exactly_one_layout() {
     let (mut rivalries, mut later_rounds) = (0, 0);
     for seed in tier::seeds([30, 300, 300]) {
         let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);
         world.run_for(RUN);
-        assert_eq!(world.formed.len(), 1, "seed {seed}: {}", world.system(0).standing());
+        assert_eq!(world.formed.len(), 1, "seed {seed}: {}", world.metadata(0).standing());
         world.assert_equal();
-        let founding = &world.system(0).state().founding;
+        let founding = &world.metadata(0).state().founding;
         rivalries += usize::from(founding.proposals.len() > 1);
         later_rounds += usize::from(founding.formed().unwrap().round > 0);
     }
@@ -62,14 +62,14 @@ fn the_same_seed_gives_the_same_history() {
         let mut world = World::new(7, Setup { nodes_count: 5, expect: 3, seed_node: 2 });
         world.add_faults(12);
         world.run_for(RUN);
-        (world.events_count, world.system(0).state().fingerprint())
+        (world.events_count, world.metadata(0).state().fingerprint())
     };
     assert_eq!(run(), run());
 }
 
 #[test]
 fn a_node_forms_a_cluster_alone_only_if_configured_to() {
-    let config = |expect, found_alone| SystemConfig {
+    let config = |expect, found_alone| MetadataConfig {
         node: NodeId(1),
         role: NodeRole::active("z"),
         incarnation: Actor(1),
@@ -78,19 +78,19 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
         seed: [0; 32],
     };
     let run = |config| {
-        let mut system = System::open(config, None, None).unwrap();
+        let mut metadata = ClusterMetadata::open(config, None, None).unwrap();
         let mut out = Vec::new();
-        system.handle(Now::default(), SystemInput::Tick, &mut out);
-        while let Some(SystemEffect::Persist { version, .. }) =
-            std::mem::take(&mut out).into_iter().find(|effect| matches!(effect, SystemEffect::Persist { .. }))
+        metadata.handle(Now::default(), MetadataInput::Tick, &mut out);
+        while let Some(MetadataEffect::Persist { version, .. }) =
+            std::mem::take(&mut out).into_iter().find(|effect| matches!(effect, MetadataEffect::Persist { .. }))
         {
-            assert!(system.state().formed().is_none(), "a vote was shown before it was durable");
-            system.handle(Now::default(), SystemInput::Persisted { version }, &mut out);
+            assert!(metadata.state().formed().is_none(), "a vote was shown before it was durable");
+            metadata.handle(Now::default(), MetadataInput::Persisted { version }, &mut out);
         }
-        system.standing()
+        metadata.standing()
     };
 
     assert_eq!(run(config(1, true)), Standing::Formed);
-    assert_eq!(run(config(1, false)), Standing::NotAskedToFound);
+    assert_eq!(run(config(1, false)), Standing::FoundingNotRequested);
     assert_eq!(run(config(3, true)), Standing::AwaitingMembers { seen: 1, expect: 3 });
 }

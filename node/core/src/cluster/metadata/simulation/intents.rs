@@ -18,7 +18,7 @@ impl World {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);
-        self.handle(node, SystemInput::Intend(IntentCall { request, deadline, command }));
+        self.handle(node, MetadataInput::Intend(IntentCall { request, deadline, command }));
         loop {
             if let Some(result) = self.intended.remove(&request) {
                 return result;
@@ -30,7 +30,7 @@ impl World {
     }
 
     fn knows(&self, node: usize, credential: &Credential) -> bool {
-        self.system(node).state().credentials().contains_key(&credential.id())
+        self.metadata(node).state().credentials().contains_key(&credential.id())
     }
 }
 
@@ -39,10 +39,10 @@ fn every_reachable_node_accepts_a_new_token_and_refuses_a_revoked_one() {
     for seed in 0..10 {
         let mut world = formed_world(seed, 5);
         let token = credential(1);
-        let asked = world.below(5) as usize;
-        assert_eq!(world.intend(asked, IntentCommand::Register(token.clone())), Ok(()));
+        let via = world.below(5) as usize;
+        assert_eq!(world.intend(via, IntentCommand::Register(token.clone())), Ok(()));
         assert!((0..5).all(|node| world.knows(node, &token)), "seed {seed}");
-        assert_eq!(world.intend(asked, IntentCommand::Revoke(token.id())), Ok(()));
+        assert_eq!(world.intend(via, IntentCommand::Revoke(token.id())), Ok(()));
         assert!((0..5).all(|node| !world.knows(node, &token)), "seed {seed}");
     }
 }
@@ -67,13 +67,13 @@ fn the_last_command_about_a_node_wins_whichever_node_got_it() {
         let mut world = formed_world(seed, 5);
         // Node 4 learns of the change later, from other nodes.
         world.link(0, 4, false);
-        for (asked, leaving) in [(0, true), (4, false)] {
+        for (via, leaving) in [(0, true), (4, false)] {
             let change = RoleChange { leaving: Some(leaving), ..RoleChange::default() };
             let command = IntentCommand::Set { node: node_id(4), change, staged: false };
-            assert_eq!(world.intend(asked, command), Ok(()), "seed {seed}, node {asked}");
+            assert_eq!(world.intend(via, command), Ok(()), "seed {seed}, node {via}");
         }
         world.run_for(SETTLE);
-        let target = world.system(2).target().unwrap().clone();
+        let target = world.metadata(2).target().unwrap().clone();
         assert_eq!(target.intent().nodes[&node_id(4)].state, NodeState::Active, "seed {seed}");
     }
 }

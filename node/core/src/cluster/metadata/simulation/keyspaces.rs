@@ -2,7 +2,7 @@
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::id::Class;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Conflict;
 use shoal_testkit::tier;
 
@@ -13,7 +13,7 @@ fn name(text: &str) -> KeyspaceName {
 }
 
 fn create(text: &str) -> KeyspaceCommand {
-    let class = Class { n: 3, r: 0, w: 0 };
+    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
     let quorum = QuorumMode::Strict;
@@ -44,14 +44,14 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
             requests.iter().filter_map(|request| world.verdicts.get(request)?.as_ref().ok()).collect();
         assert!(acked.len() <= 1, "seed {seed}: {acked:?}");
         world.assert_equal();
-        let visible: Vec<&KeyspaceInfo> = world.system(0).keyspaces().values().collect();
+        let visible: Vec<&KeyspaceInfo> = world.metadata(0).keyspaces().values().collect();
         assert!(visible.len() <= 1, "seed {seed}: {visible:?}");
         if let Some(acked) = acked.first() {
             assert_eq!(visible, [*acked], "seed {seed}");
             won += 1;
         }
         assert_eq!(
-            world.system(0).state().keyspaces.records.len(),
+            world.metadata(0).state().keyspaces.records.len(),
             visible.len(),
             "seed {seed}: something was left behind"
         );
@@ -66,14 +66,14 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     let made = world.change(0, create("app"));
     world.run_for(SETTLE);
     let info = world.verdicts[&made].clone().unwrap();
-    assert_eq!(world.system(2).keyspace_by_name(&name("app")), Some(info.clone()));
+    assert_eq!(world.metadata(2).keyspace_by_name(&name("app")), Some(info.clone()));
 
     let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(60)) };
     let set = world.change(1, KeyspaceCommand::Set { name: name("app"), change });
     world.run_for(SETTLE);
     let set = world.verdicts[&set].clone().unwrap();
     assert_eq!((set.id, set.spec.quorum, set.spec.ttl_s), (info.id, QuorumMode::Sloppy, Some(60)));
-    assert_eq!(world.system(0).keyspace_by_id(info.id), Some(&set));
+    assert_eq!(world.metadata(0).keyspace_by_id(info.id), Some(&set));
 
     let dropped = world.change(2, KeyspaceCommand::Drop { name: name("app") });
     world.run_for(SETTLE);
@@ -81,7 +81,7 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     let again = world.change(0, create("app"));
     world.run_for(SETTLE);
     assert_ne!(world.verdicts[&again].as_ref().unwrap().id, info.id);
-    assert!(world.system(1).state().is_dropped(info.id));
+    assert!(world.metadata(1).state().is_dropped(info.id));
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn a_name_that_a_pending_creation_has_taken_is_not_reported_as_unknown() {
     world.change(0, create("app"));
     let second = world.change(0, create("app"));
     assert_eq!(world.verdicts[&second], Err(RequestError::KeyspaceExists { name: name("app") }));
-    assert!(matches!(world.system(0).show_keyspace(name("app")), Err(RequestError::Unavailable { .. })));
+    assert!(matches!(world.metadata(0).show_keyspace(name("app")), Err(RequestError::Unavailable { .. })));
 
     world.run_for(SETTLE);
-    assert!(world.system(0).show_keyspace(name("app")).is_ok());
+    assert!(world.metadata(0).show_keyspace(name("app")).is_ok());
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_restarted_creator_shows_a_keyspace_only_if_a_majority_has_held_it() {
     world.change(0, create("old"));
     world.run_for(SETTLE);
     world.change(0, create("new"));
-    while !world.system(0).changes.spreading().any(|_| true) {
+    while !world.metadata(0).changes.spreading().any(|_| true) {
         world.run_for(Duration::from_micros(100));
     }
     world.link(0, 1, false);
@@ -112,12 +112,12 @@ fn a_restarted_creator_shows_a_keyspace_only_if_a_majority_has_held_it() {
     world.crash(0);
     world.start(0);
     world.run_for(SETTLE);
-    assert!(world.system(0).show_keyspace(name("old")).is_ok());
-    assert_eq!(world.system(0).show_keyspace(name("new")), Err(RequestError::Unavailable { replied: 1, needed: 2 }));
+    assert!(world.metadata(0).show_keyspace(name("old")).is_ok());
+    assert_eq!(world.metadata(0).show_keyspace(name("new")), Err(RequestError::Unavailable { replied: 1, needed: 2 }));
 
     world.link(0, 1, true);
     world.run_for(SETTLE);
-    assert!(world.system(0).show_keyspace(name("new")).is_ok());
+    assert!(world.metadata(0).show_keyspace(name("new")).is_ok());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn without_a_majority_no_change_is_acknowledged_and_a_creation_is_withdrawn() {
     world.link(0, 1, true);
     world.run_for(SETTLE);
     world.assert_equal();
-    assert_eq!(world.system(1).keyspaces().len(), 1);
+    assert_eq!(world.metadata(1).keyspaces().len(), 1);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_wiped_member_learns_the_layout_and_its_new_store_counts_towards_majorities(
         world.start(1);
         world.run_for(SETTLE);
         world.assert_equal();
-        assert_eq!(world.system(0).state().incarnation(node_id(1)), Some(Actor(1_101)));
+        assert_eq!(world.metadata(0).state().incarnation(node_id(1)), Some(Actor(1_101)));
         world.link(0, 2, false);
         world.link(1, 2, false);
         let made = world.change(0, create("app"));
@@ -159,7 +159,7 @@ fn a_wiped_member_learns_the_layout_and_its_new_store_counts_towards_majorities(
 }
 
 #[test]
-fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
+fn a_wiped_member_does_not_complete_the_majority_of_a_competing_creation() {
     let mut won = 0;
     for seed in tier::seeds([30, 300, 300]) {
         let mut world = formed_world(seed, 3);
@@ -171,7 +171,7 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
             let pause = Duration::from_micros(world.below(300_000));
             world.run_for(pause);
             let node = if at % 2 == 0 { 0 } else { 2 };
-            if world.machines[node].system.is_some() {
+            if world.machines[node].metadata.is_some() {
                 requests.push(world.change(node, create("app")));
             }
             if at == wiped_at {
@@ -187,8 +187,8 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
         let acked = requests.iter().filter(|&request| matches!(world.verdicts.get(request), Some(Ok(_)))).count();
         assert!(acked <= 1, "seed {seed}: {acked} creations of one name were acknowledged");
         world.assert_equal();
-        let visible = world.system(0).keyspaces().len();
-        assert!(visible <= 1, "seed {seed}: {:?}", world.system(0).keyspaces());
+        let visible = world.metadata(0).keyspaces().len();
+        assert!(visible <= 1, "seed {seed}: {:?}", world.metadata(0).keyspaces());
         won += acked;
     }
 
@@ -216,9 +216,9 @@ fn an_invalid_keyspace_is_refused_at_once() {
     assert_eq!(refused(with(|spec| spec.class.w = 4)), "bad_request");
     assert_eq!(refused(with(|spec| spec.ttl_s = Some(0))), "bad_request");
     assert_eq!(refused(with(|spec| (spec.conflict, spec.ttl_max_s) = (Conflict::Siblings, Some(5)))), "bad_request");
-    let too_long =
+    let too_large =
         |spec: &mut KeyspaceSpec| (spec.conflict, spec.ttl_s, spec.ttl_max_s) = (Conflict::Lww, Some(6), Some(5));
-    assert_eq!(refused(with(too_long)), "bad_request");
+    assert_eq!(refused(with(too_large)), "bad_request");
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)) };
     assert_eq!(refused(KeyspaceCommand::Set { name: name("app"), change }), "unknown_keyspace");

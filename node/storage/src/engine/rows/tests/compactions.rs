@@ -12,7 +12,7 @@ use crate::maintenance::sweeping::Swept;
 pub(super) struct InMemory;
 
 impl RowsFiles for InMemory {
-    fn has_room(&self, _: u64) -> bool {
+    fn has_free_space(&self, _: u64) -> bool {
         true
     }
 
@@ -37,7 +37,7 @@ struct Cramped {
 }
 
 impl RowsFiles for Cramped {
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_free_space(&self, bytes: u64) -> bool {
         !self.has_copy.load(Relaxed) && bytes <= self.free_bytes
     }
 
@@ -61,7 +61,7 @@ impl World {
     pub(super) fn compact(&mut self) -> Compaction {
         let mut swept = Swept::default();
         self.writer.compact(true, &mut swept, &mut |_| ()).unwrap();
-        swept.stock.compaction
+        swept.row_stats.compaction
     }
 }
 
@@ -93,24 +93,24 @@ fn a_compaction_is_wanted_when_the_rows_have_shrunk_to_half() {
     let mut world = World::new();
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 199)).collect()));
     assert_eq!(world.sweep(0, None).compaction, Compaction::Needless);
-    let stock = world.sweep(0, Some(LWW));
-    assert!(stock.compaction == Compaction::Needless && stock.reclaimable_bytes > 0);
+    let row_stats = world.sweep(0, Some(LWW));
+    assert!(row_stats.compaction == Compaction::Needless && row_stats.reclaimable_bytes > 0);
     assert_eq!(world.sweep(0, Some(keyspace(false))).compaction, Compaction::Wanted);
 }
 
 #[test]
-fn a_copy_that_runs_out_of_room_ends_and_does_not_begin_again() {
+fn a_copy_that_runs_out_of_free_space_ends_and_does_not_begin_again() {
     let mut world = World::new();
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 199)).collect()));
     world.sweep(0, None);
-    let stock = world.sweep(0, Some(keyspace(false)));
-    let files = Cramped { free_bytes: 3 * stock.keyspaces[&LWW].bytes, has_copy: AtomicBool::new(false) };
+    let row_stats = world.sweep(0, Some(keyspace(false)));
+    let files = Cramped { free_bytes: 3 * row_stats.keyspaces[&LWW].bytes, has_copy: AtomicBool::new(false) };
     let mut writer = world.writer.compacting(Box::new(files), 0);
 
     let states = [(); 3].map(|()| {
-        let mut swept = Swept { stock: stock.clone(), ..Swept::default() };
+        let mut swept = Swept { row_stats: row_stats.clone(), ..Swept::default() };
         writer.compact(true, &mut swept, &mut |_| ()).unwrap();
-        swept.stock.compaction
+        swept.row_stats.compaction
     });
     assert_eq!(states, [Compaction::Running, Compaction::Needless, Compaction::Needless]);
 }

@@ -30,14 +30,14 @@ fn a_row_with_a_long_key_has_one_entry_in_the_feed() {
 }
 
 #[test]
-fn while_space_is_scarce_changed_rows_do_not_make_the_feed_longer() {
-    let growth = |room| {
+fn while_space_is_scarce_changed_rows_do_not_make_the_feed_larger() {
+    let growth = |free_space| {
         let mut world = World::new();
         world.writer.bounds.feed_slack = 16;
         (0..100).for_each(|row| _ = world.flush_one(row.to_string(), &Operation::Enable));
         let before = world.feed_bytes();
 
-        world.room = room;
+        world.free_space = free_space;
         let changed: Vec<_> = (0..100).map(|row| world.flush_one(row.to_string(), &Operation::Delete)).collect();
         let page = world.feed(partition(0), 1_000);
         assert_eq!(page.rows.last().map(|row| &row.key), changed.last(), "the latest changes are listed");
@@ -49,7 +49,7 @@ fn while_space_is_scarce_changed_rows_do_not_make_the_feed_longer() {
 }
 
 #[test]
-fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_short_expired_value() {
+fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_small_expired_value() {
     let mut world = World::new();
     let mut put = |name: &str, field: &str, bytes, at| {
         let value = Value { expires_at: Some(WallTime(at)), ..Value::json("1".repeat(bytes)) };
@@ -65,9 +65,15 @@ fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_short_expired_value() {
     let freeing = [put("long", "a", 1_000, 10), put("once", "a", 100, 10)];
 
     let (lww, expired_by) = (Arc::clone(&world.lww), Some(WallTime(10)));
-    let mut lap = |room| {
-        let work =
-            Sweep { dropped: Arc::default(), expired_by, lww: Arc::clone(&lww), may_compact: false, pass: None, room };
+    let mut lap = |free_space| {
+        let work = Sweep {
+            dropped: Arc::default(),
+            expired_by,
+            lww: Arc::clone(&lww),
+            may_compact: false,
+            pass: None,
+            free_space,
+        };
         let mut found = Vec::new();
         loop {
             let swept = world.writer.sweep(&work, &mut |_| ()).unwrap();

@@ -4,7 +4,7 @@ use super::*;
 
 impl World {
     /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace `dropped` is removed.
-    pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> Stock {
+    pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> RowStats {
         let by = WallTime(by);
         let lww = Arc::clone(&self.lww);
         let may_compact = self.writer.is_compacting();
@@ -14,7 +14,7 @@ impl World {
             lww,
             may_compact,
             pass: None,
-            room: DiskSpace::Enough,
+            free_space: DiskSpace::Enough,
         };
         for _ in 0..SWEEPS_MAX {
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
@@ -24,7 +24,7 @@ impl World {
                 self.damaged.retain(|key| Some(key.keyspace()) != dropped);
                 // Repeating an earlier flush would bring the rows back.
                 self.last_flush = None;
-                return swept.stock;
+                return swept.row_stats;
             }
 
             let mut rows = Vec::new();
@@ -41,8 +41,8 @@ impl World {
     }
 
     /// Compares the result of `sweep` with the model.
-    pub(super) fn check_swept(&self, by: u64, stock: &Stock) {
-        assert!(stock.next_expiry.is_none_or(|at| at > WallTime(by)));
+    pub(super) fn check_swept(&self, by: u64, row_stats: &RowStats) {
+        assert!(row_stats.next_expiry.is_none_or(|at| at > WallTime(by)));
         if !self.damaged.is_empty() {
             return;
         }
@@ -51,9 +51,10 @@ impl World {
             let kind = usize::from(object.is_vacant()) + 2 * usize::from(object.is_emptied());
             expected.entry(key.keyspace()).or_default()[kind] += 1;
         }
-        let counts =
-            |(keyspace, tally): (&KeyspaceId, &RowTally)| (*keyspace, [tally.live, tally.tombstones, tally.expired]);
-        assert_eq!(stock.keyspaces.iter().map(counts).collect::<BTreeMap<_, _>>(), expected);
+        let counts = |(keyspace, counts): (&KeyspaceId, &RowCounts)| {
+            (*keyspace, [counts.live, counts.tombstones, counts.expired])
+        };
+        assert_eq!(row_stats.keyspaces.iter().map(counts).collect::<BTreeMap<_, _>>(), expected);
     }
 
     fn has_expiring(&self) -> bool {
@@ -89,7 +90,7 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
         lww,
         may_compact: false,
         pass: None,
-        room: world.room,
+        free_space: world.free_space,
     };
     let last = (0..KEYS_COUNT).max_by_key(|row| row_key(*row)).unwrap();
 
@@ -117,7 +118,7 @@ fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
     world.compact();
     assert_eq!(world.sweep(61_000, None).keyspaces, BTreeMap::new());
     world.check();
-    for table in [ROWS, DIGESTS, FEED, TALLIES, EXPIRIES] {
+    for table in [ROWS, DIGESTS, FEED, ROW_COUNTS, EXPIRIES] {
         assert_eq!(world.pairs(table), [], "{table}");
     }
     assert_eq!(world.feed(partition(0), 100).floor, Lsn(0), "watches and handoff must be able to go on");
@@ -140,8 +141,8 @@ fn rows_that_are_missing_from_the_derived_tables_are_counted_and_expire() {
     drop(current);
     let database = Arc::into_inner(database).unwrap();
     let transaction = database.begin_write().unwrap();
-    assert!(transaction.delete_table(TALLIES).unwrap() && transaction.delete_table(EXPIRIES).unwrap());
-    for table in [TALLIES, EXPIRIES] {
+    assert!(transaction.delete_table(ROW_COUNTS).unwrap() && transaction.delete_table(EXPIRIES).unwrap());
+    for table in [ROW_COUNTS, EXPIRIES] {
         transaction.open_table(table).unwrap();
     }
     transaction.commit().unwrap();
@@ -183,7 +184,7 @@ fn removing_a_keyspace_keeps_the_feed_of_the_others() {
     }
 
     world.step(Step::Sweep(0, Some(false)));
-    assert!([ROWS, DIGESTS, FEED, TALLIES, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
+    assert!([ROWS, DIGESTS, FEED, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use futures_util::StreamExt;
 use shoal_client::{
-    Address, Class, Client, Conflict, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
-    Value, WatchFrom,
+    Address, Client, Conflict, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
+    ReplicationClass, Value, WatchFrom,
 };
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
@@ -80,7 +80,7 @@ pub(super) async fn record() -> Vec<Line> {
 }
 
 async fn use_everything(client: &Client) {
-    let class = Class { n: 2, r: 0, w: 0 };
+    let class = ReplicationClass { n: 2, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
@@ -127,7 +127,7 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     let mut batch = client.batch();
     batch.read(&app.collection("all").unwrap().key("counter").unwrap());
     batch.operate(&all.key("new").unwrap(), Operation::AddSibling { value: Value::json("1") });
-    batch.send().await.unwrap().into_iter().for_each(|answer| drop(answer.unwrap()));
+    batch.send().await.unwrap().into_iter().for_each(|response| drop(response.unwrap()));
     let keys: BTreeSet<_> = all.scan().page().await.unwrap().rows.into_iter().map(|row| row.key).collect();
     assert_eq!(keys.len(), 4);
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());
@@ -138,7 +138,7 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
     let mut seen = BTreeSet::new();
     let mut kept = BTreeMap::new();
     let mut lines = Vec::new();
-    let answered: BTreeSet<_> = nodes
+    let responded: BTreeSet<_> = nodes
         .iter()
         .filter(|heard| heard.frame.kind == FrameKind::Response)
         .map(|heard| (heard.connection, heard.frame.request))
@@ -148,7 +148,7 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
         let id = (heard.connection, heard.frame.request);
         let is_kept = match heard.frame.kind {
             FrameKind::Response => kept.contains_key(&id),
-            FrameKind::Request => answered.contains(&id) && seen.insert(variant(&heard.frame.body)),
+            FrameKind::Request => responded.contains(&id) && seen.insert(variant(&heard.frame.body)),
             // The second byte is the kind.
             FrameKind::Gossip => seen.insert(format!("gossip {}", heard.frame.body[1])),
             FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Trace => {

@@ -98,7 +98,7 @@ impl Learned {
     fn compare(&mut self, old: &mut &[u8], new: &mut &[u8], count: usize) -> bool {
         (0..count).all(|_| match (next(old), next(new)) {
             (Part::Single(old), Part::Single(new)) => {
-                if old != new && old.len() >= LONG_BYTES && self.0.iter().all(|(known, _)| known != old) {
+                if old != new && old.len() >= LARGE_BYTES && self.0.iter().all(|(known, _)| known != old) {
                     self.0.push((old.to_vec(), new.to_vec()));
                 }
                 true
@@ -133,4 +133,4 @@ impl Learned {
 }
 
 /// An id takes nine bytes. Smaller values can occur by chance.
-const LONG_BYTES: usize = 9;
+const LARGE_BYTES: usize = 9;

@@ -25,14 +25,14 @@ use shoal_server::auth::{AccessConfig, Auth};
 use shoal_server::config::ServerConfig;
 
 use super::super::caller::{Caller, config, secret, serving};
-use super::{CLASS, OWN, ask, keyspace};
+use super::{CLASS, OWN, keyspace, send_request};
 
 /// A text that occurs in all foreign values and in some foreign keys, but in no request.
 const HIDDEN: &str = "hidden";
 const OWN_VALUE: &str = "\"visible\"";
 
 /// The rows of the node, and the parts from which requests are made.
-struct Stock {
+struct Inventory {
     /// The keyspace of the granted collection, and another one.
     keyspaces: [KeyspaceId; 2],
     collections: Vec<Bytes>,
@@ -41,7 +41,7 @@ struct Stock {
     foreign: Vec<(Place, Got)>,
 }
 
-impl Stock {
+impl Inventory {
     async fn write(operator: &mut Caller) -> Self {
         let keyspaces = [keyspace(operator, "app").await, keyspace(operator, "other").await];
         let place = |keyspace, collection: &Bytes, key: &'static str| Place {
@@ -63,8 +63,8 @@ impl Stock {
             let parts = collections.iter().flat_map(|name| ["", "k"].map(|key| (place(keyspace, name, key), None)));
             for (place, partition) in parts.chain([whole]) {
                 let watch = Watch { place, cursor: None, partition };
-                let answer = ask(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
-                let Ok(ClientResponse::Changes(changes)) = answer else { panic!("{answer:?}") };
+                let response = send_request(operator, ClientRequest::Data(DataRequest::Watch(watch.clone()))).await;
+                let Ok(ClientResponse::Changes(changes)) = response else { panic!("{response:?}") };
                 watches.push(Watch { cursor: changes.cursor, ..watch });
             }
         }
@@ -157,12 +157,13 @@ fn replace(place: Place, json: &str, context: Option<EncodedContext>) -> Operate
 }
 
 async fn put(caller: &mut Caller, place: Place, json: &str) {
-    ask(caller, ClientRequest::Data(DataRequest::Operate(replace(place, json, None)))).await.unwrap();
+    send_request(caller, ClientRequest::Data(DataRequest::Operate(replace(place, json, None)))).await.unwrap();
 }
 
 async fn get(caller: &mut Caller, place: Place) -> Got {
-    let answer = ask(caller, ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }))).await;
-    let Ok(ClientResponse::Got(got)) = answer else { panic!("{answer:?}") };
+    let response =
+        send_request(caller, ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }))).await;
+    let Ok(ClientResponse::Got(got)) = response else { panic!("{response:?}") };
     got
 }
 
@@ -178,8 +179,8 @@ async fn connect(server: &RunningServer) -> (Caller, Caller) {
 /// Returns whether the encoded response to the request contains the hidden text, and whether it contains the own value.
 async fn shows(caller: &mut Caller, request: ClientRequest) -> (bool, bool) {
     caller.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 5_000, request }).await;
-    let answer = caller.frame().await.body;
-    let contains = |text: &str| answer.windows(text.len()).any(|part| part == text.as_bytes());
+    let response = caller.frame().await.body;
+    let contains = |text: &str| response.windows(text.len()).any(|part| part == text.as_bytes());
     (contains(HIDDEN), contains(OWN_VALUE))
 }
 
@@ -190,11 +191,11 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
     let access = AccessConfig { auth: Auth::On, ..AccessConfig::open() };
     let server = runtime.block_on(serving(ServerConfig { access, ..config(data.path(), "a") }));
     let (mut operator, client) = runtime.block_on(connect(&server));
-    let stock = runtime.block_on(Stock::write(&mut operator));
+    let inventory = runtime.block_on(Inventory::write(&mut operator));
 
     let (client, own_count) = (RefCell::new(client), Cell::new(0));
     let mut runner = TestRunner::new(Config { cases: 2_000, failure_persistence: None, ..Config::default() });
-    let outcome = runner.run(&stock.requests(), |request| {
+    let outcome = runner.run(&inventory.requests(), |request| {
         let (shows_foreign, shows_own) = runtime.block_on(shows(&mut client.borrow_mut(), request));
         own_count.set(own_count.get() + usize::from(shows_own));
         prop_assert!(!shows_foreign);
@@ -203,7 +204,7 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
     outcome.unwrap();
 
     assert!(own_count.get() > 0, "requests for the granted collection are served");
-    for (place, before) in stock.foreign {
+    for (place, before) in inventory.foreign {
         assert_eq!(runtime.block_on(get(&mut operator, place.clone())).object, before.object, "{place:?}");
     }
     runtime.block_on(server.shutdown()).unwrap();

@@ -16,7 +16,7 @@ use shoal_protocol::client::{
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::{Class, RequestId};
+use shoal_protocol::id::{ReplicationClass, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_server::tls::{ALPN_WEB, ClusterCa, client_config};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -41,7 +41,7 @@ pub(in crate::server) struct Page {
     pub(super) stream: Box<dyn Stream>,
     pub(super) beside: Box<dyn Any>,
     frames: FrameReader,
-    asked_count: u64,
+    requests_count: u64,
 }
 
 impl Page {
@@ -49,7 +49,7 @@ impl Page {
     pub(in crate::server) async fn welcomed(open: Open) -> Self {
         let Open(stream, beside) = open;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        let mut page = Self { stream, beside, frames, asked_count: 0 };
+        let mut page = Self { stream, beside, frames, requests_count: 0 };
         page.stream.write_all(&frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS))).await.unwrap();
         let _: Welcome = page.hear(FrameKind::Welcome).await;
         page
@@ -73,15 +73,15 @@ impl Page {
         codec::decode(&frame.body).unwrap()
     }
 
-    pub(super) async fn ask(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
-        self.asked_count += 1;
+    pub(super) async fn send_request(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+        self.requests_count += 1;
         let call = ClientCall { deadline_ms: 5_000, request };
-        self.stream.write_all(&frame(FrameKind::Request, self.asked_count, &call)).await.unwrap();
+        self.stream.write_all(&frame(FrameKind::Request, self.requests_count, &call)).await.unwrap();
         self.hear(FrameKind::Response).await
     }
 
     pub(in crate::server) async fn status(&mut self) -> Status {
-        match self.ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
+        match self.send_request(ClientRequest::Cluster(ClusterRequest::Status)).await {
             Ok(ClientResponse::Status(status)) => *status,
             other => panic!("expected a status, found {other:?}"),
         }
@@ -90,12 +90,12 @@ impl Page {
 
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
-    let class = Class { n: 1, r: 0, w: 0 };
+    let class = ReplicationClass { n: 1, r: 0, w: 0 };
     let layout = KeyspaceLayout::Key;
     let conflict = Conflict::Lww;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
-    let Ok(ClientResponse::Keyspace(keyspace)) = page.ask(creation).await else { panic!("no keyspace") };
+    let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }
 }
 
@@ -200,11 +200,11 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
     let mut control = connection.open_uni().await.unwrap();
     settings.write(&mut control).await.unwrap();
 
-    let (mut ask, mut answer) = connection.open_bi().await.unwrap();
+    let (mut send_stream, mut recv_stream) = connection.open_bi().await.unwrap();
     let request = ConnectRequest::new(format!("https://{address}{path}").parse::<url::Url>().unwrap());
     let request = request.with_header("origin".parse().unwrap(), origin.parse().unwrap());
-    request.write(&mut ask).await.unwrap();
-    match ConnectResponse::read(&mut answer).await {
+    request.write(&mut send_stream).await.unwrap();
+    match ConnectResponse::read(&mut recv_stream).await {
         Ok(_) => {}
         Err(ConnectError::WrongStatus(Some(status))) => return Err(status.as_u16()),
         Err(error) => panic!("{error}"),
@@ -217,25 +217,25 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
     send.write_all(&head).await.unwrap();
     Ok(Open(
         Box::new(tokio::io::join(receive, send)),
-        Box::<Session>::new((endpoint, connection, control, (ask, answer))),
+        Box::<Session>::new((endpoint, connection, control, (send_stream, recv_stream))),
     ))
 }
 
 /// An HTTP response.
-pub(in crate::server) struct Answer {
+pub(in crate::server) struct Response {
     pub(in crate::server) status: u16,
     headers: Vec<(String, String)>,
     pub(in crate::server) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub(in crate::server) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(found, _)| found == name).map(|(_, value)| &**value)
     }
 }
 
 /// Requests a path exactly as given.
-pub(in crate::server) async fn fetch(address: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Answer {
+pub(in crate::server) async fn fetch(address: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Response {
     let host = address.to_string();
     let is_named = headers.iter().any(|(name, _)| *name == "host");
     let headers = headers.iter().copied().chain((!is_named).then_some(("host", &*host)));
@@ -243,7 +243,7 @@ pub(in crate::server) async fn fetch(address: SocketAddr, path: &str, headers: &
 }
 
 /// Requests a path over an existing connection.
-pub(in crate::server) async fn fetch_over(stream: impl Stream, path: &str, headers: &[(&str, &str)]) -> Answer {
+pub(in crate::server) async fn fetch_over(stream: impl Stream, path: &str, headers: &[(&str, &str)]) -> Response {
     send_over(stream, &format!("GET {path}"), headers, b"").await
 }
 
@@ -253,22 +253,22 @@ pub(in crate::server) async fn send_over(
     line: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Answer {
+) -> Response {
     let mut request = format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     for (name, value) in headers {
         request += &format!("{name}: {value}\r\n");
     }
     // The node may close the connection before it has read a request that is too large.
     let _ = stream.write_all(&[format!("{request}\r\n").as_bytes(), body].concat()).await;
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await;
-    let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("the response has no headers");
-    let head = String::from_utf8(answer[..end].to_vec()).unwrap();
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response).await;
+    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("the response has no headers");
+    let head = String::from_utf8(response[..end].to_vec()).unwrap();
     let mut lines = head.split("\r\n");
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
     let headers =
         lines.filter_map(|line| line.split_once(": ")).map(|(name, value)| (name.to_lowercase(), value.into()));
-    Answer { status, headers: headers.collect(), body: answer[end + 4..].to_vec() }
+    Response { status, headers: headers.collect(), body: response[end + 4..].to_vec() }
 }
 
 /// Largest message that a node accepts (docs/formats/web.md), in bytes.

@@ -22,16 +22,16 @@ fn work(disk: &SimDisk, point: u64, seed: u64, steps: usize) -> History {
 
 /// Opens the WAL after a crash, checks it, appends a record, and checks that everything is found again.
 fn check(image: &SimDisk, history: &History, what: &str) {
-    let (mut log, visited) = open_whole(image, history.replay_from, what);
+    let (mut wal, visited) = open_whole(image, history.replay_from, what);
     history.check(&visited, what);
     let next = record(history.last + 100, 50);
-    log.append(image, std::slice::from_ref(&next)).unwrap();
+    wal.append(image, std::slice::from_ref(&next)).unwrap();
     // A power loss now must not remove records that were already returned.
     let (_, again) = open_whole(&image.crash_copy(Survival::Nothing, 0), history.replay_from, what);
     assert_eq!(again[..visited.len()], visited, "{what}");
     assert_eq!(again[visited.len()..], *std::slice::from_ref(&next), "{what}");
-    log.release(image, next.lsn).unwrap();
-    log.append(image, &[record(history.last + 101, 50)]).unwrap();
+    wal.release(image, next.lsn).unwrap();
+    wal.append(image, &[record(history.last + 101, 50)]).unwrap();
     let (_, rest) = open_whole(image, next.lsn.0, what);
     assert_eq!(rest.iter().map(|record| record.lsn).collect::<Vec<_>>(), [Lsn(history.last + 101)], "{what}");
 }

@@ -5,35 +5,35 @@ use std::collections::BTreeSet;
 use shoal_protocol::id::Lsn;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::wal::{OPTIONS, STORE_ID, open, open_whole, record};
-use shoal_storage::engine::wal::{Damaged, Log, LogOptions, SegmentState};
-use shoal_storage::{LogRecord, StoreFailure};
+use shoal_storage::engine::wal::{Damaged, SegmentState, Wal, WalOptions};
+use shoal_storage::{StoreFailure, WalRecord};
 use shoal_testkit::tier;
 
 /// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
 /// groups, and seals the WAL. Returns the records above 40.
-fn sealed(disk: &SimDisk) -> Vec<LogRecord> {
-    let options = LogOptions { segment_bytes: 4 * 4096, secret: 0 };
-    let (mut log, _) = Log::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
+fn sealed(disk: &SimDisk) -> Vec<WalRecord> {
+    let options = WalOptions { segment_bytes: 4 * 4096, secret: 0 };
+    let (mut wal, _) = Wal::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
     let records: Vec<_> = (1..=50).map(|lsn| record(lsn, 20 + usize::try_from(lsn).unwrap())).collect();
     for few in records[..40].chunks(2) {
-        log.append(disk, few).unwrap();
-        log.release(disk, Lsn(few[0].lsn.0.saturating_sub(13))).unwrap();
+        wal.append(disk, few).unwrap();
+        wal.release(disk, Lsn(few[0].lsn.0.saturating_sub(13))).unwrap();
     }
-    log.release(disk, Lsn(40)).unwrap();
-    let (mut log, _) = Log::open(disk, STORE_ID, Lsn(40), options, &mut |_| {}).unwrap();
+    wal.release(disk, Lsn(40)).unwrap();
+    let (mut wal, _) = Wal::open(disk, STORE_ID, Lsn(40), options, &mut |_| {}).unwrap();
     for lsns in [41..=43, 44..=44, 45..=46, 47..=49, 50..=50] {
         let few: Vec<_> = records.iter().filter(|record| lsns.contains(&record.lsn.0)).cloned().collect();
-        log.append(disk, &few).unwrap();
+        wal.append(disk, &few).unwrap();
     }
-    log.seal(disk).unwrap();
-    let live = log.segments().iter().filter(|segment| segment.state != SegmentState::Free).count();
-    assert_eq!((live, log.segments().len()), (2, 4), "{:?}", log.segments());
+    wal.seal(disk).unwrap();
+    let live = wal.segments().iter().filter(|segment| segment.state != SegmentState::Free).count();
+    assert_eq!((live, wal.segments().len()), (2, 4), "{:?}", wal.segments());
     records[40..].to_vec()
 }
 
 /// Checks that every returned record was written, and that every missing one is reported. Returns whether
 /// damage was reported.
-fn check_named(disk: &SimDisk, replay_from: u64, written: &[LogRecord], what: &str) -> bool {
+fn check_named(disk: &SimDisk, replay_from: u64, written: &[WalRecord], what: &str) -> bool {
     let (_, visited, replayed) = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found: BTreeSet<_> = visited.iter().map(|record| record.lsn).collect();
     let lost = |lsn: Lsn| {
@@ -44,7 +44,7 @@ fn check_named(disk: &SimDisk, replay_from: u64, written: &[LogRecord], what: &s
     };
     let expected: Vec<_> = written.iter().filter(|record| found.contains(&record.lsn)).cloned().collect();
     assert!(visited == expected, "{what}: the WAL returned a record that was not written");
-    for LogRecord { lsn, .. } in written {
+    for WalRecord { lsn, .. } in written {
         assert!(
             found.contains(lsn) != lost(*lsn),
             "{what}: the loss of {lsn:?} is not reported: {:?}",
@@ -77,11 +77,11 @@ fn a_record_with_a_flipped_bit_is_reported_and_never_returned() {
 #[test]
 fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
+    let (mut wal, _) = open_whole(&disk, 0, "new");
     let written = [record(1, 100), record(2, 100), record(3, 5_000)];
-    log.append(&disk, &written[..2]).unwrap();
-    log.append(&disk, &written[2..]).unwrap();
-    log.seal(&disk).unwrap();
+    wal.append(&disk, &written[..2]).unwrap();
+    wal.append(&disk, &written[2..]).unwrap();
+    wal.seal(&disk).unwrap();
     // The header, a group of one block and a group of two. The closing group after them contains no records.
     for byte in tier::sample("bytes", 1_000, 0..4 * 4096) {
         disk.flip("log-000001", byte, (byte % 8) as u8);
@@ -91,14 +91,14 @@ fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
 }
 
 #[test]
-fn in_an_unsealed_log_damage_in_the_last_group_looks_like_an_incomplete_write() {
+fn in_an_unsealed_wal_damage_in_the_last_group_looks_like_an_incomplete_write() {
     for (seal, damage_count) in [(false, 0), (true, 1)] {
         let disk = SimDisk::default();
-        let (mut log, _) = open_whole(&disk, 0, "new");
-        log.append(&disk, &[record(1, 10)]).unwrap();
-        log.append(&disk, &[record(2, 10)]).unwrap();
+        let (mut wal, _) = open_whole(&disk, 0, "new");
+        wal.append(&disk, &[record(1, 10)]).unwrap();
+        wal.append(&disk, &[record(2, 10)]).unwrap();
         if seal {
-            log.seal(&disk).unwrap();
+            wal.seal(&disk).unwrap();
         }
         disk.flip("log-000001", 2 * 4096 + 70, 3);
         let (_, visited, replayed) = open(&disk, 0).unwrap();
@@ -107,14 +107,14 @@ fn in_an_unsealed_log_damage_in_the_last_group_looks_like_an_incomplete_write() 
 }
 
 #[test]
-fn a_reopened_log_seals_the_groups_that_it_found() {
+fn a_reopened_wal_seals_the_groups_that_it_found() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
-    log.append(&disk, &[record(1, 10)]).unwrap();
-    let (mut log, _) = open_whole(&disk, 0, "again");
-    log.seal(&disk).unwrap();
+    let (mut wal, _) = open_whole(&disk, 0, "new");
+    wal.append(&disk, &[record(1, 10)]).unwrap();
+    let (mut wal, _) = open_whole(&disk, 0, "again");
+    wal.seal(&disk).unwrap();
     let operations = disk.operations();
-    log.seal(&disk).unwrap();
+    wal.seal(&disk).unwrap();
     assert_eq!(disk.operations(), operations, "sealing a sealed WAL writes nothing");
     disk.flip("log-000001", 4096 + 70, 3);
     let (_, visited, replayed) = open(&disk, 0).unwrap();
@@ -128,9 +128,9 @@ fn a_reopened_log_seals_the_groups_that_it_found() {
 #[test]
 fn damage_is_reported_until_its_records_are_in_the_rows() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
+    let (mut wal, _) = open_whole(&disk, 0, "new");
     for lsn in 1..=3 {
-        log.append(&disk, &[record(lsn, 10)]).unwrap();
+        wal.append(&disk, &[record(lsn, 10)]).unwrap();
     }
     disk.flip("log-000001", 2 * 4096 + 70, 3);
     for replay_from in [0, 1] {
@@ -146,12 +146,12 @@ fn damage_is_reported_until_its_records_are_in_the_rows() {
 #[test]
 fn missing_and_truncated_files_are_detected() {
     let whole = SimDisk::default();
-    let (mut log, _) = open_whole(&whole, 0, "new");
+    let (mut wal, _) = open_whole(&whole, 0, "new");
     let written: Vec<_> = (1..=6).map(|lsn| record(lsn, 15_000)).collect();
     for record in &written {
-        log.append(&whole, std::slice::from_ref(record)).unwrap();
+        wal.append(&whole, std::slice::from_ref(record)).unwrap();
     }
-    let names: Vec<_> = log.segments().into_iter().map(|segment| segment.name).collect();
+    let names: Vec<_> = wal.segments().into_iter().map(|segment| segment.name).collect();
     assert_eq!(names.len(), 6);
 
     for (index, name) in names.iter().enumerate() {
@@ -180,25 +180,25 @@ fn missing_and_truncated_files_are_detected() {
 }
 
 #[test]
-fn rows_older_than_the_log_are_detected() {
+fn rows_older_than_the_wal_are_detected() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
+    let (mut wal, _) = open_whole(&disk, 0, "new");
     let written: Vec<_> = (1..=8).map(|lsn| record(lsn, 15_000)).collect();
     for record in &written {
-        log.append(&disk, std::slice::from_ref(record)).unwrap();
-        log.release(&disk, Lsn(record.lsn.0.saturating_sub(2))).unwrap();
+        wal.append(&disk, std::slice::from_ref(record)).unwrap();
+        wal.release(&disk, Lsn(record.lsn.0.saturating_sub(2))).unwrap();
     }
     let (_, _, replayed) = open(&disk, 1).unwrap();
     assert!(replayed.damage.iter().any(|damage| matches!(damage.what, Damaged::Records { .. })));
 }
 
 #[test]
-fn the_log_of_another_store_is_refused_and_not_changed() {
+fn the_wal_of_another_store_is_refused_and_not_changed() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
-    log.append(&disk, &[record(1, 10)]).unwrap();
+    let (mut wal, _) = open_whole(&disk, 0, "new");
+    wal.append(&disk, &[record(1, 10)]).unwrap();
     let before = disk.bytes("log-000001");
-    let refused = Log::open(&disk, STORE_ID + 1, Lsn(0), OPTIONS, &mut |_| {});
+    let refused = Wal::open(&disk, STORE_ID + 1, Lsn(0), OPTIONS, &mut |_| {});
     assert!(matches!(refused, Err(StoreFailure::Damaged { .. })));
     assert_eq!(disk.bytes("log-000001"), before);
 }
@@ -206,19 +206,19 @@ fn the_log_of_another_store_is_refused_and_not_changed() {
 #[test]
 fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
+    let (mut wal, _) = open_whole(&disk, 0, "new");
     // Fill the first segment with groups of one block, so that it becomes free again.
     for lsn in 1..=7 {
-        log.append(&disk, &[record(lsn, 10)]).unwrap();
+        wal.append(&disk, &[record(lsn, 10)]).unwrap();
     }
     for lsn in 8..=10 {
-        log.append(&disk, &[record(lsn, 10)]).unwrap();
+        wal.append(&disk, &[record(lsn, 10)]).unwrap();
     }
 
-    log.release(&disk, Lsn(10)).unwrap();
-    let (mut log, _) = open_whole(&disk, 10, "again");
-    log.append(&disk, &[record(11, 10)]).unwrap();
-    let reused = log.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
+    wal.release(&disk, Lsn(10)).unwrap();
+    let (mut wal, _) = open_whole(&disk, 10, "again");
+    wal.append(&disk, &[record(11, 10)]).unwrap();
+    let reused = wal.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
     assert_eq!(reused.name, "log-000001");
 
     // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows contain.
@@ -232,15 +232,15 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
 #[test]
 fn a_value_that_looks_like_a_group_is_not_replayed() {
     let replayed = |secret: u64| {
-        let options = LogOptions { secret, ..OPTIONS };
+        let options = WalOptions { secret, ..OPTIONS };
         let start =
-            |disk: &SimDisk, from, options| Log::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0;
+            |disk: &SimDisk, from, options| Wal::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0;
 
         // The client plays the future on a disk of its own: the first segment is used again, and gets the record 99.
         let imagined = SimDisk::default();
         start(&imagined, 0, OPTIONS).append(&imagined, &[record(1, 10)]).unwrap();
-        let mut log = start(&imagined, 1, OPTIONS);
-        [2, 99].into_iter().for_each(|lsn| log.append(&imagined, &[record(lsn, 10)]).unwrap());
+        let mut wal = start(&imagined, 1, OPTIONS);
+        [2, 99].into_iter().for_each(|lsn| wal.append(&imagined, &[record(lsn, 10)]).unwrap());
         let forged = imagined.bytes("log-000001")[2 * 4096..3 * 4096].to_vec();
 
         // Its value has that group at the start of the third block.

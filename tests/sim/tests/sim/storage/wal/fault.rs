@@ -31,18 +31,18 @@ fn records_returned_after_an_error_survive_a_power_loss() {
 #[test]
 fn nothing_is_written_after_a_failure() {
     let disk = SimDisk::default();
-    let (mut log, _) = open_whole(&disk, 0, "new");
-    log.append(&disk, &[record(1, 10)]).unwrap();
+    let (mut wal, _) = open_whole(&disk, 0, "new");
+    wal.append(&disk, &[record(1, 10)]).unwrap();
     disk.error_at(disk.operations() + 1);
-    assert!(log.append(&disk, &[record(2, 10)]).is_err());
+    assert!(wal.append(&disk, &[record(2, 10)]).is_err());
     let operations = disk.operations();
-    assert!(log.append(&disk, &[record(3, 10)]).is_err());
-    assert!(log.seal(&disk).is_err() && log.prepare(&disk).is_err() && log.release(&disk, Lsn(1)).is_err());
+    assert!(wal.append(&disk, &[record(3, 10)]).is_err());
+    assert!(wal.seal(&disk).is_err() && wal.prepare(&disk).is_err() && wal.release(&disk, Lsn(1)).is_err());
     assert_eq!(disk.operations(), operations);
 }
 
 #[test]
-fn a_read_error_is_reported_and_does_not_shorten_the_log() {
+fn a_read_error_is_reported_and_does_not_shorten_the_wal() {
     let disk = SimDisk::default();
     let mut history = History::default();
     history.work(&disk, &mut random(3), 40).unwrap();
@@ -53,28 +53,28 @@ fn a_read_error_is_reported_and_does_not_shorten_the_log() {
 }
 
 #[test]
-fn on_a_full_disk_the_log_stays_readable_and_removes_its_unfinished_segment() {
+fn on_a_full_disk_the_wal_stays_readable_and_removes_its_unfinished_segment() {
     for space in [Space::Reserve(OPTIONS.segment_bytes + 5_000), Space::Write(6 * 4096)] {
         let disk = SimDisk::default();
-        let (mut log, _) = open_whole(&disk, 0, "new");
-        log.append(&disk, &[record(1, 10)]).unwrap();
+        let (mut wal, _) = open_whole(&disk, 0, "new");
+        wal.append(&disk, &[record(1, 10)]).unwrap();
         disk.set_space(space);
-        log.prepare(&disk).unwrap();
-        let refused = (2..20).map(|lsn| log.append(&disk, &[record(lsn, 5_000)])).find_map(Result::err);
+        wal.prepare(&disk).unwrap();
+        let refused = (2..20).map(|lsn| wal.append(&disk, &[record(lsn, 5_000)])).find_map(Result::err);
         assert_eq!(refused, Some(StoreFailure::Full), "{space:?}");
         assert_eq!(disk.files().len(), 1, "{space:?}: {:?}", disk.files());
-        let (mut log, visited) = open_whole(&disk, 0, "full");
-        assert_eq!(log.append(&disk, &[record(50, 10)]), Err(StoreFailure::Full), "{space:?}");
+        let (mut wal, visited) = open_whole(&disk, 0, "full");
+        assert_eq!(wal.append(&disk, &[record(50, 10)]), Err(StoreFailure::Full), "{space:?}");
         disk.set_space(Space::Enough);
-        let (mut log, again) = open_whole(&disk, 0, "after space was freed");
+        let (mut wal, again) = open_whole(&disk, 0, "after space was freed");
         assert!(!visited.is_empty() && again == visited, "{space:?}");
-        log.append(&disk, &[record(60, 10)]).unwrap();
+        wal.append(&disk, &[record(60, 10)]).unwrap();
         assert_eq!(open_whole(&disk, 0, "later").1.len(), visited.len() + 1, "{space:?}");
     }
 }
 
 #[test]
-fn a_log_that_is_opened_on_a_nearly_full_disk_continues_in_a_short_segment() {
+fn a_wal_that_is_opened_on_a_nearly_full_disk_continues_in_a_small_segment() {
     let disk = SimDisk::default();
     open_whole(&disk, 0, "new").0.append(&disk, &[record(1, 10)]).unwrap();
     disk.set_space(Space::Reserve(2 * OPTIONS.segment_bytes - 1));

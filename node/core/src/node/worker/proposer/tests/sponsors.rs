@@ -6,10 +6,13 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{ContextKey, ContextKeys};
 use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Epoch, Proposal, Stamp, Standing, Ticket, Vote, VoteAsk, Voted,
+    Ballot, Change, Condition, ConditionalWrite, Epoch, IdempotencyKey, Proposal, Stamp, Standing, Vote, VoteRequest,
+    Voted,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ViewId};
+use shoal_protocol::id::{
+    Actor, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ReplicationClass, ViewId,
+};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Value, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
@@ -17,7 +20,7 @@ use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
 
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
-use crate::paxos::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
+use crate::paxos::{OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits};
 
 const WRITER: PrincipalId = PrincipalId(1);
 const READER: PrincipalId = PrincipalId(2);
@@ -27,30 +30,37 @@ const WALL: WallTime = WallTime(1_000_000);
 struct Scene {
     proposer: Proposer<PrincipalId>,
     now: Instant,
-    vote: fn(&VoteQuestion) -> Option<PeerResponse>,
+    vote: fn(&OutgoingVoteRequest) -> Option<PeerResponse>,
     /// The stamp of the writer's idempotency key.
     stamp: Stamp,
     /// The principals in whose names replicas were asked to accept a state.
     accepts: Vec<PrincipalId>,
-    answers: BTreeMap<PrincipalId, PeerResponse>,
+    responses: BTreeMap<PrincipalId, PeerResponse>,
 }
 
 impl Scene {
-    fn new(vote: fn(&VoteQuestion) -> Option<PeerResponse>) -> Self {
-        let proposer = Proposer::new(0, ReceiptLimits::default(), [0; 32]);
-        Self { proposer, now: Instant(0), vote, stamp: Stamp::of(WALL), accepts: Vec::new(), answers: BTreeMap::new() }
+    fn new(vote: fn(&OutgoingVoteRequest) -> Option<PeerResponse>) -> Self {
+        let proposer = Proposer::new(0, StoredResultLimits::default(), [0; 32]);
+        Self {
+            proposer,
+            now: Instant(0),
+            vote,
+            stamp: Stamp::of(WALL),
+            accepts: Vec::new(),
+            responses: BTreeMap::new(),
+        }
     }
 
     /// Sends a put of `WRITER`, or a read of another principal.
     fn request(&mut self, principal: PrincipalId) {
         let change = Change::Put { value: Value::json("1"), condition: Condition::Always };
-        let ticket = Ticket { lane: 1, stamp: self.stamp };
-        let write = (principal == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let idempotency_key = IdempotencyKey { slot: 1, stamp: self.stamp };
+        let write = (principal == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
         self.handle(ProposerInput::Proposed(ProposalRequest {
             from: principal,
             deadline: self.now + Duration::from_secs(60),
-            partition: Partition { class: Class { n: 3, r: 2, w: 2 }, index: 0 },
+            partition: Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 0 },
             principal,
             may_only_remove: false,
             proposal: Proposal { place, write, is_failover: false },
@@ -90,21 +100,25 @@ impl Scene {
         let mut effects = Vec::new();
         self.proposer.handle(around, input, &mut effects);
         while let Some(effect) = effects.pop() {
-            if let ProposerEffect::Answer { to, response } = effect {
-                self.answers.insert(to, response);
-            } else if let ProposerEffect::Ask(question) = effect {
-                if matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. }) {
-                    self.accepts.push(question.principal);
+            if let ProposerEffect::Respond { to, response } = effect {
+                self.responses.insert(to, response);
+            } else if let ProposerEffect::Request(outgoing) = effect {
+                if matches!(outgoing.request, ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. }) {
+                    self.accepts.push(outgoing.principal);
                 }
-                if let Some(response) = (self.vote)(&question) {
-                    self.proposer.handle(around, ProposerInput::Answered { ask: question.ask, response }, &mut effects);
+                if let Some(response) = (self.vote)(&outgoing) {
+                    self.proposer.handle(
+                        around,
+                        ProposerInput::Response { request_id: outgoing.request_id, response },
+                        &mut effects,
+                    );
                 }
             }
         }
     }
 
     fn has_read(&self) -> bool {
-        matches!(self.answers.get(&READER), Some(PeerResponse::Current { .. }))
+        matches!(self.responses.get(&READER), Some(PeerResponse::Current { .. }))
     }
 }
 
@@ -118,8 +132,8 @@ fn granted(promised: Epoch) -> PeerResponse {
     PeerResponse::Voted(Box::new(Voted { vote, applied }))
 }
 
-const fn is_read(question: &VoteQuestion) -> bool {
-    matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. })
+const fn is_read(outgoing: &OutgoingVoteRequest) -> bool {
+    matches!(outgoing.request, ReplicaRequest::Vote { request: VoteRequest::Read { .. }, .. })
 }
 
 #[test]
@@ -132,13 +146,13 @@ fn a_read_that_writes_the_state_again_counts_for_its_client() {
 }
 
 #[test]
-fn a_round_counts_for_a_writer_whose_ticket_was_refused() {
+fn a_round_counts_for_a_writer_whose_idempotency_key_was_refused() {
     let mut scene = Scene::new(|_| Some(granted(Epoch(1))));
     scene.stamp = Stamp(0);
     scene.request(WRITER);
-    let refusal = &scene.answers[&WRITER];
+    let refusal = &scene.responses[&WRITER];
     assert!(
-        matches!(refusal, PeerResponse::Refused(Refusal::Request(RequestError::TicketRefused { .. }))),
+        matches!(refusal, PeerResponse::Refused(Refusal::Request(RequestError::IdempotencyKeyRefused { .. }))),
         "{refusal:?}"
     );
     assert_eq!(scene.accepts, [WRITER; 3]);
@@ -147,16 +161,16 @@ fn a_round_counts_for_a_writer_whose_ticket_was_refused() {
 #[test]
 fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
     for reader_after_ms in (0..20_000).step_by(130) {
-        let mut scene = Scene::new(|question| (question.principal != WRITER).then(|| granted(Epoch(1))));
+        let mut scene = Scene::new(|outgoing| (outgoing.principal != WRITER).then(|| granted(Epoch(1))));
         scene.request(WRITER);
         scene.pass(Duration::from_millis(reader_after_ms));
         scene.request(READER);
         scene.pass(Duration::from_secs(1));
-        assert!(scene.has_read(), "after {reader_after_ms} ms: {:?}", scene.answers);
+        assert!(scene.has_read(), "after {reader_after_ms} ms: {:?}", scene.responses);
 
         scene.vote = |_| Some(granted(Epoch(1)));
         scene.pass(Duration::from_secs(10));
-        assert!(matches!(scene.answers[&WRITER], PeerResponse::Decided(Ok(_))), "{:?}", scene.answers);
+        assert!(matches!(scene.responses[&WRITER], PeerResponse::Decided(Ok(_))), "{:?}", scene.responses);
     }
 }
 
@@ -167,8 +181,8 @@ fn a_writer_that_is_refused_for_space_does_not_fail_a_reader() {
     scene.request(WRITER);
     scene.request(READER);
     scene.vote =
-        |question| Some(if is_read(question) { granted(Epoch(1)) } else { PeerResponse::Refused(Refusal::Full) });
+        |outgoing| Some(if is_read(outgoing) { granted(Epoch(1)) } else { PeerResponse::Refused(Refusal::Full) });
     scene.pass(Duration::from_secs(1));
-    assert!(scene.has_read(), "{:?}", scene.answers);
-    assert_eq!(scene.answers[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
+    assert!(scene.has_read(), "{:?}", scene.responses);
+    assert_eq!(scene.responses[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
 }

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::{PARTITIONS_COUNT, Partition, RequestId};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
-use shoal_protocol::repair::{RepairAnswer, RepairAsk, Root};
+use shoal_protocol::repair::{RepairRequest, RepairResponse, Root};
 
 use crate::cluster::mutant::Mutant;
 
 /// The requests and roots that mutants need for wrong responses.
 #[derive(Debug, Default)]
-pub(super) struct Compared {
+pub(super) struct MutantExchanges {
     /// The partitions of each open request.
-    asked: BTreeMap<ReceivedRequest, Vec<Partition>>,
+    in_flight: BTreeMap<ReceivedRequest, Vec<Partition>>,
     /// The last root that each node has sent, by partition.
     told: BTreeMap<(usize, Partition), Root>,
 }
@@ -25,13 +25,13 @@ pub(super) struct ReceivedRequest {
     pub(super) request: RequestId,
 }
 
-impl Compared {
+impl MutantExchanges {
     /// Handles a request on its arrival. For a mutant it is changed.
-    pub(super) fn asked(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
+    pub(super) fn on_request(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
         match (mutant, request) {
-            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairAsk::Nodes { level, .. })) => *level += 1,
-            (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairAsk::Roots { partitions, .. })) => {
-                self.asked.insert(id, partitions.clone());
+            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairRequest::Nodes { level, .. })) => *level += 1,
+            (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairRequest::Roots { partitions, .. })) => {
+                self.in_flight.insert(id, partitions.clone());
             }
             _ => {}
         }
@@ -39,27 +39,27 @@ impl Compared {
 
     /// Returns the response that the caller gets. With `TruncatedRanges`, the second half of the partitions has the
     /// caller's own roots, so that no difference is found there.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         id: ReceivedRequest,
         caller: usize,
         mutant: Option<Mutant>,
         response: PeerResponse,
     ) -> PeerResponse {
-        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairAnswer::Roots(roots))) = (mutant, &response)
+        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairResponse::Roots(roots))) = (mutant, &response)
         else {
             return response;
         };
-        let Some(partitions) = self.asked.remove(&id) else { return response };
-        let mut answer = Vec::new();
+        let Some(partitions) = self.in_flight.remove(&id) else { return response };
+        let mut response = Vec::new();
         for (partition, root) in partitions.into_iter().zip(roots) {
             if let Some(root) = root {
                 self.told.insert((id.node, partition), *root);
             }
             let is_left_out = partition.index >= PARTITIONS_COUNT / 2;
             let own = self.told.get(&(caller, partition)).copied().filter(|_| is_left_out);
-            answer.push(own.or(*root));
+            response.push(own.or(*root));
         }
-        PeerResponse::Repair(RepairAnswer::Roots(answer))
+        PeerResponse::Repair(RepairResponse::Roots(response))
     }
 }

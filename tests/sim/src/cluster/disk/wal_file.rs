@@ -9,9 +9,9 @@ use super::{SimFile, index};
 
 /// An open WAL file.
 #[derive(Debug)]
-pub struct SimLogFile(pub(super) SimFile);
+pub struct SimWalFile(pub(super) SimFile);
 
-impl StorageBackend for SimLogFile {
+impl StorageBackend for SimWalFile {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
