@@ -1,7 +1,7 @@
 //! Membership protocol of one node.
 //!
 //! Shape: `handle` takes one input and appends outputs; only `Tick` makes time-dependent work run. `hearing`
-//! applies claims to the member list, `probing` detects members that do not respond, `exchanging` compares
+//! applies claims to the member list, `probing` detects members that do not respond, `push_pull` compares
 //! whole lists and fetches descriptions, `leaving` announces that this node leaves.
 //! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no input,
 //! however malformed, can make the list use unbounded memory.

@@ -60,7 +60,7 @@ pub(crate) struct Args {
     /// Whether clients need a token, as they do in every other cluster. Commands in this directory need none.
     #[arg(long, value_name = "on|off", default_value = "off")]
     auth: Auth,
-    /// Log filter of the nodes, such as `info` or `shoal_node=debug`.
+    /// Log filter of the nodes, such as `info` or `shoal_core=debug`.
     #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
     log: String,
 }

@@ -24,7 +24,7 @@ pub(crate) struct Args {
     /// Stop when standard input closes, so that the server ends with its parent process.
     #[arg(long)]
     until_stdin_closes: bool,
-    /// Log filter, such as `info` or `shoal_node=debug`.
+    /// Log filter, such as `info` or `shoal_core=debug`.
     #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
     log: String,
     /// Log format: text, or one JSON object per line.

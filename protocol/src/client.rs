@@ -85,7 +85,7 @@ pub struct ClientCall {
 }
 
 /// Reads one object from `r` replicas. `coordinator/read.rs` of the node carries it out. Clients build it in
-/// `client-rs/src/client/operate.rs`, and the HTTP API in `host/http/api/target.rs`.
+/// `client-rs/src/client/operate.rs`, and the HTTP API in `http/api/target.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get {
     /// The object.
@@ -320,7 +320,7 @@ pub enum QuorumMode {
     Sloppy,
 }
 
-/// The settings of a new keyspace. `system/changes.rs` of the node checks them, and `documents/keyspace.rs` has
+/// The settings of a new keyspace. `metadata/changes.rs` of the node checks them, and `reports/keyspace.rs` has
 /// their JSON form. A new kind of keyspace is a variant of `KeyspaceLayout` or `Conflict`; the compiler then names
 /// the places that must treat it, except comparisons with `==` in `coordinator`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -493,6 +493,6 @@ fn role(zone: String, weight: u32) -> NodeRole {
 }
 
 /// The name of the blob that holds the cluster metadata.
-pub(crate) const METADATA_BLOB: &str = "system";
+pub(crate) const METADATA_BLOB: &str = "metadata";
 /// The name of the blob for `MetadataEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";

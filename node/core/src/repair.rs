@@ -3,7 +3,7 @@
 //!
 //! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
 //! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
-//! smaller parts, down to objects, which both sides merge (`exchange`, `descent`, `objects`). If this node lacks
+//! smaller parts, down to objects, which both sides merge (`exchange`, `merkle_diff`, `objects`). If this node lacks
 //! a partition, its rows are copied as a stream. `RowServer` responds to the requests of anti-entropy exchanges.
 //! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.

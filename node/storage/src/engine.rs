@@ -1,6 +1,6 @@
 //! The storage engine: performs a store's effects on a write-ahead log (WAL) and on redb, with blocking calls.
 //!
-//! Shape: the files are `log-*` (every change is synced here first), `rows.redb` (rows, digests, change feed)
+//! Shape: the files are `wal-*` (every change is synced here first), `rows.redb` (rows, digests, change feed)
 //! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the WAL (group
 //! commit). A `Flush` joins a frozen memtable into the rows in sorted chunks. The work is divided into three
 //! I/O threads, which the host runs in separate threads.

@@ -39,7 +39,7 @@ const MAKE_FILES: &[(&str, &str)] = &[
 /// Files that may use `select!`, each with the reason.
 const SELECTS: &[(&str, &str)] = &[
     ("node/server/src/runtime/event_loop.rs", "the only place where a node waits"),
-    ("client-rs/src/quic.rs", "the client tries an address while another one has not answered"),
+    ("client-rs/src/quic.rs", "the client tries an address while another one has not responded"),
     ("node/src/server.rs", "a process waits for its node, for signals and for its parent"),
     ("node/src/data/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
     ("node/src/dev.rs", "a parent waits for its children and for signals"),

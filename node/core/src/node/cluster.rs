@@ -1,6 +1,6 @@
 //! This node's knowledge of the cluster: the cluster metadata, the rings that follow from it, and the other nodes.
 //!
-//! Shape: `system.rs` and `membership.rs` keep these values up to date. Modules get read-only views of them.
+//! Shape: `metadata.rs` and `membership.rs` keep these values up to date. Modules get read-only views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

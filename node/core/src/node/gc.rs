@@ -119,4 +119,4 @@ fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness
 }
 
 /// The name of the blob that holds the record of tombstone GC.
-pub(super) const GC_BLOB: &str = "forgetting";
+pub(super) const GC_BLOB: &str = "gc";

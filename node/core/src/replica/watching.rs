@@ -144,7 +144,7 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
 }
 
 /// Bytes of names after which a report ends. Dozens of reports must fit into a principal's share of a link
-/// (`host::watch_shares`).
+/// (`watch_shares` in the server).
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Most requests that wait at once. Each takes about 300 bytes, and is compared with every delta of its
 /// partition.

@@ -247,7 +247,7 @@ mod tests {
             vec![WalMode::Synced; 2]
         };
 
-        let path = directory.path().join("log-000001");
+        let path = directory.path().join("wal-000001");
         let mut expected = blocks(0);
         for (step, mode) in (1..).zip(modes) {
             let file = WalFile::open(&path, mode).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     fn only_a_direct_write_needs_no_sync_and_the_first_sync_is_always_done() {
         let directory = tempfile::tempdir().unwrap();
         let disk = DirectoryDisk::open(directory.path()).unwrap();
-        let file = disk.open_wal("log-000001").unwrap();
+        let file = disk.open_wal("wal-000001").unwrap();
         let is_unsynced = || file.is_unsynced.load(Ordering::Relaxed);
         assert!(is_unsynced(), "an earlier process may have written");
         file.sync_data().unwrap();

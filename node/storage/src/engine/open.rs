@@ -409,7 +409,7 @@ const META_NEW_FILE: &str = "meta.redb.new";
 const COPY_FILE: &str = "copy.redb.new";
 pub(super) const ROWS_FILE: &str = "rows.redb";
 /// Common prefix of the WAL files' names.
-pub(super) const WAL_FILES: &str = "log-";
+pub(super) const WAL_FILES: &str = "wal-";
 pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
 
 #[cfg(test)]

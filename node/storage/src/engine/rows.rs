@@ -1,7 +1,7 @@
 //! The rows file: rows, their digests, and the order of their changes.
 //!
 //! Shape: seven tables. `rows` (row key -> row), `digests` (partition, group -> 64 bucket digests), `feed`
-//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `tallies` (partition,
+//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `row_counts` (partition,
 //! keyspace -> rows by kind), `expiries` (time, row key), `state` (name -> number). One `RowsWriter` joins frozen
 //! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
 //! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
@@ -214,7 +214,7 @@ const FEED: Pairs = TableDefinition::new("feed");
 /// Partition -> counts.
 const COUNTS: Pairs = TableDefinition::new("counts");
 /// Partition, keyspace -> rows by kind.
-const ROW_COUNTS: Pairs = TableDefinition::new("tallies");
+const ROW_COUNTS: Pairs = TableDefinition::new("row_counts");
 /// Time, row key -> nothing.
 const EXPIRIES: Pairs = TableDefinition::new("expiries");
 /// Name -> number.

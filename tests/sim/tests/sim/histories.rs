@@ -1,6 +1,6 @@
 //! Simulated histories: new ones with a fixed range of seeds, and old ones that once broke a rule.
 //! A night is enough for 10,000 histories with all kinds of faults:
-//! `cargo run -p shoal-tests --bin sim -- 0 --count 10000 --mix`.
+//! `cargo run --bin sim -- 0 --count 10000 --mix`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 
 fn explain(report: &Report) -> String {
     let seed = report.scenario.seed;
-    let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --trace");
+    let again = format!("cargo run --bin sim -- {seed} --trace");
     format!("{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"))
 }
 

@@ -35,7 +35,7 @@ fn told(name: &str) {
     let story = story(name);
     for seed in tier::seeds(SEEDS) {
         let report = run(seed, Options { story, ..Options::default() });
-        let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --story {name} --trace");
+        let again = format!("cargo run --bin sim -- {seed} --story {name} --trace");
         assert!(report.findings.is_empty(), "{}\nto see it: {again}", report.findings.join("\n"));
     }
 }

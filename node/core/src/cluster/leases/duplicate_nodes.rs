@@ -3,7 +3,7 @@
 //! Shape: a node that is connected to one process refuses another process of the same node, as long as the
 //! first one responds and its data was confirmed. The refused process serves no requests, forms no cluster and
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
-//! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
+//! empty or with copied disks, does not change the first one. (`copied_directories` covers those that get
 //! past this check and then claim the same leases.)
 //! Source: docs/decisions/0040.
 //! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it

@@ -3,7 +3,7 @@
 //!
 //! Shape: the keyspaces of the partition's replication class are copied one after the other. Each page begins after the
 //! last row written. If the source is lost, the position is kept, and a stream from another node can continue there:
-//! the exchange that follows (`descent`) finds rows that a stream left out.
+//! the exchange that follows (`merkle_diff`) finds rows that a stream left out.
 //! A client can write ahead of a stream for ever. So a long stream asks for the size of the partition, and ends when it has
 //! copied that much more.
 //! Invariants: a page is written as a whole, or not at all. The next page is requested when this one is durable.

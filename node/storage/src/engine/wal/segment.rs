@@ -1,6 +1,6 @@
 //! Segments: the files of the write-ahead log, with their names and headers.
 //!
-//! Shape: files `log-000001` and so on, of equal length, filled with zeros when created. The first block is
+//! Shape: files `wal-000001` and so on, of equal length, filled with zeros when created. The first block is
 //! the header: checksum (16: blake3 over the rest of the block), magic (8), version (4), store id (8), epoch
 //! (8), length of the file (8), lowest lsn that the segment may contain (8), last lsn before it (8), zeros.
 //! Integers are big-endian. Groups follow.
@@ -169,8 +169,8 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     sum
 }
 
-const PREFIX: &str = "log-";
-const NEW_FILE: &str = "log.new";
+const PREFIX: &str = "wal-";
+const NEW_FILE: &str = "wal.new";
 /// Bytes of zeros in one write.
 const FILL_BYTES: usize = 1 << 20;
 const MAGIC: [u8; 8] = *b"SHOALLOG";
@@ -213,9 +213,9 @@ mod tests {
 
     #[test]
     fn only_segment_files_match_the_name_of_a_segment() {
-        assert_eq!(number_of("log-000001"), Some(1));
-        assert_eq!(number_of("log-1234567"), Some(1_234_567));
-        for name in ["log-00001", "log-00000x", "log.new", "rows.redb", "log-", "log-99999999999999999999"] {
+        assert_eq!(number_of("wal-000001"), Some(1));
+        assert_eq!(number_of("wal-1234567"), Some(1_234_567));
+        for name in ["wal-00001", "wal-00000x", "wal.new", "rows.redb", "wal-", "wal-99999999999999999999"] {
             assert_eq!(number_of(name), None, "{name}");
         }
     }

@@ -153,12 +153,12 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let (records, rows) = (store["wal"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
     assert_eq!(records + rows, 20, "{inspected}");
     let printed = place.run(&["store", "inspect", &data]).ok();
-    assert!(printed.contains("rows.redb") && printed.contains("log-000001"), "{printed}");
+    assert!(printed.contains("rows.redb") && printed.contains("wal-000001"), "{printed}");
     assert!(place.run(&["store", "verify", &data]).ok().contains(&format!("{records} records, 0 places damaged")));
     place.run(&["store", "verify", "nowhere"]).fails("io", 1);
 
     // `verify` skips the part of the WAL that is no longer needed. So the test damages the first record after it.
-    let (file, said) = if records > 0 { ("log-000001", "log-000001 is damaged") } else { ("rows.redb", "damaged") };
+    let (file, said) = if records > 0 { ("wal-000001", "wal-000001 is damaged") } else { ("rows.redb", "damaged") };
     let path = place.path(&format!("shoal-dev/n1/{file}"));
     let mut bytes = fs::read(&path).unwrap();
     let found: Vec<usize> = (0..bytes.len() - 9).filter(|at| &bytes[*at..at + 9] == b"something").collect();

@@ -260,7 +260,7 @@ fn a_missing_wal_record_is_detected_by_the_record_after_it() {
     }
 }
 
-const WAL_FILE: &str = "log-000001";
+const WAL_FILE: &str = "wal-000001";
 
 #[test]
 fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as_before() {

@@ -84,9 +84,9 @@ fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
     wal.seal(&disk).unwrap();
     // The header, a group of one block and a group of two. The closing group after them contains no records.
     for byte in tier::sample("bytes", 1_000, 0..4 * 4096) {
-        disk.flip("log-000001", byte, (byte % 8) as u8);
+        disk.flip("wal-000001", byte, (byte % 8) as u8);
         assert!(check_named(&disk, 0, &written, &format!("byte {byte}")), "byte {byte} is not reported");
-        disk.flip("log-000001", byte, (byte % 8) as u8);
+        disk.flip("wal-000001", byte, (byte % 8) as u8);
     }
 }
 
@@ -100,7 +100,7 @@ fn in_an_unsealed_wal_damage_in_the_last_group_looks_like_an_incomplete_write() 
         if seal {
             wal.seal(&disk).unwrap();
         }
-        disk.flip("log-000001", 2 * 4096 + 70, 3);
+        disk.flip("wal-000001", 2 * 4096 + 70, 3);
         let (_, visited, replayed) = open(&disk, 0).unwrap();
         assert_eq!((visited.len(), replayed.damage.len()), (1, damage_count), "sealed: {seal}");
     }
@@ -116,12 +116,12 @@ fn a_reopened_wal_seals_the_groups_that_it_found() {
     let operations = disk.operations();
     wal.seal(&disk).unwrap();
     assert_eq!(disk.operations(), operations, "sealing a sealed WAL writes nothing");
-    disk.flip("log-000001", 4096 + 70, 3);
+    disk.flip("wal-000001", 4096 + 70, 3);
     let (_, visited, replayed) = open(&disk, 0).unwrap();
     assert_eq!(visited, []);
     let damage = &replayed.damage[..];
     assert_eq!(damage.len(), 1);
-    assert_eq!((&*damage[0].segment, damage[0].offset), ("log-000001", 4096));
+    assert_eq!((&*damage[0].segment, damage[0].offset), ("wal-000001", 4096));
     assert_eq!(damage[0].what, Damaged::Records { after: Lsn(0), through: Lsn(1) });
 }
 
@@ -132,7 +132,7 @@ fn damage_is_reported_until_its_records_are_in_the_rows() {
     for lsn in 1..=3 {
         wal.append(&disk, &[record(lsn, 10)]).unwrap();
     }
-    disk.flip("log-000001", 2 * 4096 + 70, 3);
+    disk.flip("wal-000001", 2 * 4096 + 70, 3);
     for replay_from in [0, 1] {
         let (_, visited, replayed) = open(&disk, replay_from).unwrap();
         assert_eq!(visited.last().map(|record| record.lsn), Some(Lsn(3)), "records after the damage are returned");
@@ -173,7 +173,7 @@ fn missing_and_truncated_files_are_detected() {
         }
 
         let disk = whole.copy();
-        disk.put("log-000099", whole.bytes(name));
+        disk.put("wal-000099", whole.bytes(name));
         let (_, visited, _) = open(&disk, 0).unwrap();
         assert!(visited.iter().all(|record| written.contains(record)) && visited.len() >= 6, "`{name}` twice");
     }
@@ -197,10 +197,10 @@ fn the_wal_of_another_store_is_refused_and_not_changed() {
     let disk = SimDisk::default();
     let (mut wal, _) = open_whole(&disk, 0, "new");
     wal.append(&disk, &[record(1, 10)]).unwrap();
-    let before = disk.bytes("log-000001");
+    let before = disk.bytes("wal-000001");
     let refused = Wal::open(&disk, STORE_ID + 1, Lsn(0), OPTIONS, &mut |_| {});
     assert!(matches!(refused, Err(StoreFailure::Damaged { .. })));
-    assert_eq!(disk.bytes("log-000001"), before);
+    assert_eq!(disk.bytes("wal-000001"), before);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     let (mut wal, _) = open_whole(&disk, 10, "again");
     wal.append(&disk, &[record(11, 10)]).unwrap();
     let reused = wal.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
-    assert_eq!(reused.name, "log-000001");
+    assert_eq!(reused.name, "wal-000001");
 
     // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows contain.
     let image = disk.crash(Survival::Nothing, 0);
@@ -241,7 +241,7 @@ fn a_value_that_looks_like_a_group_is_not_replayed() {
         start(&imagined, 0, OPTIONS).append(&imagined, &[record(1, 10)]).unwrap();
         let mut wal = start(&imagined, 1, OPTIONS);
         [2, 99].into_iter().for_each(|lsn| wal.append(&imagined, &[record(lsn, 10)]).unwrap());
-        let forged = imagined.bytes("log-000001")[2 * 4096..3 * 4096].to_vec();
+        let forged = imagined.bytes("wal-000001")[2 * 4096..3 * 4096].to_vec();
 
         // Its value has that group at the start of the third block.
         let mut carrier = record(1, 0);
