@@ -28,8 +28,9 @@ impl<T: Copy> Coordinator<T> {
             }
         }
 
-        let orphans =
-            self.in_flight.select(|id, open| self.ops.get(&open.op).is_none_or(|entry| !entry.request_ids.contains(id)));
+        let orphans = self
+            .in_flight
+            .select(|id, open| self.ops.get(&open.op).is_none_or(|entry| !entry.request_ids.contains(id)));
         ensure("a request in flight has an operation", orphans.is_empty())
     }
 

@@ -136,19 +136,22 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     servers.until_held_by(&[0, 1, 2]);
     fill(&servers, 3_000, 4_000);
     let load = Load::begin(&servers);
-    // The rate of the transfer is limited, so a kill at the first rows interrupts it.
+    // At this rate the transfer would take half an hour, so each kill interrupts it.
+    let slowly = [("SHOAL_REPAIR_OBJECTS_PER_S", "1".to_owned())];
     let takes = |status: &Value| {
         let count = |metric: &str| status["metrics"][metric].as_u64().unwrap_or_default();
         count("repair_keys_transfer") + count("repair_keys_anti_entropy") > 0
             && count("repair_partitions_never_clean") > 0
     };
-    servers.start_again(3);
+    servers.start_again_with(3, &slowly);
     servers.until_says(3, &["status"], takes);
     servers.kill(3);
-    servers.start_again(3);
+    servers.start_again_with(3, &slowly);
     servers.until_says(3, &["status"], takes);
     servers.kill(1);
     servers.start_again(1);
+    servers.kill(3);
+    servers.start_again(3);
     servers.until_held_by(&[0, 1, 2, 3]);
     load.end(&servers, &[0, 1, 2, 3]);
     assert_eq!(filled(&servers, 3), 3_000);

@@ -99,6 +99,12 @@ impl Two {
         self.b.take().unwrap().kill().await;
     }
 
+    /// Starts b with so low a rate of repair that it does not finish catching up during the test.
+    async fn start_b_without_repair(&mut self) -> &RunningServer {
+        self.config_of_b.limits.node.repair.bytes_per_s = 1;
+        self.start_b().await
+    }
+
     async fn start_b(&mut self) -> &RunningServer {
         let b = Server::start(self.config_of_b.clone()).await.unwrap();
         assert!(b.serves().await);
@@ -137,7 +143,7 @@ async fn a_restored_data_directory_is_detected_and_gets_a_new_incarnation() {
     fs::remove_dir_all(&data).unwrap();
     copy(backup.path(), &data);
 
-    let b = two.start_b().await;
+    let b = two.start_b_without_repair().await;
     let is_found_out = |status: &Status| status.members[0].catching_up && status.incarnation != before;
     let status = status_when(b, is_found_out).await;
     // The other node learns of it.
@@ -163,7 +169,7 @@ async fn a_copy_without_the_latest_acknowledged_writes_is_detected() {
     copy(snapshot.path(), &data);
 
     let is_found_out = |status: &Status| status.members[0].catching_up && status.incarnation != before;
-    status_when(two.start_b().await, is_found_out).await;
+    status_when(two.start_b_without_repair().await, is_found_out).await;
 }
 
 #[tokio::test]
