@@ -14,6 +14,8 @@ const RENEWAL_MIN_MS = 1000;
 const ENDS = /^{"ends":(\d+)/;
 // Longest time of a timer in browsers.
 const TIMER_MAX_MS = 2 ** 31 - 1;
+// The version of the messages between tabs. Raise it when older tabs would not understand them.
+export const TAB_PROTOCOL = 1;
 
 export class Leader {
   #engine;
@@ -148,7 +150,7 @@ export class Leader {
       const keys = this.#engine.keys([keyspace, name]);
       return { keyspace, name, rows: keys?.map((key) => [key, this.#read([keyspace, name, key])]) };
     };
-    this.#tell({ ...message, collections: collections.map(all), rejected: this.#rejected, status: this.status });
+    this.#tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), rejected: this.#rejected, status: this.status });
   }
 
   // Returns the reading of a place. When a value there expires, the place is reported again.

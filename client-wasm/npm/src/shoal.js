@@ -9,7 +9,7 @@ import { Engine } from './engine.js';
 import { ShoalError } from './errors.js';
 import { Collection } from './collection.js';
 import { Nodes, Versioned, acquire } from './consistent.js';
-import { Leader } from './leader.js';
+import { Leader, TAB_PROTOCOL } from './leader.js';
 import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed } from './observable.js';
@@ -35,6 +35,8 @@ export class Shoal extends Observable {
   #options;
   // The reason why this tab must not lead or read the store: another version of the page has written it.
   #outdated;
+  // The error of all requests while a tab leads that would not understand them.
+  #mismatch;
   #nodes;
   #closed = new AbortController();
   outbox;
@@ -138,7 +140,8 @@ export class Shoal extends Observable {
   // Returns the number of writes that would be lost: from the leading tab, or from the store if no tab leads.
   async #waiting() {
     const isLed = await this.#tabs.isLed();
-    if (isLed) await this.until(() => this.#isTold);
+    if (isLed) await this.until(() => this.#isTold || this.#mismatch);
+    if (isLed && this.#mismatch) throw this.#mismatch;
     const posted = await this.#store.waiting(!isLed);
     return isLed ? posted + this.#status.pending + this.outbox.rejected.length : posted;
   }
@@ -179,6 +182,7 @@ export class Shoal extends Observable {
   #request = (what, about, signal) =>
     new Promise((resolve, reject) => {
       if (this.isOver) throw closed();
+      if (this.#mismatch) throw this.#mismatch;
       signal?.throwIfAborted();
       const requestId = ++this.#numbers;
       const message = { type: 'request', requestId, what, about };
@@ -205,11 +209,13 @@ export class Shoal extends Observable {
     const isAll = type === 'state' && tab === this.#tabs.tab;
     if (type === 'led') {
       this.#isTold = false;
+      this.#mismatch = undefined;
       this.#mirror.requestAgain();
     } else if (type === 'changes' || isAll) {
+      if (message.protocol !== TAB_PROTOCOL) return this.#refuseLeader(message.protocol);
       this.#know(message.keyspaces);
       this.#mirror.change(message);
-      const [rejected, ...bytes] = [message.rejected].flat();
+      const [rejected, ...bytes] = message.rejected;
       this.outbox.rejected = JSON.parse(rejected).map((one) => ({ ...one, value: argument(JSON.parse(one.value), bytes) }));
       this.#tell(message.status);
       if (!isAll || this.#isTold) return;
@@ -227,6 +233,14 @@ export class Shoal extends Observable {
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
     }
+  }
+
+  #refuseLeader(protocol) {
+    const code = protocol > TAB_PROTOCOL ? 'store_newer' : 'store_older';
+    this.#mismatch = new ShoalError(code, 'another version of this page is open: close its tabs and reload');
+    for (const { reject } of this.#requests.values()) reject(this.#mismatch);
+    this.#requests.clear();
+    this.changed();
   }
 
   #responded({ requestId, code, text, keyspaces }) {

@@ -32,6 +32,18 @@ test('two tabs show the writes of both, also offline, and the second continues w
   assert.equal(await cluster.run(['counter', 'get', 'app/list/tabs']), '3');
 });
 
+test('a tab refuses a leading tab of an older version instead of waiting for it', async () => {
+  const context = await device();
+  const leader = await tab(context, cluster.url(0));
+  await leader.evaluate(() => {
+    const { postMessage } = BroadcastChannel.prototype;
+    BroadcastChannel.prototype.postMessage = function ({ protocol, ...message }) {
+      if (message.type !== 'responded') postMessage.call(this, message);
+    };
+  });
+  await assert.rejects(tab(context, cluster.url(0)), /another version of this page is open/);
+});
+
 test('a second tab opens without any node, too', async () => {
   const own = await site();
   const options = { nodes: cluster.url(0) };

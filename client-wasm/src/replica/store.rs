@@ -28,7 +28,7 @@ pub enum StoreError {
     Newer { found: u16 },
     /// An older version has written the store. Only that version can send the writes that wait in it.
     #[error(
-        "an older version of this page wrote the store (format {found}): sync with that version, then call logout() and reload"
+        "an older version of this page wrote the store (format {found}): let it send its writes, then call logout() and reload"
     )]
     Older { found: u16 },
     /// A record cannot be decoded. Begin with an empty store. Writes that were not sent yet may be lost.
