@@ -164,7 +164,7 @@ impl Contact {
     async fn open(&self) -> Result<Client, Failure> {
         self.connect.open_at(&self.url).await.map_err(|failure| match self.origin {
             UrlOrigin::Cluster | UrlOrigin::CompleteSettings => failure,
-            UrlOrigin::PartialSettings => failure.hint(
+            UrlOrigin::PartialSettings => failure.or_hint(
                 "name a running node with --via HOST:PORT, and its secret with --secret-file or SHOAL_SECRET_FILE",
             ),
         })
