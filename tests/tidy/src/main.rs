@@ -65,6 +65,7 @@ fn check(file: &File<'_>) -> Vec<Finding> {
     let mut found = traces::machine_traces(path, text);
     if path.ends_with("Cargo.toml") {
         found.extend(manifests::inherits_from_workspace(path, text));
+        found.extend(manifests::cores_have_no_io(path, text));
     }
     if path.ends_with(".rs") {
         let rules = [

@@ -17,6 +17,16 @@ const PUBLISHED: &[&str] = &[
     "protocol/Cargo.toml",
 ];
 
+/// The manifests of the crates without I/O.
+const CORES: &[&str] = &["gossip/Cargo.toml", "node/core/Cargo.toml", "node/storage/Cargo.toml", "protocol/Cargo.toml"];
+const IO_CRATES: &[&str] = &["tokio", "quinn", "rustls", "getrandom", "tempfile"];
+
+pub(super) fn cores_have_no_io(path: &str, text: &str) -> Vec<Finding> {
+    let does_io = |line: &str| CORES.contains(&path) && IO_CRATES.iter().any(|name| line.starts_with(name));
+    let finding = |at: usize| Finding { path: path.into(), line: at + 1, rule: "only the server does I/O".into() };
+    text.lines().enumerate().filter(|(_, line)| does_io(line)).map(|(at, _)| finding(at)).collect()
+}
+
 /// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
 pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {
     let listed = [list(root, "members = ["), list(root, "exclude = [")].concat();
@@ -74,6 +84,12 @@ mod tests {
     fn a_workspace_that_may_be_published_is_found() {
         assert!(inherits_from_workspace("Cargo.toml", "publish = false\n").is_empty());
         assert_eq!(inherits_from_workspace("Cargo.toml", "publish = true\n").len(), 1);
+    }
+
+    #[test]
+    fn tokio_in_a_core_is_found() {
+        assert_eq!(cores_have_no_io("node/core/Cargo.toml", "tokio.workspace = true").len(), 1);
+        assert!(cores_have_no_io("node/server/Cargo.toml", "tokio.workspace = true").is_empty());
     }
 
     #[test]
