@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_batch_is_queued_and_a_small_one_does_not() {
+    async fn a_large_batch_is_queued_and_a_small_one_is_not() {
         let slots = FairSlots::new(1);
         let decode = |count| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
