@@ -237,7 +237,7 @@ fn a_stored_session_continues_where_it_stopped() {
     for cut in 0..bytes.len() {
         assert!(StoredSession::decode(&bytes[..cut]).is_err());
     }
-    assert!(StoredSession::decode(&[&[2], &bytes[1..]].concat()).is_err());
+    assert!(StoredSession::decode(&[&[bytes[0] + 1], &bytes[1..]].concat()).is_err());
 }
 
 #[test]
