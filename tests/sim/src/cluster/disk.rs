@@ -307,11 +307,11 @@ impl Content {
 impl Change {
     fn apply(&self, bytes: &mut Vec<u8>) {
         match self {
-            Self::SetLen(len) => bytes.resize(index(*len), 0),
+            Self::SetLen(len) => set_len(bytes, index(*len)),
             Self::Write { offset, bytes: written } => {
                 let (from, to) = (index(*offset), index(*offset) + written.len());
                 if bytes.len() < to {
-                    bytes.resize(to, 0);
+                    set_len(bytes, to);
                 }
                 bytes[from..to].copy_from_slice(written);
             }
@@ -417,6 +417,17 @@ impl Disk for SimDisk {
 
 fn coin(random: &mut ChaCha8Rng) -> bool {
     random.next_u32() & 1 == 1
+}
+
+/// Truncates `bytes`, or appends zeros. `Vec::resize` writes them one by one in a dev build, which took most of the
+/// time of storage tests.
+fn set_len(bytes: &mut Vec<u8>, len: usize) {
+    const ZEROS: &[u8] = &[0; 16 << 10];
+    bytes.truncate(len);
+    bytes.reserve(len - bytes.len());
+    while bytes.len() < len {
+        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(len - bytes.len())]);
+    }
 }
 
 fn index(offset: u64) -> usize {

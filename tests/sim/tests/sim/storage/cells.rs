@@ -6,6 +6,7 @@ use shoal_sim::storage::{History, Rig, check, options, random, workload};
 use shoal_storage::engine::cells::{directory, directory_name, prepare};
 use shoal_storage::engine::{Disk, Engine, OpenError, OpenOptions};
 use shoal_storage::{CellId, CellPlace};
+use shoal_testkit::tier;
 
 /// Opens all stores of a node in order and returns the incarnations under which they mint.
 fn open_all(disk: &SimDisk, count: Option<u8>, first: u64) -> Result<Vec<Actor>, OpenError> {
@@ -26,7 +27,7 @@ fn an_interrupted_creation_starts_again_and_a_complete_one_is_kept() {
     let whole = SimDisk::default();
     let made = open_all(&whole, Some(3), 0).unwrap();
     assert!(made[0] != made[1] && made[1] != made[2] && made[0] != made[2]);
-    for point in 1..=whole.operations() {
+    for point in tier::sample("crash points", 20, 1..=whole.operations()) {
         for survival in Survival::ALL {
             let disk = SimDisk::default();
             disk.crash_at(point);
