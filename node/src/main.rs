@@ -39,7 +39,7 @@ struct Cli {
     #[command(flatten)]
     connect: Connect,
     /// Print JSON, one document per line.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = None)]
     json: bool,
     #[command(subcommand)]
     command: Command,
@@ -120,7 +120,7 @@ enum Command {
     /// Print each replica's state of a key, the writes that created its content, and the writes still on their
     /// way.
     Explain(cluster::explain::Args),
-    /// Show and control the repair of replicas.
+    /// Show anti-entropy, hinted handoff and read repair, which all run automatically.
     #[command(subcommand)]
     Repair(cluster::repair::Command),
     /// Create, list or revoke access tokens.

@@ -22,13 +22,13 @@ pub(crate) struct Args {
     #[command(flatten)]
     source: ConfigSource,
     /// Stop when standard input closes, so that the server ends with its parent process.
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     until_stdin_closes: bool,
     /// Log filter, such as `info` or `shoal_core=debug`.
-    #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
+    #[arg(long, help_heading = None, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
     log: String,
     /// Log format: text, or one JSON object per line.
-    #[arg(long, env = "SHOAL_LOG_FORMAT", default_value = "text", value_name = "text|json")]
+    #[arg(long, help_heading = None, env = "SHOAL_LOG_FORMAT", default_value = "text", value_name = "text|json")]
     log_format: LogFormat,
 }
 

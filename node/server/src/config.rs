@@ -49,10 +49,10 @@ pub struct Settings {
     #[arg(long)]
     pub name: Option<String>,
     /// Name of everything that fails together with this node, such as a rack, a room or a provider's zone.
-    /// It counts when the node joins; later, use `shoal cluster set` [default: default].
+    /// Applies when the node joins; later, use `shoal cluster set` [default: default].
     #[arg(long)]
     pub zone: Option<String>,
-    /// This node's share of the data, relative to the others' weights. It counts when the node joins; later, use
+    /// This node's share of the data, relative to the others' weights. Applies when the node joins; later, use
     /// `shoal cluster set` [default: 100].
     #[arg(long)]
     pub weight: Option<u32>,
@@ -136,7 +136,7 @@ pub struct Settings {
     pub traces: TraceSettings,
     /// Form a cluster of this node alone, if the data directory is empty. This cannot be set in a file or
     /// variable, because it must not happen by itself after a loss of data.
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     #[serde(skip)]
     pub found_alone: bool,
     /// The cluster secret, which only `SHOAL_SECRET` can set.

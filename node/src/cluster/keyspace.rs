@@ -53,7 +53,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
     layout: LayoutArg,
     /// Number of replicas of each key.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, visible_alias = "replication-factor", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     n: u8,
     /// Replies that a read waits for [default: a majority].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]

@@ -33,6 +33,7 @@ pub(crate) enum Command {
     /// Change a member's weight or zone.
     Set(RoleArgs),
     /// Move all data off a node. It can be stopped once that is done.
+    #[command(visible_alias = "decommission")]
     Leave(Leave),
     /// Replace a node that will not return; its data is copied from the other replicas.
     Remove(Remove),

@@ -55,7 +55,8 @@ pub(crate) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
         return out.document(&document);
     }
 
-    let head = ["NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "PARTITIONS", "FIRST OF"].map(str::to_owned).to_vec();
+    let head =
+        ["NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "PARTITIONS", "FIRST REPLICA"].map(str::to_owned).to_vec();
     let rows = rows.map(|(node, share)| {
         vec![
             node.name.clone(),

@@ -1,7 +1,7 @@
 //! `shoal members`: the members of the cluster as one node sees them or, with `--all`, as every node sees
 //! them.
 //!
-//! The state of a member is `alive`, `suspect`, `down` or `left`, according to gossip. `, no link` means that
+//! The state of a member is `alive`, `suspect`, `down` or `stopped`, by gossip. `, no link` means that
 //! the responding node has no connection for requests to it. `--all` asks every node and prints a column for
 //! each, with `?` if it did not respond; this shows a path that fails in one direction only. The state is
 //! followed by the round-trip time of a probe.
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
 /// Returns one row per member, as `viewer` sees it.
 pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>> {
-    let head = ["NAME", "NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "LAYOUT", "VERSION", "INCARNATION"];
+    let head = ["NAME", "NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "HOLDER", "VERSION", "INCARNATION"];
     let row = |member: &MemberStatus| {
         let MemberStatus { endpoint, version, incarnation, in_layout, catching_up, .. } = member;
         let layout = match (in_layout, catching_up) {

@@ -85,7 +85,7 @@ fn reports(views: &[RepairView]) -> impl Iterator<Item = (&str, &RepairReport)> 
 }
 
 fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
-    let head = ["NODE", "EQUAL BY ANTI-ENTROPY", "LONGEST AGO", "DAMAGED ROWS"];
+    let head = ["NODE", "REPLICA PAIRS CHECKED", "OLDEST CHECK", "DAMAGED ROWS"];
     let row = |view: &RepairView| {
         let Some(report) = &view.report else {
             return vec![view.name.clone(), "no response".to_owned()];
@@ -117,7 +117,7 @@ fn handoff_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
 }
 
 fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
-    let head = ["REPAIRED AT", "READ REPAIR", "HINTED HANDOFF", "ANTI-ENTROPY", "TRANSFER", "HEAL"];
+    let head = ["REPAIRED ON", "READ REPAIR", "HINTED HANDOFF", "ANTI-ENTROPY", "TRANSFER", "DAMAGE REPAIR"];
     let row = |(name, report): (&str, &RepairReport)| {
         let amount = |wanted| report.repaired.iter().find(|(cause, _)| *cause == wanted).map(|(_, amount)| *amount);
         let cells = CAUSES.map(|cause| counted(amount(cause).unwrap_or_default()));

@@ -31,7 +31,7 @@ pub(crate) struct ValueArgs {
     #[arg(long, value_name = "MEDIA_TYPE")]
     content_type: Option<String>,
     /// Let the value expire after this many seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     expires_in: Option<u32>,
 }
 

@@ -33,11 +33,11 @@ pub struct ServerLimits {
 /// Limits of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkLimits {
-    /// Most open requests. Further ones fail with `overloaded`.
+    /// Maximum open requests. Further ones fail with `overloaded`.
     pub in_flight_count_max: usize,
-    /// Most bytes of the open requests of a client.
+    /// Maximum bytes of the open requests of a client.
     pub in_flight_bytes_max: usize,
-    /// Most bytes that wait for a slow reader. Beyond that, its connection ends.
+    /// Maximum bytes that wait for a slow reader. Beyond that, its connection ends.
     pub outbox_bytes_max: usize,
     /// How long a client or node can read nothing of what waits for it, in ms, before its connection ends.
     pub stalled_ms_max: usize,
@@ -75,9 +75,9 @@ impl Default for LinkLimits {
 /// Limits of all connections together. The budget for clients is in `NodeLimits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadLimits {
-    /// Most bytes of other nodes' open requests. Further ones are refused as overloaded.
+    /// Maximum bytes of other nodes' open requests. Further ones are refused as overloaded.
     pub replica_request_bytes_max: usize,
-    /// Most connections of clients of each kind: QUIC, HTTP and WebSockets.
+    /// Maximum connections of clients of each kind: QUIC, HTTP and WebSockets.
     pub connections_max: usize,
 }
 
@@ -154,41 +154,41 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Most open requests of clients. Items of a batch count one by one; further requests fail with
+    /// Maximum open requests of clients. Items of a batch count one by one; further requests fail with
     /// `overloaded`.
     requests_max: node.requests_max, "COUNT", usize::MAX;
     /// Memory for clients: their requests, and responses until they are read. One client can use all of it
     /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
     client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2;
-    /// Most requests of other nodes that wait for this node's replica.
+    /// Maximum requests of other nodes that wait for this node's replica.
     replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
-    /// Most bytes of other nodes' open requests.
+    /// Maximum bytes of other nodes' open requests.
     replica_request_bytes_max: load.replica_request_bytes_max, "BYTES", usize::MAX;
-    /// Most connections of clients of each kind: QUIC, HTTP and WebSockets. Beyond that, the client with the most
+    /// Maximum connections of clients of each kind: QUIC, HTTP and WebSockets. Beyond that, the client with the most
     /// connections loses one.
     connections_max: load.connections_max, "COUNT", usize::MAX;
-    /// Most open requests of one client connection; a node gets four times as many. Further ones fail with
+    /// Maximum open requests of one client connection; a node gets four times as many. Further ones fail with
     /// `overloaded`.
     link_requests_max: link.in_flight_count_max, "COUNT", usize::MAX;
-    /// Most bytes of the open requests of one client connection. Further ones fail with `overloaded`.
+    /// Maximum bytes of the open requests of one client connection. Further ones fail with `overloaded`.
     link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
-    /// Most bytes that wait for one slow reader. Beyond that, its connection ends.
+    /// Maximum bytes that wait for one slow reader. Beyond that, its connection ends.
     link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;
     /// How long a client or node can read nothing of what waits for it before its connection ends.
     link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
     /// Operations per second that one token can send to this node. Items of a batch count one by one; further
     /// requests fail with `rate_limited`.
     token_operations_per_s: rate.operations_per_s, "COUNT", RATE_MAX;
-    /// Most operations of one token at once, if this is more than the operations of a second.
+    /// Maximum operations of one token at once, if this is more than the operations of a second.
     token_burst: rate.burst, "COUNT", RATE_MAX;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
     /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows file; beyond that,
     /// writes get backpressure.
     wal_bytes_max: node.storage.wal_bytes, "BYTES", usize::MAX;
-    /// Most bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
+    /// Maximum bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
     hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
-    /// Most bytes of hints for all unreachable nodes.
+    /// Maximum bytes of hints for all unreachable nodes.
     hint_bytes_max: node.handoff.hint_bytes_max, "BYTES", usize::MAX;
     /// Bytes per second delivered to nodes that had missed them.
     hinted_handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
@@ -200,13 +200,13 @@ limits! {
     disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
     /// Largest size of a value, set element or field name.
     value_bytes_max: node.objects.value_bytes_max, "BYTES", CLIENT_FRAME_BYTES_MAX as usize / 2;
-    /// Most siblings of a register.
+    /// Maximum siblings of a register.
     siblings_max: node.objects.siblings_max, "COUNT", usize::MAX;
-    /// Most levels of maps inside maps.
+    /// Maximum levels of maps inside maps.
     map_depth_max: node.objects.map_depth_max, "COUNT", DEPTH_MAX;
     /// Largest size of an object.
     object_bytes_max: node.objects.object_bytes_max, "BYTES", PEER_FRAME_BYTES_MAX as usize / 2;
-    /// Most sessions that can write to an object.
+    /// Maximum sessions that can write to an object.
     session_actors_max: node.objects.session_actors_max, "COUNT", usize::MAX;
     /// Sessions of an object from which further clients write without a session, at least once.
     crowd_sessions_max: node.objects.crowd_sessions_max, "COUNT", usize::MAX;
@@ -222,7 +222,7 @@ limits! {
     away_days: node.tombstone_gc.away_days, "COUNT", 10_000;
     /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it shorter.
     day_ms: node.tombstone_gc.day_ms, "MS", 365 * DAY_MS;
-    /// Most gaps in an object's context, which are earlier operations that have not arrived yet.
+    /// Maximum gaps in an object's context, which are earlier operations that have not arrived yet.
     gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
 }
 

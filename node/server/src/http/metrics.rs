@@ -55,8 +55,9 @@ impl NodeCollector {
 
         // Metrics without a family become gauges.
         for (name, value) in metrics {
-            let help = name.replace('_', " ");
-            encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?.encode_gauge(&value)?;
+            encoder
+                .encode_descriptor(name, documented_help(name).unwrap_or(name), None, MetricType::Gauge)?
+                .encode_gauge(&value)?;
         }
         Ok(())
     }
@@ -108,6 +109,15 @@ impl NodeCollector {
         }
         Ok(())
     }
+}
+
+/// Returns the description of a metric in docs/metrics.md, to which `metrics.txt` links.
+fn documented_help(name: &str) -> Option<&'static str> {
+    let quoted = format!("`shoal_{name}`");
+    include_str!("metrics.txt").lines().find_map(|row| {
+        let mut cells = row.split('|').skip(1);
+        cells.next().filter(|names| names.contains(&quoted)).and(cells.next()).map(str::trim)
+    })
 }
 
 fn encode_count(metric: &mut MetricEncoder<'_>, count: u64) -> fmt::Result {
@@ -295,3 +305,14 @@ const FAMILIES: &[Family] = &[
     ),
     family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_of_a_gauge_is_its_own_row_of_the_manual() {
+        assert_eq!(documented_help("members"), Some("members that the node knows"));
+        assert_eq!(documented_help("member"), None);
+    }
+}

@@ -97,7 +97,8 @@ pub enum OpenError {
     /// Another version of Shoal wrote the directory. A backup carries its data over.
     #[error(
         "the data directory has format {found}, and this version reads only format {FORMAT}; nothing was changed. \
-         Run `shoal backup create` with the version that wrote it, then `shoal restore` into a cluster with empty directories"
+         Start the cluster with the program that wrote it and run its `shoal backup create`. Then run `shoal restore` \
+         against a new cluster with empty directories, and create tokens again (docs/runbooks/upgrading.md)"
     )]
     OtherFormat { found: u32 },
     /// Another process uses the data directory. Stop that process.

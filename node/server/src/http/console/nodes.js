@@ -40,7 +40,7 @@ function seen(viewer, subject) {
   if (viewer === subject) return ['faint', 'itself'];
   const found = viewer.view.members.find(({ node }) => node === subject.id);
   if (!found) return ['warn', 'unknown'];
-  if (found.state !== 'alive') return [found.state === 'suspect' ? 'warn' : 'bad', found.state === 'left' ? 'stopped' : found.state];
+  if (found.state !== 'alive') return [found.state === 'suspect' ? 'warn' : 'bad', found.state];
   if (!found.linked) return ['warn', 'no link'];
   return ['good', found.round_trip_us === null ? 'up' : `${number(found.round_trip_us / 1000)} ms`];
 }

@@ -54,6 +54,6 @@ pub const fn state_word(liveness: Liveness) -> &'static str {
         Liveness::Alive => "alive",
         Liveness::Suspect => "suspect",
         Liveness::Down => "down",
-        Liveness::Left => "left",
+        Liveness::Left => "stopped",
     }
 }

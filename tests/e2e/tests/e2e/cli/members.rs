@@ -55,7 +55,7 @@ fn a_properly_stopped_node_is_reported_as_left_and_can_return() {
     let mut servers = Servers::start();
     servers.until_all_agree();
     servers.stop(4);
-    servers.until_all_say(4, "left");
+    servers.until_all_say(4, "stopped");
     servers.start_again(4);
     servers.until_all_agree();
 }

@@ -45,8 +45,8 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     // The first write reaches all replicas. The next two are concurrent, and one primary is down.
     servers.run(via, &["put", KEY, "1", "--w", "3"]).ok();
     servers.stop(away);
-    let has_left = |member: &Value| member["name"] == name(away) && member["state"] == "left";
-    servers.until_says(via, &["members"], |members| members.as_array().unwrap().iter().any(has_left));
+    let is_stopped = |member: &Value| member["name"] == name(away) && member["state"] == "stopped";
+    servers.until_says(via, &["members"], |members| members.as_array().unwrap().iter().any(is_stopped));
     servers.run(via, &["put", KEY, "2"]).ok();
     servers.run(via, &["put", KEY, "3", "--blind", "--sloppy", "--w", "3"]).ok();
     let is_pending = |status: &Value| {
