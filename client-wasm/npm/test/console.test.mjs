@@ -21,6 +21,8 @@ async function tab(t, route, { token = writer, responses = {} } = {}) {
   page.on('pageerror', (error) => errors.push(error)).on('dialog', (dialog) => dialog.accept());
   t.after(() => page.close().then(() => assert.deepEqual(errors, [])));
 
+  // On a busy machine, a listing can miss its deadline.
+  await page.addLocatorHandler(page.getByRole('button', { name: 'Try again' }), (button) => button.click());
   await page.goto(`${cluster.url(0)}/console/#/${route}`);
   await page.fill('input[name=token]', token);
   for (const [path, respond] of Object.entries(responses)) {

@@ -17,7 +17,7 @@ import urllib.parse
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-DOCS = pathlib.Path(__file__).resolve().parents[4] / "docs"
+DOCS = pathlib.Path(__file__).resolve().parents[5] / "docs"
 
 
 class Shoal:
