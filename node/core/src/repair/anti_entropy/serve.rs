@@ -362,7 +362,7 @@ impl<T: Clone> RowServer<T> {
         self.read_next(out);
     }
 
-    /// Adds what is known about a cell's partitions to a request, and requests the rest.
+    /// Adds the available results for a cell's partitions to a request, and requests the rest.
     fn look(&mut self, id: QueryId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
