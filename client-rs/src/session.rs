@@ -122,6 +122,7 @@ impl BoundOperation {
             w: self.w,
             quorum: self.quorum,
             can_fall_back: false,
+            is_restore: false,
         }
     }
 }

@@ -121,6 +121,12 @@ impl Connect {
         self.open_at(&self.url()?).await
     }
 
+    /// Connects a client whose writes can exceed the limits of objects.
+    pub(crate) async fn open_restoring(&self) -> Result<Client, Failure> {
+        let url = self.url()?;
+        self.reach(self.builder(&url)?.restoring(), &url).await
+    }
+
     /// Connects to `url` with a session that ends with this process.
     pub(crate) async fn open_at(&self, url: &ClusterUrl) -> Result<Client, Failure> {
         self.reach(self.builder(url)?, url).await

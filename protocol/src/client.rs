@@ -113,6 +113,10 @@ pub struct Write {
     /// Whether the client can send the operation again without a session. If so, a crowded key refuses a new session
     /// with `Crowded`; otherwise it takes sessions up to its limit.
     pub can_fall_back: bool,
+    /// Whether the replicas merge the delta without checking its type and the limits of objects, as they do in repair.
+    /// A backup can hold whatever merges have made. Needs the grant `admin:*`.
+    #[serde(default)]
+    pub is_restore: bool,
 }
 
 /// An operation without a session, which a replica must mint.

@@ -359,6 +359,8 @@ pub enum ApplyCause {
     /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
     /// nothing.
     Unused,
+    /// A client's write that no replica validates; see `Write::is_restore`.
+    Restore,
 }
 
 /// A request for rows of one partition.

@@ -191,7 +191,8 @@ impl Batch {
         }
 
         open.iter_mut().for_each(OpenGuard::sending);
-        let requests = open.iter().map(|open| BatchItem::Write(open.operation.request_with_fallback())).collect();
+        let requests =
+            open.iter().map(|open| BatchItem::Write(engine.marked(open.operation.request_with_fallback()))).collect();
         let Reply { response: responses, has_rival } =
             self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
         let mut crowded = Vec::new();

@@ -26,6 +26,7 @@ pub struct Builder {
     deadline: Duration,
     session: Option<StoredSession>,
     sessionless: bool,
+    restoring: bool,
     unrouted: bool,
     software: String,
 }
@@ -37,6 +38,7 @@ impl Default for Builder {
             deadline: DEADLINE_DEFAULT,
             session: None,
             sessionless: false,
+            restoring: false,
             unrouted: false,
             software: concat!("shoal-client/", env!("CARGO_PKG_VERSION")).into(),
         }
@@ -92,6 +94,13 @@ impl Builder {
         Self { sessionless: true, ..self }
     }
 
+    /// Lets writes exceed the limits of objects, and put a second type beside the first, as concurrent writes can. Only
+    /// for restoring a backup. The client uses a session, and its writes fail with `forbidden` without the grant `admin:*`.
+    #[must_use]
+    pub fn restoring(self) -> Self {
+        Self { restoring: true, sessionless: false, ..self }
+    }
+
     /// Uses only the nodes in the URL, not those that the client learns of. For use behind a tunnel, or to
     /// test one node's view.
     #[must_use]
@@ -134,7 +143,12 @@ impl Builder {
         let clock = Clock::start();
         let mut rng = ChaCha8Rng::from_seed(seed);
         let engine = Engine {
-            settings: Settings { deadline: self.deadline, sessionless: self.sessionless, unrouted: self.unrouted },
+            settings: Settings {
+                deadline: self.deadline,
+                sessionless: self.sessionless,
+                restoring: self.restoring,
+                unrouted: self.unrouted,
+            },
             pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone()),
             clock,
             slots: SequenceSlots::new(rng.next_u64()),

@@ -54,6 +54,7 @@ impl std::fmt::Debug for Engine {
 pub(super) struct Settings {
     pub(super) deadline: Duration,
     pub(super) sessionless: bool,
+    pub(super) restoring: bool,
     /// Whether only the configured nodes are used.
     pub(super) unrouted: bool,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode, Written,
+    ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode, Write, Written,
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
@@ -103,10 +103,15 @@ impl Engine {
         let deadline = self.deadline(None);
         let class = self.class_of(operation.place.keyspace);
         let partition = class.map(|class| operation.place.partition(class));
-        let request = ClientRequest::Data(DataRequest::Write(operation.request()));
+        let request = ClientRequest::Data(DataRequest::Write(self.marked(operation.request())));
         let call = Call { request, repeat: Repeat::CountsOnce, partition, deadline, again };
         let response = self.send_request(operation.grant, call).await;
         response.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
+    }
+
+    /// Marks the write of a restoring client as such.
+    pub(super) fn marked(&self, write: Write) -> Write {
+        Write { is_restore: self.settings.restoring, ..write }
     }
 
     /// Applies a counter operation when the earlier ones on its key have a verdict.
@@ -159,7 +164,7 @@ impl Engine {
         };
 
         open.sending();
-        let request = ClientRequest::Data(DataRequest::Write(open.operation.request_with_fallback()));
+        let request = ClientRequest::Data(DataRequest::Write(self.marked(open.operation.request_with_fallback())));
         let call = Call { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
 
         match self.send_request(open.operation.grant, call).await {

@@ -191,14 +191,12 @@ fn put(n: u64) -> Object {
 }
 
 fn write(w: Option<u8>) -> BatchItem {
-    BatchItem::Write(client::Write {
-        place: place(),
-        delta: put(1).encode(),
-        contexts: Vec::new(),
-        w,
-        quorum: None,
-        can_fall_back: false,
-    })
+    BatchItem::Write(client::Write { w, ..write_of(put(1).encode()) })
+}
+
+fn write_of(delta: Bytes) -> client::Write {
+    let (place, contexts) = (place(), Vec::new());
+    client::Write { place, delta, contexts, w: None, quorum: None, can_fall_back: false, is_restore: false }
 }
 
 fn get(r: Option<u8>) -> BatchItem {
@@ -423,28 +421,12 @@ fn bad_contexts_and_forged_deltas_fail_validation() {
         context.insert_range(other, 0, 7);
         let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let delta = bind(&Operation::Delete, &mint, &Object::of_context(context)).unwrap().encode();
-        DataRequest::Write(client::Write {
-            place: place(),
-            delta,
-            contexts,
-            w: None,
-            quorum: None,
-            can_fall_back: false,
-        })
+        DataRequest::Write(client::Write { contexts, ..write_of(delta) })
     };
     assert_eq!(refused(covers_other(Vec::new())), "forged_context");
     let mint = Mint { dot: Dot { actor: other, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let delta = bind(&Operation::Enable, &mint, &Object::default()).unwrap().encode();
-    let write = |delta| {
-        DataRequest::Write(client::Write {
-            place: place(),
-            delta,
-            contexts: Vec::new(),
-            w: None,
-            quorum: None,
-            can_fall_back: false,
-        })
-    };
+    let write = |delta| DataRequest::Write(write_of(delta));
     assert_eq!(refused(write(delta)), "foreign_session");
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(u64::MAX), total: None };
     let operation = Operation::AddSibling { value: Value::json("1") };

@@ -6,7 +6,7 @@
 //! replica, for `ReplicaRequest::Validate`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
-use shoal_protocol::access::Rights;
+use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
@@ -32,6 +32,10 @@ pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataReq
     names(subject.collection.unwrap_or_default(), &[])?;
     if *rights == Rights::ALL {
         return Ok(());
+    }
+    // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
+    if matches!(request, DataRequest::Write(write) if write.is_restore) {
+        rights.check_everywhere(Right::Admin)?;
     }
     rights.check(subject.right, &keyspace(around, subject.keyspace)?.name, subject.collection)
 }

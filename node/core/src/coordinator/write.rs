@@ -49,6 +49,8 @@ pub(crate) struct Write {
     weak: bool,
     /// Whether the response contains the delta.
     returns_delta: bool,
+    /// Whether even the first replica applies the delta without a check.
+    is_restore: bool,
     /// The replicas that can validate the write.
     validators: Validators,
     /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
@@ -97,6 +99,7 @@ impl Write {
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
         let payload = Payload::Bound { delta: write.delta, visitor: write.can_fall_back.then_some(session) };
         let mut op = Self::new(around, info, write.place, wanted, payload)?;
+        op.is_restore = write.is_restore;
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
         Ok(op)
     }
@@ -138,6 +141,7 @@ impl Write {
             bound: None,
             weak,
             returns_delta: false,
+            is_restore: false,
             validators,
             binders: SortedSet::new(),
             waiting: SortedSet::new(),
@@ -409,6 +413,7 @@ impl Write {
             Some(target) => WriteRole::StoreHint { target },
             // While a slow replica may still bind the operation, a mint here could make it count twice.
             None if self.is_unbound() && (node != cx.around.me || self.validators.has_passed()) => WriteRole::Bind,
+            None if self.is_restore => WriteRole::Restore,
             None if self.validators.at().is_some() => WriteRole::Validate,
             None => WriteRole::Apply,
         };

@@ -255,6 +255,7 @@ mod tests {
         let delta = Bytes::from(vec![0; bytes]);
         ClientRequest::Data(DataRequest::Write(Write {
             can_fall_back: false,
+            is_restore: false,
             place: PLACE,
             delta,
             contexts: Vec::new(),

@@ -360,7 +360,7 @@ impl<T: Clone> Replica<T> {
         }
         let RequestContext { now, partition, principal, .. } = cx;
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
-        let is_write = cause == ApplyCause::Write;
+        let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
         // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && principal.is_some();
         if is_new_hint && self.store.free_space() >= DiskSpace::Scarce && delta.is_removal() {
@@ -369,7 +369,7 @@ impl<T: Clone> Replica<T> {
         }
         if is_write || is_new_hint {
             check_actor(&delta, self.calendar)?;
-            if self.oversize.suspects(key, &delta, &self.limits) {
+            if cause != ApplyCause::Restore && self.oversize.suspects(key, &delta, &self.limits) {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
                 if self.oversize.confirms(key, visible.object(), &self.limits) {
                     check(visible.object(), &delta, &self.limits, now.wall, self.calendar)?;

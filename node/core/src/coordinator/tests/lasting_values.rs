@@ -12,8 +12,15 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
     let requests = [put, nested].into_iter().flat_map(|operation| {
         let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
-        let write =
-            client::Write { place: place(), delta, contexts: Vec::new(), w: None, quorum: None, can_fall_back: false };
+        let write = client::Write {
+            place: place(),
+            delta,
+            contexts: Vec::new(),
+            w: None,
+            quorum: None,
+            can_fall_back: false,
+            is_restore: false,
+        };
         let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
         [DataRequest::Write(write), DataRequest::Operate(operate)]
     });

@@ -27,7 +27,15 @@ fn trace(operation: &Operation, horizon: Day) -> String {
     let read = counter_with_sum_and_no_floor();
     let contexts = vec![EncodedContext::seal(&scene.keys, &place(), read.context())];
     let delta = bound(SESSION, operation, &read).encode();
-    let write = client::Write { place: place(), delta, contexts, w: None, quorum: None, can_fall_back: false };
+    let write = client::Write {
+        place: place(),
+        delta,
+        contexts,
+        w: None,
+        quorum: None,
+        can_fall_back: false,
+        is_restore: false,
+    };
     scene.start(DataRequest::Write(write));
     scene.trace
 }

@@ -30,6 +30,8 @@ pub(crate) enum WriteRole {
     Validate,
     /// Apply the delta without a check.
     Apply,
+    /// Apply the delta, even to an object that is far beyond its limits.
+    Restore,
     /// Keep the delta as a hint for a primary that cannot be reached.
     StoreHint { target: NodeId },
 }
@@ -56,6 +58,7 @@ impl Payload {
                         ReplicaRequest::Validate { place, delta, visitor: *visitor }
                     }
                     WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
+                    WriteRole::Restore => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Restore },
                     WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
                 })
             }
@@ -66,7 +69,7 @@ impl Payload {
                 let observed = observed.clone();
                 Some(match role {
                     WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after },
-                    WriteRole::Validate | WriteRole::Apply | WriteRole::StoreHint { .. } => {
+                    WriteRole::Validate | WriteRole::Apply | WriteRole::Restore | WriteRole::StoreHint { .. } => {
                         ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after }
                     }
                 })

@@ -94,7 +94,7 @@ impl Tale {
         let here = self.key.partition(CLASS);
         let text = match request {
             ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
-                ApplyCause::Write => format!("store {}", self.object(delta)),
+                ApplyCause::Write | ApplyCause::Restore => format!("store {}", self.object(delta)),
                 ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
                 ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
                 ApplyCause::Unused => "what you bound is not used".into(),
