@@ -80,6 +80,7 @@ pub(crate) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     if let Some(command) = args.command {
         return commands::run(command, &args.data_dir, out).await;
     }
+    out.never_block();
     let control = DevControl::listen().await?;
     let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
     let nodes = DevNodes::new(directory, args.port_base, args.common());

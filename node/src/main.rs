@@ -153,7 +153,8 @@ fn main() -> ExitCode {
     #[cfg(feature = "jemalloc")]
     shoal_server::count_allocations_with(allocator::allocations_count);
 
-    let arguments = help::without_unused(terminal::environment::without_empty(Cli::command())).try_get_matches();
+    let command = terminal::paths::without_urls(Cli::command());
+    let arguments = help::without_unused(terminal::environment::without_empty(command)).try_get_matches();
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
         Ok(cli) => cli,
         Err(error) => {
@@ -163,6 +164,7 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
+    let _flush = terminal::queued::FlushAtExit;
     let mut out = Output::new(cli.json);
     let result = run(cli.connect, cli.command, &mut out).and_then(|()| out.finish());
     match result {

@@ -173,7 +173,7 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
   await away.close();
   NODES.forEach(plug);
 
-  await cluster.run(['keyspace', 'drop', 'shop']);
+  await cluster.run(['keyspace', 'drop', 'shop', '--yes']);
   await until(open, () => stock.counter('old').value ?? null, null);
   await make();
   await cluster.run(['counter', 'add', 'shop/stock/new', '2']);

@@ -59,7 +59,7 @@ test('after a keyspace was dropped and created again the client uses the new one
   const stock = await shop.collection('stock').sync();
   await stock.counter('old').add(1).acked;
 
-  await cluster.run(['keyspace', 'drop', 'shop']);
+  await cluster.run(['keyspace', 'drop', 'shop', '--yes']);
   await stock.counter('old').until(() => stock.counter('old').value === undefined);
   assert.equal(await stock.counter('lost').add(5).acked.catch(({ code }) => code), 'keyspace_gone');
   assert.deepEqual(shoal.outbox.rejected.map(({ key, operation }) => [key, operation]), [['lost', 'add 5']]);

@@ -28,7 +28,7 @@ use self::traces::{TraceConfig, TraceSettings};
 use crate::auth::origins::is_origin;
 use crate::auth::secret::{ClusterSecrets, node_id};
 use crate::auth::{AccessConfig, Auth};
-use crate::os::memory;
+use crate::os::{memory, private_files};
 use crate::tls::https_certificate::HttpsFiles;
 use crate::tls::{CertificateFiles, NodeIdentity, TlsError};
 use shoal_core::cluster::metadata::JoinMode;
@@ -186,11 +186,30 @@ impl Settings {
         }
     }
 
+    fn check_paths(&self) -> Result<(), ConfigError> {
+        let paths = [
+            ("data_dir", &self.data_dir),
+            ("web_dir", &self.web_dir),
+            ("secret_file", &self.secret_file),
+            ("cert_file", &self.cert_file),
+            ("key_file", &self.key_file),
+            ("ca_file", &self.ca_file),
+            ("http_cert_file", &self.http_cert_file),
+            ("http_key_file", &self.http_key_file),
+        ];
+        paths.into_iter().try_for_each(|(setting, path)| {
+            path.as_deref()
+                .map_or(Ok(()), private_files::refuse_url)
+                .map_err(|error| ConfigError::BadPath { setting, error })
+        })
+    }
+
     /// Checks the settings, reads the secret's file and adds defaults.
     ///
     /// # Errors
     /// `ConfigError` for the first missing or wrong setting.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
+        self.check_paths()?;
         let secrets = self.secrets()?;
         let certificate = self.certificate()?;
         let https = self.https_certificate()?;

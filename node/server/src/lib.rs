@@ -33,4 +33,11 @@ pub fn count_allocations_with(read: fn() -> u64) {
     let _ = ALLOCATIONS.set(read);
 }
 
+/// Sets the function that reads how many lines the log of this process has dropped. The metrics of its nodes then
+/// show the number. Only the first call has an effect.
+pub fn count_dropped_log_lines_with(read: fn() -> u64) {
+    let _ = DROPPED_LOG_LINES.set(read);
+}
+
+static DROPPED_LOG_LINES: OnceLock<fn() -> u64> = OnceLock::new();
 static ALLOCATIONS: OnceLock<fn() -> u64> = OnceLock::new();

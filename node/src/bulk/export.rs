@@ -3,9 +3,10 @@
 //! The records come partition by partition, sorted by collection and key within each; this works for both
 //! layouts. Each key is consistent, but the export as a whole is not a snapshot. An export into a file can be
 //! resumed: until it is complete, a second file stores the place where it continues.
+//! Invariant: only a complete export replaces an existing file.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use crate::connection::Connect;
 use crate::terminal::failure::{Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural, plural_as};
 use crate::terminal::progress;
+use crate::terminal::replacement::Replacement;
 
 /// Print every record of a keyspace as NDJSON.
 #[derive(Debug, clap::Args)]
@@ -29,7 +31,7 @@ pub(crate) struct Args {
     /// The keyspace to export.
     #[arg(value_parser = name)]
     keyspace: KeyspaceName,
-    /// Write to this file; an interrupted export of the same keyspace continues.
+    /// Write to this file, which is replaced only by a complete export. An interrupted export of the same keyspace continues.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Replies to wait for [default: the keyspace's].
@@ -54,20 +56,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     let state = match &args.output {
-        // A pipe or a device cannot be resumed.
-        Some(path) if path.metadata().is_ok_and(|found| !found.is_file()) => {
-            let opened = private_files::options().truncate(false).write(true).open(path);
-            let mut stream = BufWriter::new(opened.map_err(|error| Failure::file(path, &error))?);
-            let state = copy(&args, &keyspace, ExportState::of(&keyspace), &mut stream).await?;
-            stream.flush()?;
-            state
-        }
-        Some(path) => {
-            let mut target = FileSink::open(path, &keyspace)?;
-            let state = copy(&args, &keyspace, target.state.clone(), &mut target).await?;
-            target.finish()?;
-            state
-        }
+        Some(path) => copy_to_path(&args, &keyspace, path).await?,
         None => copy(&args, &keyspace, ExportState::of(&keyspace), out).await?,
     };
 
@@ -92,6 +81,15 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     } else {
         Err(Failure::new(INCOMPLETE, "too few replicas responded, or an object is too large; records may be missing"))
     }
+}
+
+async fn copy_to_path(args: &Args, keyspace: &Keyspace, path: &Path) -> Result<ExportState, Failure> {
+    let fail = |error| Failure::file(path, &error);
+    let mut target = FileSink::open(path).map_err(fail)?;
+    let state = target.resume(ExportState::of(keyspace)).map_err(fail)?;
+    let state = copy(args, keyspace, state, &mut target).await?;
+    target.finish(&state).map_err(fail)?;
+    Ok(state)
 }
 
 /// Names a row that is too large for a page.
@@ -159,50 +157,63 @@ impl ExportSink for Output {
     }
 }
 
-impl ExportSink for BufWriter<File> {
-    fn line(&mut self, line: &str) -> Result<(), Failure> {
-        Ok(writeln!(self, "{line}")?)
-    }
-
-    fn page(&mut self, _state: &ExportState) -> Result<(), Failure> {
-        Ok(self.flush()?)
-    }
-}
-
-/// An export file and its state.
+/// The file of `--output`.
 struct FileSink {
     path: PathBuf,
     file: BufWriter<File>,
-    state: ExportState,
+    /// `None` for a pipe or a device, which cannot be resumed.
+    replacement: Option<Replacement>,
     /// Length of the file in bytes when the state was last saved.
     saved: u64,
 }
 
 impl FileSink {
-    /// Opens the file of an interrupted export of the same keyspace, or an empty one.
-    fn open(path: &Path, keyspace: &Keyspace) -> Result<Self, Failure> {
-        let fail = |error: io::Error| Failure::file(path, &error);
-        let state =
-            std::fs::read(state_path(path)).ok().and_then(|bytes| serde_json::from_slice::<ExportState>(&bytes).ok());
-        let state = state.filter(|state| state.keyspace == keyspace.info().id.to_string());
-        let mut file = private_files::options().truncate(false).write(true).open(path).map_err(fail)?;
-        let length = file.metadata().map_err(fail)?.len();
-        let state = state.filter(|state| state.bytes <= length).unwrap_or_else(|| ExportState::of(keyspace));
-        if state.records > 0 {
-            note(format_args!("note: continuing after {}", plural(state.records, "record")));
-        }
-        file.set_len(state.bytes).map_err(fail)?;
-        file.seek(SeekFrom::End(0)).map_err(fail)?;
-        Ok(Self { path: path.to_owned(), file: BufWriter::new(file), saved: state.bytes, state })
+    fn open(path: &Path) -> io::Result<Self> {
+        let replacement = Replacement::open(path)?;
+        let file = match &replacement {
+            Some(replacement) => replacement.file.try_clone()?,
+            None => private_files::options().append(true).open(path)?,
+        };
+        Ok(Self { path: path.to_owned(), file: BufWriter::new(file), replacement, saved: 0 })
     }
 
-    fn finish(mut self) -> Result<(), Failure> {
-        let fail = |error: io::Error| Failure::file(&self.path, &error);
-        self.file.flush().and_then(|()| self.file.get_ref().sync_data()).map_err(fail)?;
-        match std::fs::remove_file(state_path(&self.path)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fail(error)),
-            Ok(()) | Err(_) => Ok(()),
+    /// Returns the state of an interrupted export of the same keyspace, or else `start`. Cuts the file to that state.
+    fn resume(&mut self, start: ExportState) -> io::Result<ExportState> {
+        let Some(replacement) = &self.replacement else { return Ok(start) };
+        let length = replacement.file.metadata()?.len();
+        let stored = std::fs::read(state_path(replacement)).unwrap_or_default();
+        let state = match serde_json::from_slice::<ExportState>(&stored) {
+            Ok(state) if state.keyspace == start.keyspace && state.bytes <= length => {
+                note(format_args!("note: continuing after {}", plural(state.records, "record")));
+                state
+            }
+            Ok(_) | Err(_) => remove_state(replacement).map(|()| start)?,
+        };
+        replacement.file.set_len(state.bytes)?;
+        self.saved = state.bytes;
+        Ok(state)
+    }
+
+    fn save(&mut self, state: &ExportState) -> io::Result<()> {
+        self.file.flush()?;
+        // An export that continued after an incomplete page could never succeed.
+        let is_due = state.complete && state.bytes >= self.saved + SAVE_EVERY_BYTES;
+        let Some(replacement) = self.replacement.as_ref().filter(|_| is_due) else { return Ok(()) };
+        self.saved = state.bytes;
+        replacement.file.sync_data()?;
+        private_files::replace(&state_path(replacement), &serde_json::to_vec(state)?)
+    }
+
+    fn finish(mut self, state: &ExportState) -> io::Result<()> {
+        self.file.flush()?;
+        let Some(replacement) = &self.replacement else { return Ok(()) };
+        remove_state(replacement)?;
+        if state.complete {
+            return replacement.commit();
         }
+        let (path, partial) = (self.path.display(), replacement.partial.display());
+        note(format_args!("note: {path} was not written; the incomplete export is in {partial}"));
+        Ok(())
     }
 }
 
@@ -213,22 +224,55 @@ impl ExportSink for FileSink {
     }
 
     fn page(&mut self, state: &ExportState) -> Result<(), Failure> {
-        if state.bytes < self.saved + SAVE_EVERY_BYTES {
-            return Ok(());
-        }
-        self.saved = state.bytes;
-        let saved = self.file.flush().and_then(|()| self.file.get_ref().sync_data());
-        let bytes = serde_json::to_vec(state).map_err(io::Error::from)?;
-        let saved = saved.and_then(|()| private_files::replace(&state_path(&self.path), &bytes));
-        saved.map_err(|error| Failure::file(&self.path, &error))
+        self.save(state).map_err(|error| Failure::file(&self.path, &error))
     }
 }
 
-fn state_path(path: &Path) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".resume");
-    path.with_file_name(name)
+fn state_path(replacement: &Replacement) -> PathBuf {
+    replacement.target.with_added_extension("resume")
+}
+
+fn remove_state(replacement: &Replacement) -> io::Result<()> {
+    match std::fs::remove_file(state_path(replacement)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// The most bytes that an interruption can lose.
 const SAVE_EVERY_BYTES: u64 = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_or_incomplete_export_leaves_the_old_file_and_a_continued_one_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("dump");
+        std::fs::write(&path, "old").unwrap();
+        let state = |bytes, complete| ExportState {
+            keyspace: "k".into(),
+            cursor: String::new(),
+            bytes,
+            records: 0,
+            conflicts: 0,
+            complete,
+        };
+        let write = |continues_at, line: &str| {
+            let mut sink = FileSink::open(&path).unwrap();
+            assert_eq!(sink.resume(state(0, true)).unwrap().bytes, continues_at);
+            sink.line(line).unwrap();
+            sink
+        };
+
+        let long = "x".repeat(SAVE_EVERY_BYTES as usize - 1);
+        write(0, "incomplete").finish(&state(11, false)).unwrap();
+        write(0, &long).save(&state(SAVE_EVERY_BYTES, true)).unwrap();
+        drop(write(SAVE_EVERY_BYTES, "interrupted"));
+        assert!(std::fs::read(&path).unwrap() == b"old");
+        write(SAVE_EVERY_BYTES, "last").finish(&state(0, true)).unwrap();
+        assert!(std::fs::read_to_string(&path).unwrap() == long + "\nlast\n");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 1);
+    }
+}

@@ -1,8 +1,11 @@
 //! `shoal keyspace`: creates, lists, changes and drops keyspaces.
 
 use std::fmt;
+use std::time::Duration;
 
 use clap::ValueEnum;
+use serde_json::json;
+use shoal_client::{Client, Count};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
@@ -11,7 +14,7 @@ use shoal_server::json::reports::KeyspaceDocument;
 
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, confirms, plural};
 
 /// Create, list, show, change or drop keyspaces.
 #[derive(Debug, clap::Subcommand)]
@@ -28,11 +31,14 @@ pub(crate) enum Command {
     },
     /// Change the settings that can be changed.
     Set(SetArgs),
-    /// Drop a keyspace with all of its data.
+    /// Drop a keyspace with all of its data. Prints the number of its keys and asks first.
     Drop {
         /// Name of the keyspace.
         #[arg(value_parser = name)]
         name: KeyspaceName,
+        /// Do not ask.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -153,9 +159,36 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0) };
             vec![client.set_keyspace(name.as_str(), change).await?]
         }
-        Command::Drop { name } => vec![client.drop_keyspace(name.as_str()).await?],
+        Command::Drop { name, yes } => return drop_keyspace(&client, name.as_str(), yes, out).await,
     };
     print(&keyspaces, out)
+}
+
+async fn drop_keyspace(client: &Client, name: &str, yes: bool, out: &mut Output) -> Result<(), Failure> {
+    // A keyspace that is huge, or cannot be read, can still be dropped.
+    let keyspace = client.keyspace(name).await?;
+    let count = tokio::time::timeout(COUNT_WITHIN, keyspace.scan().limit(COUNTED_KEYS_MAX).count()).await;
+    let Count { rows, complete } = count.ok().and_then(Result::ok).unwrap_or(Count { rows: 0, complete: false });
+    let complete = complete && rows < COUNTED_KEYS_MAX;
+    let keys = match (rows, complete) {
+        (_, true) => plural(rows, "key"),
+        (0, false) => "an unknown number of keys".to_owned(),
+        (_, false) => format!("at least {}", plural(rows, "key")),
+    };
+
+    if !yes && !confirms(format_args!("Drop keyspace {name} with {keys}? This cannot be undone."))? {
+        let failure = Failure::usage(format!("keyspace {name} has {keys}; nothing was dropped"));
+        return Err(failure.hint("--yes drops it without confirmation"));
+    }
+    if client.show_keyspace(name).await?.id != keyspace.info().id {
+        return Err(Failure::usage(format!("keyspace {name} was created again meanwhile; nothing was dropped")));
+    }
+
+    let id = client.drop_keyspace(name).await?.id.to_string();
+    if out.is_json() {
+        return out.document(&json!({ "dropped": name, "id": id, "keys": rows, "complete": complete }));
+    }
+    out.line(format_args!("dropped keyspace {name} with {keys}"))
 }
 
 fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
@@ -236,3 +269,6 @@ fn ttl(text: &str) -> Result<Ttl, String> {
 
 /// The value that stands for a majority in `ReplicationClass`.
 const MAJORITY: u8 = 0;
+/// A drop counts no more keys than this, and for no longer. That is enough to tell that the keyspace is in use.
+const COUNTED_KEYS_MAX: u64 = 10_000;
+const COUNT_WITHIN: Duration = Duration::from_secs(5);

@@ -76,7 +76,7 @@ pub(crate) async fn token(command: TokenCommand, connect: &Connect, out: &mut Ou
             out.line(token)
         }
         TokenCommand::List => print(&client.credentials().await?, out),
-        TokenCommand::Revoke { id } => Ok(client.revoke(id).await?),
+        TokenCommand::Revoke { id } => revoke(&client, id).await,
     }
 }
 
@@ -91,8 +91,14 @@ pub(crate) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
             out.line(key.to_jwk())
         }
         KeyCommand::List => print(&client.credentials().await?, out),
-        KeyCommand::Revoke { id } => Ok(client.revoke(id).await?),
+        KeyCommand::Revoke { id } => revoke(&client, id).await,
     }
+}
+
+async fn revoke(client: &Client, id: CredentialId) -> Result<(), Failure> {
+    client.revoke(id).await?;
+    note(format_args!("revoked {id}"));
+    Ok(())
 }
 
 /// Points out grants that are valid, but probably do not give what was meant.

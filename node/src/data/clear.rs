@@ -2,14 +2,12 @@
 //!
 //! Invariant: nothing is deleted before the keys were counted, and a person or `--yes` has agreed.
 
-use std::io::IsTerminal;
-
 use serde_json::json;
 
 use super::keys::{RowsArgs, complete};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, note, plural, plural_as};
+use crate::terminal::output::{Output, confirms, plural, plural_as};
 
 /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
 #[derive(Debug, clap::Args)]
@@ -47,12 +45,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 fn confirm(count: u64) -> Result<(), Failure> {
-    let mut response = String::new();
-    if std::io::stdin().is_terminal() {
-        note(format_args!("Delete {}? [y/N]", plural(count, "key")));
-        std::io::stdin().read_line(&mut response)?;
-    }
-    if matches!(response.trim(), "y" | "Y" | "yes") {
+    if confirms(format_args!("Delete {}?", plural(count, "key")))? {
         return Ok(());
     }
     let matches = plural_as(count, "key matches", "keys match");

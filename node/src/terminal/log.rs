@@ -29,7 +29,7 @@ pub(crate) enum LogFormat {
 /// Starts the log of this process.
 pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
     // The library would report a failed write to standard error, too, and panic when that fails.
-    let log = fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    let log = fmt().with_env_filter(filter).with_writer(super::queued::queue_stderr()).log_internal_errors(false);
     let limit = LibraryLimit::new();
     match format {
         LogFormat::Text => {

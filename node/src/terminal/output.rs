@@ -4,24 +4,31 @@
 //! standard error it is ignored.
 
 use std::fmt;
-use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 
 use serde::Serialize;
 use shoal_protocol::access::is_formatting;
 
 use super::failure::Failure;
 use super::log::escaped;
+use super::queued;
 
 /// Standard output.
 pub(crate) struct Output {
     json: bool,
     is_terminal: bool,
-    stdout: BufWriter<Stdout>,
+    stdout: BufWriter<Box<dyn Write + Send>>,
 }
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Self { json, is_terminal: io::stdout().is_terminal(), stdout: BufWriter::new(io::stdout()) }
+        Self { json, is_terminal: io::stdout().is_terminal(), stdout: BufWriter::new(Box::new(io::stdout())) }
+    }
+
+    /// Puts queues before standard output and standard error, so that printing never waits for a reader.
+    pub(crate) fn never_block(&mut self) {
+        queued::queue_stderr();
+        self.stdout = BufWriter::new(Box::new(queued::queue(io::stdout())));
     }
 
     /// Whether JSON was requested.
@@ -99,8 +106,17 @@ fn harmless_json(text: &str) -> String {
 
 /// Prints a note on standard error. Control characters are escaped, because a note can quote what a client has stored.
 pub(crate) fn note(remark: impl fmt::Display) {
-    // If standard error is closed, the note is dropped.
-    let _ = writeln!(io::stderr(), "{}", harmless(&remark.to_string()));
+    queued::write_stderr(&harmless(&format!("{remark}\n")));
+}
+
+/// Asks the user, and returns whether the response is yes. Without a terminal it is no.
+pub(crate) fn confirms(question: impl fmt::Display) -> Result<bool, Failure> {
+    let mut response = String::new();
+    if io::stdin().is_terminal() {
+        note(format_args!("{question} [y/N]"));
+        io::stdin().read_line(&mut response)?;
+    }
+    Ok(matches!(response.trim(), "y" | "Y" | "yes"))
 }
 
 /// Formats a number with a noun whose plural ends in `s`: `1 key`, `2 keys`.

@@ -12,6 +12,7 @@ use shoal_client::Key;
 use shoal_protocol::object::{ContentType, Value, View};
 use shoal_server::json::minify;
 use shoal_server::json::reports::{element_json, plain};
+use shoal_server::os::private_files::refuse_url;
 
 use super::failure::Failure;
 
@@ -68,7 +69,9 @@ pub(crate) fn source(argument: &str) -> Result<Vec<u8>, Failure> {
         return Ok(bytes);
     }
     match argument.strip_prefix('@') {
-        Some(path) => std::fs::read(path).map_err(|error| Failure::file(Path::new(path), &error)),
+        Some(path) => refuse_url(path.as_ref())
+            .and_then(|()| std::fs::read(path))
+            .map_err(|error| Failure::file(Path::new(path), &error)),
         None => Ok(argument.as_bytes().to_vec()),
     }
 }

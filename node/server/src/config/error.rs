@@ -80,4 +80,7 @@ pub enum ConfigError {
     /// The address can be reached from other machines, but access control is off.
     #[error("refusing to listen on {listen}, beyond loopback, with auth = off")]
     NoAuth { listen: SocketAddr },
+    /// The setting for a file or directory is a URL.
+    #[error("setting `{setting}`: {error}")]
+    BadPath { setting: &'static str, error: io::Error },
 }

@@ -39,6 +39,7 @@ impl NodeCollector {
             ("members", status.members.len() as u64),
             ("members_reachable", reachable as u64),
             ("warnings", status.warnings.len() as u64),
+            ("log_dropped_lines", crate::DROPPED_LOG_LINES.get().map_or(0, |read| read())),
         ];
         let mut metrics: BTreeMap<&str, u64> =
             status.metrics.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
@@ -303,6 +304,7 @@ const FAMILIES: &[Family] = &[
         "Partitions that were fully verified",
         &[(&[], "scrub_partitions")],
     ),
+    family("log_dropped_lines", MetricKind::Counter, "Lines that the log has dropped", &[(&[], "log_dropped_lines")]),
     family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
 ];
 

@@ -29,7 +29,7 @@ pub fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
 
 /// Replaces the content of a file. After a crash, the file has either its old content or the new one.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
+    let new = path.with_added_extension("new");
     let mut file = open(options().truncate(true).write(true), &new)?;
     file.write_all(bytes)?;
     file.sync_data()?;
@@ -38,10 +38,22 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Creates a directory, and the directories above it, if they do not exist.
 pub fn make_directory(path: &Path) -> io::Result<()> {
+    refuse_url(path)?;
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     builder.recursive(true).create(path)
+}
+
+/// Checks that a path is no URL. The system would take `s3://bucket` for a directory in `s3:`.
+///
+/// # Errors
+/// The path begins with `SCHEME://`.
+pub fn refuse_url(path: &Path) -> io::Result<()> {
+    if path.to_string_lossy().split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "expected a path on this machine, not a URL"));
+    }
+    Ok(())
 }
 
 /// Removes other users' access to a directory.

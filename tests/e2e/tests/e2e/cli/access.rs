@@ -56,7 +56,7 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     }
     assert!(run_as(&servers, &ada, &["put", "app/other/name", "1"]).err.contains("write:app/other"));
     assert_eq!(http(&servers, "GET /v1/keyspaces/app/collections", Some(&ada), "").0, 403);
-    run_as(&servers, &ada, &["keyspace", "drop", "app"]).fails("forbidden", 7);
+    run_as(&servers, &ada, &["keyspace", "drop", "app", "--yes"]).fails("forbidden", 7);
     run_as(&servers, &ada, &["token", "list"]).fails("forbidden", 7);
     assert_eq!(run_as(&servers, &reader, &["get", "app/user:ada/name"]).ok(), "1\n");
     assert_eq!(run_as(&servers, &reader, &["count", "app"]).ok(), "2\n");
@@ -159,7 +159,8 @@ fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks(
 
 #[test]
 fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() {
-    let servers = Servers::start_with(1, &[("SHOAL_LOG_FORMAT", "json"), ("SHOAL_TRUSTED_PROXIES", "127.0.0.1/32")]);
+    let mut servers =
+        Servers::start_with(1, &[("SHOAL_LOG_FORMAT", "json"), ("SHOAL_TRUSTED_PROXIES", "127.0.0.1/32")]);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let token = servers.run(0, &["token", "create", "ada", "--grant", "read:app/ada"]).ok();
     let forwarded = |request: &str, token: &str, client: &str| {
@@ -171,6 +172,7 @@ fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() 
     assert_eq!(forwarded("GET /v1/status", "shoal_wrong", "192.0.2.3"), 401);
     run_as(&servers, token.trim(), &["token", "list"]).fails("forbidden", 7);
 
+    servers.stop(0);
     let log = std::fs::read_to_string(servers.log_path(0)).unwrap();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let refused = lines.filter(|line| line["message"] == "refused").map(|line| json!([line["by"], line["address"]]));
@@ -181,8 +183,9 @@ fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() 
 #[test]
 fn a_node_warns_only_if_it_trusts_every_address_as_a_proxy() {
     for (networks, is_warned) in [("10.0.0.0/8", false), ("10.0.0.0/8,0.0.0.0/0", true)] {
-        let servers = Servers::start_with(1, &[("SHOAL_TRUSTED_PROXIES", networks)]);
+        let mut servers = Servers::start_with(1, &[("SHOAL_TRUSTED_PROXIES", networks)]);
         servers.until_says(0, &["status"], |_| true);
+        servers.stop(0);
         let log = std::fs::read_to_string(servers.log_path(0)).unwrap();
         assert_eq!(log.contains("every client counts as a trusted proxy"), is_warned, "{log}");
     }

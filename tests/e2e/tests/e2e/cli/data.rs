@@ -160,7 +160,9 @@ fn keyspaces_can_be_created_shown_changed_and_dropped() {
     assert_eq!(names(&dev.run(&["keyspace", "list", "--json"]).ok()), ["app", "cache", "core", "k"]);
     dev.run(&["keyspace", "set", "k", "--ttl", "60"]).ok();
     assert_eq!(json_of(&dev.run(&["keyspace", "show", "k", "--json"]).ok())["ttl"], 60);
-    dev.run(&["keyspace", "drop", "k"]).ok();
+    dev.run(&["keyspace", "drop", "k"]).fails("usage", 2);
+    assert_eq!(dev.run(&["get", "k/c/a"]).ok(), "1\n");
+    assert!(dev.run(&["keyspace", "drop", "k", "--yes"]).ok().starts_with("dropped keyspace k with "));
     dev.run(&["get", "k/c/a"]).fails("unknown_keyspace", 3);
     dev.run(&["keyspace", "create", "k", "--conflict", "lww"]).ok();
     dev.run(&["get", "k/c/a"]).fails("not_found", 3);

@@ -2,7 +2,8 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::net::UnixDatagram;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::process::{Child, Stdio};
 
 use serde_json::Value;
@@ -20,6 +21,10 @@ struct Supervised {
 
 impl Supervised {
     fn start() -> Self {
+        Self::start_with_log(Stdio::piped())
+    }
+
+    fn start_with_log(log: Stdio) -> Self {
         let place = Place::new();
         let ports = Ports::reserve();
         let address = format!("127.0.0.1:{}", ports.base);
@@ -29,7 +34,7 @@ impl Supervised {
         command
             .args(["--log-format", "json", "--name", "n1", "--data-dir", "n1", "--listen", &address])
             .env("NOTIFY_SOCKET", &path);
-        let node = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let node = command.stdin(Stdio::piped()).stderr(log).spawn().unwrap();
         let service = Self { address, supervisor, node, _place: place };
         assert_eq!(service.hears(), "READY=1");
         service
@@ -86,6 +91,19 @@ fn a_node_serves_although_its_log_cannot_be_written() {
     signal("-TERM", service.node.id());
     // `wait` closes the node's input. If that came first, the signal would count as a second order to stop.
     assert_eq!(service.hears(), "STOPPING=1");
+    assert!(service.node.wait().unwrap().success());
+}
+
+#[test]
+fn a_node_starts_serves_and_stops_although_its_log_is_not_read() {
+    let (mut log, _reader) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(&[0; 1024]).is_ok() {}
+    log.set_nonblocking(false).unwrap();
+
+    let mut service = Supervised::start_with_log(OwnedFd::from(log).into());
+    service.create_keyspace();
+    assert!(service.is_told("GET /metrics", "", "").contains("shoal_log_dropped_lines_total"));
     assert!(service.node.wait().unwrap().success());
 }
 
