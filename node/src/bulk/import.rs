@@ -8,15 +8,15 @@
 //! nothing twice (see `ledger`).
 
 mod apply;
-mod columns;
+mod chunk;
 mod decoding;
+mod expiry;
 mod formats;
 mod input;
 mod ledger;
 mod lines;
 mod plan;
 mod preview;
-mod quotes;
 mod survey;
 
 use std::cell::RefCell;
@@ -38,9 +38,9 @@ use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure, IMPORT};
 use crate::terminal::output::{Output, note, plural};
 use crate::terminal::progress;
-use apply::{Applier, LineEffect, LineOutcome, ValidLine};
-use columns::Columns;
-use formats::{InputFormat, LineForm};
+use apply::Applier;
+use chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
+use formats::{FormatOptions, LineForm};
 use input::Input;
 use ledger::{ImportProgress, Ledger};
 use lines::Lines;
@@ -65,10 +65,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
     #[command(flatten)]
-    columns: Columns,
-    /// The format of the input [default: recognized by its first line].
-    #[arg(long, value_enum)]
-    format: Option<InputFormat>,
+    input: FormatOptions,
+    /// Write values without the expiry that their records name, also those that have expired. The keyspace's --ttl applies.
+    #[arg(long)]
+    without_expiry: bool,
     /// Write nothing: check the whole input, and print its first records.
     #[arg(long)]
     dry_run: bool,
@@ -92,6 +92,8 @@ pub(crate) struct LineCounts {
     pub(crate) lines: u64,
     pub(crate) imported: u64,
     pub(crate) skipped: u64,
+    pub(crate) expired: u64,
+    pub(crate) obsolete: u64,
     pub(crate) failed: u64,
 }
 
@@ -106,13 +108,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         )));
     }
     if args.dry_run {
-        return preview::run(&args, &keyspace, out);
+        return preview::run(&args, &keyspace, client.time(), out);
     }
     let (input, ledger) = Input::open(&args, &scope(connect, &keyspace)?)?;
     let mut import = Import::open(connect, client, keyspace, &ledger)?;
     import.form = input.form;
     import.bar = progress::bytes(input.length);
     import.collection = args.collection.clone().map(Bytes::from);
+    import.applier.without_expiry = args.without_expiry;
     import.is_strict = args.strict;
     import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
@@ -131,7 +134,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 /// Checks that a user's rows, which name no collection, get one if the keyspace needs it.
 fn check_collection(args: &Args, keyspace: &Keyspace) -> Result<(), Failure> {
     match (keyspace.info().spec.layout, &args.collection) {
-        _ if args.columns.keys.is_empty() => Ok(()),
+        _ if args.input.columns.keys.is_empty() => Ok(()),
         (KeyspaceLayout::Collection, Some(name)) => Ok(keyspace.collection(name.clone()).map(drop)?),
         (KeyspaceLayout::Key, None) => Ok(()),
         (KeyspaceLayout::Collection, None) => {
@@ -150,9 +153,11 @@ fn scope(connect: &Connect, keyspace: &Keyspace) -> Result<String, Failure> {
 }
 
 fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Failure> {
-    let LineCounts { lines, imported, skipped, failed } = *counts;
+    let LineCounts { lines, imported, skipped, expired, obsolete, failed } = *counts;
     if out.is_json() {
-        out.document(&json!({ "lines": lines, "imported": imported, "skipped": skipped, "failed": failed }))?;
+        out.document(&json!({
+            "lines": lines, "imported": imported, "skipped": skipped, "expired": expired, "obsolete": obsolete, "failed": failed,
+        }))?;
     } else if args.if_absent {
         note(format_args!(
             "imported {imported} records into {}, and skipped {skipped} whose keys exist",
@@ -161,6 +166,7 @@ fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Fail
     } else {
         note(format_args!("imported {} into {}", plural(imported, "record"), args.keyspace));
     }
+    counts.note_left_out();
     if failed == 0 {
         Ok(())
     } else {
@@ -204,6 +210,20 @@ impl<'a> Import<'a> {
         })
     }
 
+    /// Takes whatever a backup can hold: lines of any length, objects beyond the limits, and keys with several types.
+    pub(crate) fn restore(&mut self, without_expiry: bool) {
+        self.applier.restoring = Some(Default::default());
+        self.applier.without_expiry = without_expiry;
+    }
+
+    const fn is_restore(&self) -> bool {
+        self.applier.restoring.is_some()
+    }
+
+    fn lines<R: Read>(&self, bytes: R) -> Lines<R> {
+        if self.is_restore() { Lines::unlimited(bytes) } else { Lines::new(bytes) }
+    }
+
     /// Sets existing counters to the record's value instead of adding it.
     pub(crate) const fn set_counters(&mut self) {
         self.applier.counters = Counters::Set;
@@ -211,11 +231,11 @@ impl<'a> Import<'a> {
 
     /// Counts the records that differ from the current data, without writing.
     pub(crate) async fn differing(&self, bytes: impl Read) -> Result<u64, Failure> {
-        let mut lines = Lines::new(bytes);
+        let mut lines = self.lines(bytes);
         let mut count = 0;
         loop {
             let chunk = self.chunk(&mut lines)?;
-            if chunk.lines.is_empty() && chunk.bad.is_empty() {
+            if chunk.lines.is_empty() && chunk.outcomes.is_empty() {
                 return Ok(count);
             }
             count += self.applier.differing(chunk).await?;
@@ -230,7 +250,7 @@ impl<'a> Import<'a> {
     /// Imports the records that are not yet processed. Until `finish`, calling it again with the same bytes
     /// imports nothing twice.
     pub(crate) async fn run(&self, bytes: impl Read) -> Result<LineCounts, Failure> {
-        let mut lines = Lines::new(bytes);
+        let mut lines = self.lines(bytes);
         let resumed = self.applier.ledger().progress();
         let mut counts = resumed.map(LineCounts::from).unwrap_or_default();
         if let Some(progress) = resumed {
@@ -252,7 +272,7 @@ impl<'a> Import<'a> {
         let mut keys_in_flight = VecDeque::new();
         loop {
             let chunk = self.chunk(&mut lines)?;
-            let is_last = chunk.lines.is_empty() && chunk.bad.is_empty();
+            let is_last = chunk.lines.is_empty() && chunk.outcomes.is_empty();
 
             let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
                 let must_be_empty = is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
@@ -278,26 +298,37 @@ impl<'a> Import<'a> {
         let mut chunk = LineChunk::default();
         let mut bytes = 0;
 
-        while chunk.lines.len() + chunk.bad.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
+        loop {
+            // A restore looks one line ahead, which may have another type of the last key.
+            let is_full = chunk.lines.len() + chunk.outcomes.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES;
+            if is_full && !self.is_restore() {
+                break;
+            }
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
             let record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
-            match record {
-                Ok((mut record, hash)) => {
+            match (record, chunk.lines.last_mut().filter(|_| self.is_restore())) {
+                (Ok((Some(record), _)), Some(last))
+                    if (&record.collection, &record.key) == (&last.record.collection, &last.record.key) =>
+                {
+                    last.add_type(line.number, record.view);
+                }
+                (Ok((Some(mut record), hash)), _) => {
                     if record.collection.is_none() {
                         record.collection.clone_from(&self.collection);
                     }
                     let key = (record.collection.clone().unwrap_or_default(), record.key.clone());
-                    if !chunk.keys.insert(key) {
+                    if is_full || !chunk.keys.insert(key) {
                         lines.put_back();
                         break;
                     }
                     if let Some(survey) = &self.survey {
                         survey.borrow_mut().add(line.number, &record);
                     }
-                    chunk.lines.push(ValidLine { number: line.number, hash, record });
+                    chunk.lines.push(ValidLine { numbers: line.number..=line.number, hash, record });
                 }
-                Err(reason) => chunk.bad.push((line.number, reason)),
+                (Ok((None, _)), _) => chunk.outcomes.push((line.number, Ok(LineEffect::Obsolete))),
+                (Err(reason), _) => chunk.outcomes.push((line.number, Err(reason))),
             }
             chunk.end = lines.progress();
         }
@@ -318,6 +349,8 @@ impl<'a> Import<'a> {
             match outcome {
                 Ok(LineEffect::Imported) => counts.imported += 1,
                 Ok(LineEffect::Skipped) => counts.skipped += 1,
+                Ok(LineEffect::Expired) => counts.expired += 1,
+                Ok(LineEffect::Obsolete) => counts.obsolete += 1,
                 Err(reason) => {
                     counts.failed += 1;
                     self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
@@ -330,6 +363,8 @@ impl<'a> Import<'a> {
         counts.lines = progress.line;
         progress.imported = counts.imported;
         progress.skipped = counts.skipped;
+        progress.expired = counts.expired;
+        progress.obsolete = counts.obsolete;
         progress.failed = counts.failed;
         self.bar.set_position(progress.offset);
         self.applier.ledger().advance(&progress)
@@ -337,32 +372,34 @@ impl<'a> Import<'a> {
 }
 
 impl LineCounts {
+    /// Tells the user of the valid lines that have nothing to write.
+    pub(crate) fn note_left_out(&self) {
+        if self.expired > 0 {
+            let records = plural(self.expired, "expired record");
+            note(format_args!("note: left out {records}; --without-expiry writes such records, too"));
+        }
+        if self.obsolete > 0 {
+            note(format_args!("note: left out {}", plural(self.obsolete, "deleted or losing revision")));
+        }
+    }
+
     /// Adds the counts of both.
     pub(crate) const fn and(self, other: Self) -> Self {
         Self {
             lines: self.lines + other.lines,
             imported: self.imported + other.imported,
             skipped: self.skipped + other.skipped,
+            expired: self.expired + other.expired,
+            obsolete: self.obsolete + other.obsolete,
             failed: self.failed + other.failed,
         }
     }
 }
 
 impl From<ImportProgress> for LineCounts {
-    fn from(ImportProgress { line, imported, skipped, failed, .. }: ImportProgress) -> Self {
-        Self { lines: line, imported, skipped, failed }
+    fn from(ImportProgress { line, imported, skipped, expired, obsolete, failed, .. }: ImportProgress) -> Self {
+        Self { lines: line, imported, skipped, expired, obsolete, failed }
     }
-}
-
-/// Lines that are applied together.
-#[derive(Default)]
-struct LineChunk {
-    lines: Vec<ValidLine>,
-    keys: BTreeSet<(Bytes, Bytes)>,
-    /// Invalid lines, each with the reason.
-    bad: Vec<(u64, String)>,
-    /// The position after the last line.
-    end: ImportProgress,
 }
 
 fn hash(text: &str) -> [u8; 16] {

@@ -7,7 +7,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use shoal_client::{Cursor, Error, Keyspace, Page, Row, Scan};
+use shoal_client::{Cursor, Error, Keyspace, Page, Row, Scan, View};
 use shoal_protocol::client::SCAN_LIMIT_MAX;
 
 /// A scan of all partitions of a keyspace.
@@ -58,6 +58,8 @@ impl WholeScan {
         self.listing.take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
         // A lock that came back without its lease would stay taken for ever.
         page.rows.retain(|row| row.lease.is_none());
+        // A value can expire on its way from the node, and a key without content is no record.
+        page.rows.retain(|row| !matches!(row.view, None | Some(View::Absent)));
 
         if let Some(cursor) = &page.cursor {
             self.scan = self.scan.clone().from_cursor(cursor.clone());

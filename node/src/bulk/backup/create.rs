@@ -80,11 +80,6 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if manifest.keyspaces().iter().any(|saved| is_weak(args.r, KeyspaceSpec::from(saved.settings).class)) {
         note("note: --r is lower than the keyspaces require; the newest records may be missing");
     }
-    let conflicts: u64 = manifest.keyspaces().iter().map(|saved| saved.total().conflicts).sum();
-    if conflicts > 0 {
-        let hold = plural_as(conflicts, "key holds", "keys hold");
-        note(format_args!("note: {hold} values of several types; a restore can write only one type per key"));
-    }
     print(&manifest, out)?;
     match manifest.keyspaces().iter().map(|saved| saved.total().left_out).sum() {
         0_u64 => Ok(()),

@@ -45,6 +45,10 @@ pub(crate) struct Args {
     /// first.
     #[arg(long, requires = "into")]
     as_new: bool,
+    /// Restore values without their expiry, also those that have expired since the backup. In a keyspace with --ttl-max they
+    /// begin a new life instead.
+    #[arg(long)]
+    without_expiry: bool,
     /// Check everything and print what would be done, without writing.
     #[arg(long)]
     dry_run: bool,
@@ -79,6 +83,7 @@ struct Restore<'a> {
     memory: PathBuf,
     /// Whether the restore writes into a keyspace in use.
     as_new: bool,
+    without_expiry: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -89,7 +94,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     // Check all target keyspaces before anything is written.
     let memory = args.memory(connect, &manifest)?;
-    let restore = Restore { connect, client: connect.open().await?, directory, memory, as_new: args.as_new };
+    let restore = Restore {
+        connect,
+        client: connect.open().await?,
+        directory,
+        memory,
+        as_new: args.as_new,
+        without_expiry: args.without_expiry,
+    };
     let mut targets = Vec::new();
     for saved in chosen {
         let into = args.into.as_ref().unwrap_or(&saved.name);
@@ -104,11 +116,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let mut all = LineCounts::default();
     for RestoreTarget { saved, into, there, differing: _ } in targets {
         let counts = restore.restore(saved, into, there).await?;
-        let LineCounts { imported, failed, .. } = counts;
+        let LineCounts { imported, expired, failed, .. } = counts;
         if out.is_json() {
-            out.document(&json!({ "keyspace": saved.name, "into": into, "records": imported, "failed": failed }))?;
+            out.document(&json!({
+                "keyspace": saved.name, "into": into, "records": imported, "expired": expired, "failed": failed,
+            }))?;
         } else {
             note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
+            counts.note_left_out();
         }
         if KeyspaceSpec::from(saved.settings).is_consistent() {
             note(format_args!(
@@ -153,7 +168,7 @@ impl Args {
         let mut hash = blake3::Hasher::new();
         hash.update(connect.url()?.ca.to_string().as_bytes()).update(&manifest.encode()?);
         let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
-        hash.update(format!("{names:?} {:?} {}", self.into, self.as_new).as_bytes());
+        hash.update(format!("{names:?} {:?} {} {}", self.into, self.as_new, self.without_expiry).as_bytes());
         let name: String = hash.finalize().to_hex().chars().take(NAME_DIGITS).collect();
         Ok(state_dir()?.join("restores").join(name))
     }
@@ -214,7 +229,8 @@ impl Restore<'_> {
         let settings = KeyspaceSpec::from(saved.settings);
         match there {
             TargetState::Nothing => {
-                self.client.create_keyspace(into.as_str(), KeyspaceSpec { ttl_s: None, ..settings }).await?;
+                let ttl_s = settings.ttl_max_s.and(settings.ttl_s);
+                self.client.create_keyspace(into.as_str(), KeyspaceSpec { ttl_s, ..settings }).await?;
             }
             TargetState::Empty | TargetState::Living => {}
             TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
@@ -254,6 +270,7 @@ impl Restore<'_> {
 
     fn import(&self, keyspace: &Keyspace, memory: &Path) -> Result<Import<'_>, Failure> {
         let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), memory)?;
+        import.restore(self.without_expiry);
         if self.as_new {
             import.set_counters();
         }

@@ -3,6 +3,7 @@
 //!
 //! Lines that may succeed later are retried, starting with the read: writes that were applied in the meantime
 //! are then visible and not repeated. Counter operations are repeated byte for byte.
+//! A restore sends the records that the cluster refuses a second time, with a client that can exceed the limits.
 
 use std::cell::{RefCell, RefMut};
 use std::ops::Not;
@@ -16,35 +17,17 @@ use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation, View};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_server::json::record::JsonRecord;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::sleep;
 
+use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use super::ledger::{CountId, Counted, ImportProgress, Ledger};
 use super::plan::{Counters, ImportStep, is_blind, steps};
-use super::{LineChunk, RETRY_FOR};
+use super::{RETRY_FOR, expiry};
 use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure};
-
-/// A line with a valid record.
-#[derive(Clone, Debug)]
-pub(super) struct ValidLine {
-    pub(super) number: u64,
-    pub(super) hash: [u8; 16],
-    pub(super) record: JsonRecord,
-}
-
-/// The number of a line, and the reason if it was not imported.
-pub(super) type LineOutcome = (u64, Result<LineEffect, String>);
-
-/// What a valid line has led to.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum LineEffect {
-    Imported,
-    /// Its key was to be absent, and was not.
-    Skipped,
-}
 
 /// Applies chunks, several concurrently.
 pub(super) struct Applier<'a> {
@@ -54,6 +37,9 @@ pub(super) struct Applier<'a> {
     pub(super) counters: Counters,
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
+    pub(super) without_expiry: bool,
+    /// Only in a restore: the client that can exceed the limits, once a record has needed it.
+    pub(super) restoring: Option<OnceCell<Client>>,
     ledger: RefCell<Ledger>,
     /// The session for counter operations; nothing else uses it.
     counting: RefCell<Option<Session>>,
@@ -66,6 +52,8 @@ struct PendingLine {
     line: ValidLine,
     key: Key,
     place: Place,
+    /// Whether the key is written without reading it first.
+    is_blind: bool,
 }
 
 /// The result of one attempt at a line.
@@ -85,6 +73,8 @@ impl<'a> Applier<'a> {
             keyspace,
             counters: Counters::Add,
             condition: Condition::Always,
+            without_expiry: false,
+            restoring: None,
             ledger: RefCell::new(ledger),
             counting: RefCell::new(None),
             renewing: Mutex::default(),
@@ -101,19 +91,49 @@ impl<'a> Applier<'a> {
     /// # Errors
     /// The cluster did not respond for `RETRY_FOR`, or an error would affect other lines as well.
     pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
-        let mut outcomes: Vec<LineOutcome> = chunk.bad.into_iter().map(|(number, why)| (number, Err(why))).collect();
-        let mut open = self.open(chunk.lines, &mut outcomes);
+        let mut outcomes = chunk.outcomes;
+        let open = self.open(chunk.lines, &mut outcomes);
+        let mut refused = self.write(&self.client, open, &mut outcomes).await?;
+
+        if let Some(restoring) = self.restoring.as_ref().filter(|_| !refused.is_empty()) {
+            let client = restoring.get_or_try_init(|| self.connect.open_restoring()).await?;
+            let mut open: Vec<_> =
+                refused.into_iter().map(|(open, _)| PendingLine { is_blind: false, ..open }).collect();
+            // Stores rely on `ttl_max`, so no client can exceed it.
+            if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s {
+                let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));
+                open.iter_mut().for_each(|open| expiry::shorten(&mut open.line.record.view, end));
+            }
+            refused = self.write(client, open, &mut outcomes).await?;
+        }
+
+        for (open, why) in refused {
+            outcomes.extend(open.line.outcomes(Err(why)));
+        }
+        outcomes.sort_by_key(|(number, _)| *number);
+        Ok((chunk.end, outcomes))
+    }
+
+    /// Tries lines until each has an outcome or is refused. Returns the refused ones, each with the reason.
+    async fn write(
+        &self,
+        client: &Client,
+        mut open: Vec<PendingLine>,
+        outcomes: &mut Vec<LineOutcome>,
+    ) -> Result<Vec<(PendingLine, String)>, Failure> {
+        let mut refused = Vec::new();
         let mut waited = Duration::ZERO;
         let mut pause = PAUSE_FIRST;
 
         loop {
-            let tried = self.attempt(&open).await?;
+            self.leave_out_expired(&mut open, outcomes);
+            let tried = self.attempt(client, &open).await?;
             let (mut left, open_count) = (Vec::new(), open.len());
             let mut reason = None;
             for (open, tried) in open.into_iter().zip(tried) {
                 match tried {
-                    Tried::Done(effect) => outcomes.push((open.line.number, Ok(effect))),
-                    Tried::Bad(why) => outcomes.push((open.line.number, Err(why))),
+                    Tried::Done(effect) => outcomes.extend(open.line.outcomes(Ok(effect))),
+                    Tried::Bad(why) => refused.push((open, why)),
                     Tried::Again(error) => {
                         reason = Some(error);
                         left.push(open);
@@ -123,7 +143,7 @@ impl<'a> Applier<'a> {
             open = left;
 
             match reason {
-                None => break,
+                None => return Ok(refused),
                 // The cluster responds, and only slows the import down.
                 Some(error) if open.len() < open_count || error.code() == "rate_limited" => waited = Duration::ZERO,
                 Some(error) if waited >= RETRY_FOR => return Err(error.into()),
@@ -133,16 +153,23 @@ impl<'a> Applier<'a> {
             waited += pause;
             pause = (pause * 2).min(PAUSE_LONGEST);
         }
+    }
 
-        outcomes.sort_by_key(|(number, _)| *number);
-        Ok((chunk.end, outcomes))
+    fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
+        let now = self.client.time();
+        for expired in
+            open.extract_if(.., |open| !expiry::keep_live(&mut open.line.record.view, now, self.without_expiry))
+        {
+            outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
+        }
     }
 
     /// Counts the lines of a chunk that differ from the current data or cannot be applied, without writing.
     pub(super) async fn differing(&self, chunk: LineChunk) -> Result<u64, Failure> {
         let mut refused = Vec::new();
-        let open = self.open(chunk.lines, &mut refused);
-        let mut count = (chunk.bad.len() + refused.len()) as u64;
+        let mut open = self.open(chunk.lines, &mut refused);
+        self.leave_out_expired(&mut open, &mut Vec::new());
+        let mut count = (chunk.outcomes.len() + refused.len()) as u64;
         let mut batch = self.client.batch();
         open.iter().for_each(|open| batch.read(&open.key));
         for (open, response) in open.iter().zip(send(batch).await?) {
@@ -157,9 +184,10 @@ impl<'a> Applier<'a> {
     fn open(&self, lines: Vec<ValidLine>, refused: &mut Vec<LineOutcome>) -> Vec<PendingLine> {
         let mut open = Vec::new();
         for line in lines {
+            let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict);
             match self.key(&line.record) {
-                Ok((key, place)) => open.push(PendingLine { line, key, place }),
-                Err(error) => refused.push((line.number, Err(coded(&error)))),
+                Ok((key, place)) => open.push(PendingLine { line, key, place, is_blind }),
+                Err(error) => refused.extend(line.outcomes(Err(coded(&error)))),
             }
         }
         open
@@ -175,7 +203,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Tries to apply every line, in order.
-    async fn attempt(&self, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
+    async fn attempt(&self, client: &Client, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         if conflict == Conflict::Refuse {
             return join_all(lines.iter().map(|open| put_versioned(open, self.condition))).await.into_iter().collect();
@@ -203,23 +231,23 @@ impl<'a> Applier<'a> {
 
         // The operations of a line can be far larger than the line, so only those of one request are built at a time.
         for some in batched.chunks(BATCH_COUNT_MAX) {
-            let mut batch = self.client.batch();
-            for (at, step) in some {
+            let some: Vec<_> = some.iter().filter(|(at, _)| !matches!(tried[*at], Some(Tried::Bad(_)))).collect();
+            let mut batch = client.batch();
+            for (at, step) in &some {
                 add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
             }
             for ((at, _), response) in some.iter().zip(send(batch).await?) {
                 note_error(&mut tried[*at], response.err())?;
             }
         }
-        self.count(lines, counts, &mut tried).await?;
+        self.count(client, lines, counts, &mut tried).await?;
         Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done(LineEffect::Imported))).collect())
     }
 
     /// Reads the keys of lines that depend on the current data.
     async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
-        let conflict = self.keyspace.info().spec.conflict;
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
-        let to_read = lines.iter().enumerate().filter(|(_, open)| !is_blind(&open.line.record.view, conflict));
+        let to_read = lines.iter().enumerate().filter(|(_, open)| !open.is_blind);
         let to_read: Vec<usize> = to_read.map(|(at, _)| at).collect();
         let mut batch = self.client.batch();
         to_read.iter().for_each(|at| batch.read(&lines[*at].key));
@@ -242,6 +270,7 @@ impl<'a> Applier<'a> {
     /// outcome of the previous one.
     async fn count(
         &self,
+        client: &Client,
         lines: &[PendingLine],
         counts: Vec<(usize, CountId, ImportStep<'_>)>,
         tried: &mut [Option<Tried>],
@@ -267,7 +296,7 @@ impl<'a> Applier<'a> {
             }
             self.ledger().bind(fresh)?;
 
-            let responses = join_all(sending.iter().map(|(_, _, bound)| self.client.offer(bound))).await;
+            let responses = join_all(sending.iter().map(|(_, _, bound)| client.offer(bound))).await;
             let mut done = Vec::new();
             for ((at, id, bound), response) in sending.into_iter().zip(responses) {
                 let verdict = if response.is_ok() { Verdict::Applied } else { Verdict::Unknown };
@@ -334,7 +363,7 @@ impl<'a> Applier<'a> {
 
 impl PendingLine {
     fn count_id(&self, index: u32) -> CountId {
-        CountId { line: self.line.number, hash: self.line.hash, index }
+        CountId { line: *self.line.numbers.start(), hash: self.line.hash, index }
     }
 }
 

@@ -5,102 +5,194 @@
 //! A mistake after which the rows cannot be told apart, such as an open quote, is an error of the read.
 //! Invariant: the same input and options give the same bytes, because an import continues at an offset in them.
 
+pub(super) mod columns;
+mod couchdb;
+mod dynamodb;
+mod json_rows;
+mod literals;
+mod table;
+
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use shoal_server::json::minify::compact;
 use shoal_server::json::record::{JsonRecord, reason_of};
 
-use super::columns::{Columns, ObjectMembers, RowCell, listed};
 use super::decoding::{invalid, pieces};
-use super::lines::{LINE_BYTES_MAX, Lines};
-use super::quotes::CheckedQuotes;
-use crate::terminal::output::plural;
+use super::lines::Lines;
+use columns::{Columns, ObjectMembers, listed, path_steps};
+use json_rows::JsonRows;
+use table::TableOptions;
+
+/// The options that describe a user's file.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct FormatOptions {
+    #[command(flatten)]
+    pub(super) columns: Columns,
+    /// The format of the input [default: recognized by its beginning].
+    #[arg(long, value_enum)]
+    format: Option<InputFormat>,
+    /// The path to the rows in a JSON document, such as `data.items`. It leads through every item of an array.
+    #[arg(long, value_name = "PATH", conflicts_with = "TableOptions")]
+    rows: Option<String>,
+    /// Ignore this many lines at the beginning.
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    skip_lines: u16,
+    #[command(flatten)]
+    table: TableOptions,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum InputFormat {
+enum InputFormat {
     /// One JSON object on each line.
     Ndjson,
     /// An array of JSON objects, or objects that take several lines each.
     Json,
-    /// A table with a header, separated by commas or semicolons.
+    /// A table, separated by commas, semicolons, bars or --delimiter.
     Csv,
-    /// A table with a header, separated by tabs.
+    /// A table, separated by tabs.
     Tsv,
+    /// DynamoDB's typed JSON: the output of a scan, or the lines of an export.
+    Dynamodb,
+    /// CouchDB's documents: the output of `_all_docs?include_docs=true`, or of couchbackup.
+    Couchdb,
 }
 
 /// How to read and to name the lines of an import.
 #[derive(Clone, Copy)]
 pub(super) struct LineForm {
-    pub(super) parse: fn(&str) -> Result<JsonRecord, String>,
+    /// Returns `None` for an obsolete row.
+    pub(super) parse: fn(&str) -> Result<Option<JsonRecord>, String>,
     /// What the number of a line counts in the user's input.
     pub(super) unit: &'static str,
 }
 
 impl LineForm {
     /// Lines as `shoal export` prints them.
-    pub(super) const RECORDS: Self = Self { parse: JsonRecord::parse, unit: "line" };
+    pub(super) const RECORDS: Self = Self { parse: |line| JsonRecord::parse(line).map(Some), unit: "line" };
 
     const fn converted(unit: &'static str) -> Self {
-        let parse =
-            |line: &str| line.strip_prefix(REFUSED).map_or_else(|| JsonRecord::parse(line), |why| Err(why.into()));
+        let parse = |line: &str| match line.strip_prefix(REFUSED) {
+            Some(why) => Err(why.into()),
+            None if line == OBSOLETE => Ok(None),
+            None => JsonRecord::parse(line).map(Some),
+        };
         Self { parse, unit }
     }
 }
 
-/// A row's number in the input, and its record or the reason why it has none.
-type ConvertedRow = (u64, Result<String, String>);
+/// A row's number in the input, and its JSON or the reason why it has none. An obsolete row is `None`.
+type InputRow = (u64, Result<Option<String>, String>);
+/// Returns the next row of an input.
+type RowSource = Box<dyn FnMut() -> io::Result<Option<InputRow>>>;
 
-/// Returns the lines for a text. Without a `format`, the first line decides.
-pub(super) fn lines(
-    text: Box<dyn Read>,
-    format: Option<InputFormat>,
-    columns: Columns,
-) -> io::Result<(Box<dyn Read>, LineForm)> {
+/// Returns the lines for a text.
+pub(super) fn lines(text: Box<dyn Read>, options: &FormatOptions) -> io::Result<(Box<dyn Read>, LineForm)> {
     let mut text = BufReader::new(text);
-    let mut head = Vec::new();
+    (0..options.skip_lines).try_for_each(|_| text.skip_until(b'\n').map(drop))?;
+    let mut head = vec![b'\n'; options.skip_lines.into()];
     while head.trim_ascii().is_empty()
         && text.by_ref().take(HEAD_BYTES - head.len() as u64).read_until(b'\n', &mut head)? > 0
     {}
-    let first = String::from_utf8_lossy(&head).trim().to_owned();
-    let text = Cursor::new(head).chain(text);
+    let first = String::from_utf8_lossy(head.trim_ascii()).into_owned();
+    let format = options.format.unwrap_or_else(|| guess(&first, options));
+    let is_table = matches!(format, InputFormat::Csv | InputFormat::Tsv);
+    if !is_table && is_unfinished(&first) {
+        text.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    }
+    let text = Cursor::new(head.clone()).chain(text);
 
-    Ok(match format.unwrap_or_else(|| guess(&first, &columns)) {
-        _ if first.is_empty() => (Box::new(text), LineForm::RECORDS),
-        InputFormat::Ndjson if columns.keys.is_empty() => {
-            check_is_record(&first)?;
-            (Box::new(text), LineForm::RECORDS)
-        }
-        InputFormat::Ndjson => (numbered(objects_by_line(text, columns)), LineForm::converted("line")),
-        InputFormat::Json => (numbered(elements(text, columns)), LineForm::converted("element")),
-        InputFormat::Csv => {
-            let delimiter = if first.matches(';').count() > first.matches(',').count() { b';' } else { b',' };
-            (numbered(table(text, delimiter, columns)?), LineForm::converted("line"))
-        }
-        InputFormat::Tsv => (numbered(table(text, b'\t', columns)?), LineForm::converted("line")),
-    })
+    if first.is_empty() {
+        Ok((Box::new(text), LineForm::RECORDS))
+    } else if is_table {
+        let rows = table::records(text, &String::from_utf8_lossy(&head), options)?;
+        Ok((numbered(rows), LineForm::converted("line")))
+    } else {
+        json_lines(text, &head, format, options)
+    }
 }
 
-fn guess(first: &str, columns: &Columns) -> InputFormat {
-    if first.starts_with('[') || first == "{" {
-        InputFormat::Json
+fn guess(first: &str, options: &FormatOptions) -> InputFormat {
+    let has_keys = !options.columns.keys.is_empty();
+    if options.table != TableOptions::default() {
+        InputFormat::Csv
     } else if first.starts_with('{') {
-        InputFormat::Ndjson
-    } else if first.contains('\t') {
-        InputFormat::Tsv
-    } else if first.contains([',', ';']) || !columns.keys.is_empty() {
+        if first == "{" || (has_keys && is_unfinished(first)) { InputFormat::Json } else { InputFormat::Ndjson }
+    } else if first.starts_with('[') || options.rows.is_some() {
+        InputFormat::Json
+    } else if first.contains(table::DELIMITERS) || has_keys {
         InputFormat::Csv
     } else {
         InputFormat::Ndjson
     }
 }
 
+fn is_unfinished(json: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(json).is_err_and(|error| error.is_eof())
+}
+
+/// Returns the lines for JSON that begins with `head`.
+fn json_lines(
+    text: impl BufRead + 'static,
+    head: &[u8],
+    format: InputFormat,
+    options: &FormatOptions,
+) -> io::Result<(Box<dyn Read>, LineForm)> {
+    let columns = options.columns.clone();
+    let first_row = |path: &[String]| JsonRows::new(head, path.to_vec()).next().ok()??.1.ok()?;
+    let may_be_typed = options.format.is_none_or(|format| format == InputFormat::Dynamodb);
+
+    let names = json_rows::first_names(head);
+    let is_plain = |path: &str| first_row(&path_steps(path)).is_some_and(|row| dynamodb::plain(&row).is_err());
+    let items = dynamodb::rows_member(&names).filter(|path| may_be_typed && !is_plain(path));
+    let path = path_steps(options.rows.as_deref().or(items).or(couchdb::rows_member(&names)).unwrap_or_default());
+    let first = first_row(&path).unwrap_or_default();
+    let is_typed = dynamodb::plain(&first).map_or(items.is_some() && first.is_empty(), |row| row != "{}");
+    // Even with `--format json`, a deleted document must not become a key.
+    let is_couchdb = couchdb::recognizes(&first) || (first.is_empty() && couchdb::rows_member(&names).is_some());
+    let format = if may_be_typed && is_typed {
+        InputFormat::Dynamodb
+    } else if is_couchdb {
+        InputFormat::Couchdb
+    } else {
+        format
+    };
+
+    let is_by_line = format == InputFormat::Ndjson && path.is_empty();
+    if is_by_line && columns.keys.is_empty() {
+        check_is_record(&first)?;
+        return Ok((Box::new(text), LineForm::RECORDS));
+    }
+    let mut rows = if is_by_line { objects_by_line(text) } else { JsonRows::new(text, path).into_source() };
+    if format == InputFormat::Couchdb {
+        rows = couchdb::documents(rows);
+    }
+
+    let mut is_first = true;
+    let records = Box::new(move || match rows()? {
+        Some((number, Ok(Some(row)))) => {
+            if std::mem::take(&mut is_first) && columns.keys.is_empty() {
+                check_is_record(&row)?;
+            }
+            let record = if columns.keys.is_empty() {
+                compact(&row).map_err(|error| reason_of(&error))
+            } else if format == InputFormat::Dynamodb {
+                dynamodb::plain(&row).and_then(|row| columns.record_of_object(&row))
+            } else {
+                columns.record_of_object(&row)
+            };
+            Ok(Some((number, record.map(Some))))
+        }
+        other => Ok(other),
+    });
+    Ok((numbered(records), LineForm::converted(if is_by_line { "line" } else { "element" })))
+}
+
 /// Refuses a first object that is a user's own, so that not every line is reported for the lack of `--key`.
 fn check_is_record(first: &str) -> io::Result<()> {
     let Ok(ObjectMembers(members)) = serde_json::from_str(first) else { return Ok(()) };
     let names = || members.iter().map(|(name, _)| name.as_str());
-    if names().all(|name| ["collection", "key", "type", "value", "values", "context"].contains(&name)) {
+    if names().all(|name| ["collection", "key", "type", "value", "values", "context", "version"].contains(&name)) {
         return Ok(());
     }
     Err(needs_key(names()))
@@ -114,10 +206,11 @@ fn needs_key<'a>(names: impl Iterator<Item = &'a str>) -> io::Error {
 }
 
 /// Writes each row on the line with its number.
-fn numbered(mut next: impl FnMut() -> io::Result<Option<ConvertedRow>> + 'static) -> Box<dyn Read> {
+fn numbered(mut next: RowSource) -> Box<dyn Read> {
     let mut lines_count = 0;
     Box::new(pieces(move || {
         let Some((number, record)) = next()? else { return Ok(None) };
+        let record = record.map(|record| record.unwrap_or_else(|| OBSOLETE.to_owned()));
         let line = record.unwrap_or_else(|reason| format!("{REFUSED}{}", reason.replace('\n', " ")));
         let gap = "\n".repeat(number.saturating_sub(lines_count + 1) as usize);
         lines_count = number.max(lines_count + 1);
@@ -125,253 +218,20 @@ fn numbered(mut next: impl FnMut() -> io::Result<Option<ConvertedRow>> + 'static
     }))
 }
 
-fn objects_by_line(text: impl Read, columns: Columns) -> impl FnMut() -> io::Result<Option<ConvertedRow>> {
+fn objects_by_line(text: impl Read + 'static) -> RowSource {
     let mut lines = Lines::new(text);
-    move || {
+    Box::new(move || {
         let line = lines.next().map_err(|failure| invalid(failure.message()))?;
-        Ok(line.map(|line| (line.number, line.text.and_then(|text| columns.record_of_object(&text)))))
-    }
-}
-
-/// Reads the objects of an array, or objects that follow each other, without holding more than one.
-fn elements(text: impl BufRead, columns: Columns) -> impl FnMut() -> io::Result<Option<ConvertedRow>> {
-    let mut text = TrackedText::new(text);
-    let (mut count, mut is_in_array) = (0, false);
-    move || {
-        loop {
-            match text.next_token()? {
-                Some(b'{') => break,
-                Some(b'[') if !is_in_array => is_in_array = true,
-                Some(b']') if is_in_array => is_in_array = false,
-                Some(b',') if is_in_array => {}
-                None if !is_in_array => return Ok(None),
-                None => return Err(text.mistake("the array has no end; the file may be incomplete")),
-                Some(_) => {
-                    text.read_exact(&mut [0])?;
-                    return Err(text.mistake("expected a JSON object; each row must be one"));
-                }
-            }
-            text.read_exact(&mut [0])?;
-        }
-
-        text.row_bytes = 0;
-        let object = Box::<RawValue>::deserialize(&mut serde_json::Deserializer::from_reader(&mut text));
-        let object = object.map_err(|error| text.mistake(&reason_of(&error)))?;
-        count += 1;
-        if !columns.keys.is_empty() {
-            return Ok(Some((count, columns.record_of_object(object.get()))));
-        }
-        if count == 1 {
-            check_is_record(object.get())?;
-        }
-        Ok(Some((count, compact(object.get()).map_err(|error| reason_of(&error)))))
-    }
-}
-
-/// Reads the header of a table, and returns the function that reads its rows.
-fn table(
-    text: impl Read,
-    delimiter: u8,
-    columns: Columns,
-) -> io::Result<impl FnMut() -> io::Result<Option<ConvertedRow>>> {
-    // If only a line feed ends a row, and every row has one, the reader's position tells the row's line.
-    let mut builder = csv::ReaderBuilder::new();
-    builder.delimiter(delimiter).terminator(csv::Terminator::Any(b'\n')).has_headers(false).flexible(true);
-    let mut reader = builder.from_reader(TrackedText::new(CheckedQuotes::new(text, delimiter).chain(&b"\n"[..])));
-
-    let (line, names) = table_row(&mut reader)?.unwrap_or((1, Ok(Vec::new())));
-    let names = names.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
-    let names: Vec<String> = names.iter().map(|name| name.trim().to_owned()).collect();
-    check_header(&names, &columns)?;
-
-    Ok(move || {
-        let record = |cells: Vec<String>| {
-            if cells.len() != names.len() {
-                let (found, wanted) = (plural(cells.len(), "column"), names.len());
-                return Err(format!(
-                    "{found}, but the header has {wanted}; put quotes around a cell that contains the separator"
-                ));
-            }
-            let cells = names.iter().zip(&cells).map(|(name, cell)| (name.as_str(), RowCell::Text(cell)));
-            columns.record(&cells.collect::<Vec<_>>())
-        };
-        Ok(table_row(&mut reader)?.map(|(line, cells)| (line, cells.and_then(record))))
+        Ok(line.map(|line| (line.number, line.text.map(Some))))
     })
 }
 
-fn check_header(names: &[String], columns: &Columns) -> io::Result<()> {
-    let all = || names.iter().map(String::as_str);
-    if all().any(|name| name.contains('\r')) {
-        return Err(invalid("the lines end with a carriage return only; convert the file with `tr '\\r' '\\n'`"));
-    } else if columns.keys.is_empty() {
-        return Err(needs_key(all()));
-    }
-    let mut named = columns.keys.iter().chain(columns.types.iter().map(|(name, _)| name));
-    if let Some(missing) = named.find(|name| !names.contains(name)) {
-        return Err(invalid(format!("the header has no column `{missing}`, but {}", listed(all()))));
-    }
-    match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
-        Some((at, name)) => Err(invalid(format!("column {} of the header repeats `{name}`; rename it", at + 1))),
-        None => Ok(()),
-    }
-}
-
-/// The line on which a row of a table begins, and its cells.
-type TableRow = (u64, Result<Vec<String>, String>);
-
-/// Reads the next row that is not empty.
-fn table_row<R: Read>(reader: &mut csv::Reader<TrackedText<R>>) -> io::Result<Option<TableRow>> {
-    let mut row = csv::ByteRecord::new();
-    loop {
-        reader.get_mut().row_bytes = 0;
-        let from = reader.position().line();
-        if !reader.read_byte_record(&mut row).map_err(|error| at_line(from, &error))? {
-            return Ok(None);
-        }
-        let breaks_count = row.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
-        let line = reader.position().line() - breaks_count;
-        if reader.get_ref().has_ended {
-            let column = row.len();
-            return Err(invalid(format!(
-                "line {line}, column {column}: the quote is never closed; write a quote inside a cell twice"
-            )));
-        }
-        if row.len() == 1 && row.as_slice().trim_ascii().is_empty() {
-            continue;
-        }
-
-        let cell = |(at, bytes): (usize, &[u8])| {
-            let bytes = bytes.strip_suffix(b"\r").filter(|_| at + 1 == row.len()).unwrap_or(bytes);
-            let remedy = "convert the file, for example with `iconv -f windows-1252 -t utf-8`";
-            String::from_utf8(bytes.to_vec()).map_err(|_| format!("column {} is not UTF-8; {remedy}", at + 1))
-        };
-        return Ok(Some((line - 1, row.iter().enumerate().map(cell).collect())));
-    }
-}
-
-/// Adds a line to an error that names none.
-fn at_line(line: u64, error: &csv::Error) -> io::Error {
-    let text = error.to_string();
-    invalid(if text.starts_with("line ") { text } else { format!("line {line}: {text}") })
-}
-
-/// A text that knows the position of its reader, and refuses a row without an end.
-struct TrackedText<R> {
-    text: R,
-    line: u64,
-    column: u64,
-    /// Bytes since the row began.
-    row_bytes: usize,
-    has_ended: bool,
-}
-
-impl<R> TrackedText<R> {
-    const fn new(text: R) -> Self {
-        Self { text, line: 1, column: 0, row_bytes: 0, has_ended: false }
-    }
-
-    fn mistake(&self, reason: &str) -> io::Error {
-        invalid(format!("line {}, column {}: {reason}", self.line, self.column))
-    }
-}
-
-impl<R: BufRead> TrackedText<R> {
-    /// Skips white space, and returns the next byte without reading it.
-    fn next_token(&mut self) -> io::Result<Option<u8>> {
-        loop {
-            match self.text.fill_buf()?.first().copied() {
-                Some(byte) if byte.is_ascii_whitespace() => self.read_exact(&mut [0])?,
-                token => return Ok(token),
-            }
-        }
-    }
-}
-
-impl<R: Read> Read for TrackedText<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.row_bytes > LINE_BYTES_MAX {
-            return Err(invalid(format!(
-                "the row is longer than {LINE_BYTES_MAX} bytes; a quote or a bracket may be open"
-            )));
-        }
-        let read = self.text.read(buffer)?;
-        self.row_bytes += read;
-        self.has_ended = read == 0;
-        for byte in &buffer[..read] {
-            (self.line, self.column) = if *byte == b'\n' { (self.line + 1, 0) } else { (self.line, self.column + 1) };
-        }
-        Ok(read)
-    }
-}
-
+/// The line of a deleted document or a losing revision.
+const OBSOLETE: &str = "-";
 /// Begins a line that has a reason instead of a record.
 const REFUSED: char = '!';
-/// Most bytes that are read to recognize the format.
+/// Most bytes of the first line, and of JSON after it, that are read to recognize the format.
 const HEAD_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
-mod tests {
-    use super::super::columns::ColumnType;
-    use super::*;
-
-    /// Converts a text with the key `id`. Returns the lines, or the error of the read.
-    fn converted(text: &str, types: &[(&str, ColumnType)]) -> Result<Vec<String>, String> {
-        let types = types.iter().map(|(name, kind)| ((*name).to_owned(), *kind)).collect();
-        let columns = Columns { keys: vec!["id".into()], types };
-        let lines = lines(Box::new(Cursor::new(text.to_owned())), None, columns);
-        let text = lines.and_then(|(lines, _)| io::read_to_string(lines)).map_err(|error| error.to_string())?;
-        Ok(text.lines().map(str::to_owned).collect())
-    }
-
-    #[test]
-    fn every_format_gives_the_same_record() {
-        let record =
-            r#"{"key":"7","value":{"json":{"id":7,"zip":"01067","say":"a,\"b\"","n":1.50,"ok":true,"no":null}}}"#;
-        let object = r#"{"id": 7, "zip":"01067", "say":"a,\"b\"", "n":1.50, "ok":true, "no":null}"#;
-        let csv = "id,zip,say,n,ok,no\r\n7,01067,\"a,\"\"b\"\"\",1.50,true,\"\"\r\n";
-        let separated = |by: &str| "id zip say n ok no\n7 01067 a,\"b\" 1.50 true ".replace(' ', by);
-        let pretty = object.replace('{', "{\n");
-        for text in [object, &format!("[\n{pretty}\n]"), &pretty, csv, &separated("\t"), &separated(";")] {
-            assert_eq!(converted(text, &[]).unwrap().concat(), record, "{text}");
-        }
-    }
-
-    #[test]
-    fn a_row_keeps_the_number_of_its_first_line_and_its_error_names_the_column() {
-        for end in ["\n", "\r\n"] {
-            let text = ["id,n,say", "", "a,1,\"two", "lines\"", "b,x,", "c", ",1,"].join(end);
-            let lines = converted(&text, &[("n", ColumnType::Number)]).unwrap();
-            assert!(lines[2].starts_with(r#"{"key":"a""#), "{lines:?}");
-            assert!(lines[4].starts_with("!column `n`: `x` is not a number"), "{lines:?}");
-            assert!(lines[5].starts_with("!1 column, but the header has 3"), "{lines:?}");
-            assert!(lines[6].starts_with("!column `id`: a key must"), "{lines:?}");
-        }
-    }
-
-    #[test]
-    fn counters_sets_and_flags_make_a_row_a_map() {
-        let types = [("n", ColumnType::Counter), ("tags", ColumnType::Set), ("on", ColumnType::Flag)];
-        let record = |text| JsonRecord::parse(&converted(text, &types).unwrap().concat()).unwrap();
-        let expected = r#"{"key":"a","type":"map","value":{"id":{"value":{"json":"a"}},"n":{"type":"counter","value":-3},
-            "tags":{"type":"set","value":["x","y"]},"on":{"type":"flag","value":true}}}"#;
-        assert_eq!(record("id,n,tags,on\na,-3,x; y,Yes"), JsonRecord::parse(expected).unwrap());
-        assert_eq!(record(r#"{"id":"a","n":-3,"tags":["x","y"],"on":true}"#), JsonRecord::parse(expected).unwrap());
-    }
-
-    #[test]
-    fn input_whose_rows_cannot_be_told_apart_is_refused_with_its_position() {
-        for (text, reason) in [
-            ("id,say\na,ok\nb,\"open\nc,swallowed\n", "line 3, column 2: the quote is never closed"),
-            ("id,n\n1,\"a\n2,b\n3,\"c\"\n", "line 2: text follows the quotes"),
-            ("id,n\r1,a\r", "carriage return"),
-            ("name,age\nAda,3", "the header has no column `id`, but `name`, `age`"),
-            ("id,a,a\n1,2,3", "column 3 of the header repeats `a`"),
-            ("[{\"id\":1},\n {\"id\" 2}]", "line 2, column 8: expected `:`"),
-            ("[{\"id\":1}, 2]", "line 1, column 12: expected a JSON object"),
-            ("[{\"id\":1},", "the array has no end"),
-        ] {
-            let error = converted(text, &[]).unwrap_err();
-            assert!(error.contains(reason), "{error}");
-        }
-    }
-}
+mod tests;

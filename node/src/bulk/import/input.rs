@@ -64,7 +64,7 @@ impl Input {
     }
 
     fn of(bytes: Box<dyn Read>, args: &Args) -> Result<Self, Failure> {
-        let lines = decoding::text(bytes).and_then(|text| formats::lines(text, args.format, args.columns.clone()));
+        let lines = decoding::text(bytes).and_then(|text| formats::lines(text, &args.input));
         let (lines, form) = lines.map_err(|error| unreadable(args, &error))?;
         Ok(Self { lines, form, length: None })
     }

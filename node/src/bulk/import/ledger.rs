@@ -35,6 +35,12 @@ pub(super) struct ImportProgress {
     pub(super) prefix: [u8; 32],
     /// Number of lines whose keys were to be absent, and were not.
     pub(super) skipped: u64,
+    /// Number of lines whose values had all expired.
+    #[serde(default)]
+    pub(super) expired: u64,
+    /// Number of lines with a deleted document or a losing revision.
+    #[serde(default)]
+    pub(super) obsolete: u64,
 }
 
 /// Identifies a counter operation by the line's number and hash, and its index within the line.

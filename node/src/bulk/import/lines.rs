@@ -17,6 +17,7 @@ pub(super) struct Lines<R> {
     last: Vec<u8>,
     before_last: (blake3::Hasher, ImportProgress),
     is_put_back: bool,
+    bytes_max: usize,
 }
 
 /// A line that is not empty.
@@ -33,7 +34,20 @@ impl<R: Read> Lines<R> {
         let hasher = blake3::Hasher::new();
         let at = ImportProgress::default();
         let before_last = (hasher.clone(), at);
-        Self { input: BufReader::new(input), hasher, at, last: Vec::new(), before_last, is_put_back: false }
+        Self {
+            input: BufReader::new(input),
+            hasher,
+            at,
+            last: Vec::new(),
+            before_last,
+            is_put_back: false,
+            bytes_max: LINE_BYTES_MAX,
+        }
+    }
+
+    /// Reads lines of any length.
+    pub(super) fn unlimited(input: R) -> Self {
+        Self { bytes_max: usize::MAX, ..Self::new(input) }
     }
 
     /// Skips the lines that an earlier import has processed.
@@ -53,7 +67,7 @@ impl<R: Read> Lines<R> {
             if !std::mem::take(&mut self.is_put_back) {
                 self.before_last = (self.hasher.clone(), self.at);
                 self.last.clear();
-                let limit = LINE_BYTES_MAX as u64 + 1;
+                let limit = (self.bytes_max as u64).saturating_add(1);
                 (&mut self.input).take(limit).read_until(b'\n', &mut self.last)?;
             }
             if self.last.is_empty() {
@@ -65,7 +79,7 @@ impl<R: Read> Lines<R> {
             self.at.line += 1;
             let number = self.at.line;
 
-            if self.last.len() > LINE_BYTES_MAX {
+            if self.last.len() > self.bytes_max {
                 self.skip_rest()?;
                 let text = Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));
                 return Ok(Some(NumberedLine { number, text }));

@@ -50,7 +50,8 @@ pub(super) fn steps<'a>(
 ) -> Result<Vec<ImportStep<'a>>, String> {
     let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
     let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
-    planner.plan(record, &Rc::default(), &there)?;
+    let records = if let View::Conflict(views) = record { views } else { std::slice::from_ref(record) };
+    planner.place(records, &Rc::default(), &there)?;
     Ok(planner.steps)
 }
 
@@ -63,8 +64,24 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
-        let one = expect(record, there)?;
+    /// Plans all types of a key or field. A register comes first.
+    fn place(&mut self, records: &'a [View], path: &Rc<[&'a str]>, mut there: &[View]) -> Result<(), String> {
+        check_types(records, there)?;
+        for record in records {
+            self.plan(record, path, there.iter().find(|one| nested::tag(one) == nested::tag(record)))?;
+            // Outside of maps, `Replace` removes the other types, too.
+            if self
+                .steps
+                .first()
+                .is_some_and(|step| step.path.is_empty() && matches!(step.innermost, Operation::Replace { .. }))
+            {
+                there = &[];
+            }
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, one: Option<&View>) -> Result<(), String> {
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
             (View::Flag(true), Some(View::Flag(true))) | (View::Flag(false), None) => {}
@@ -82,9 +99,7 @@ impl<'a> Planner<'a> {
                 for (field, views) in fields {
                     let path = path.iter().copied().chain([field.as_str()]).collect();
                     let there = if let Some(View::Map(known)) = one { known.get(field) } else { None };
-                    for view in views {
-                        self.plan(view, &path, there.map_or(&[], Vec::as_slice))?;
-                    }
+                    self.place(views, &path, there.map_or(&[], Vec::as_slice))?;
                 }
             }
             (View::Absent | View::Conflict(_), _) => {}
@@ -137,12 +152,11 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns the current value if it has the record's type.
-fn expect<'a>(record: &View, there: &'a [View]) -> Result<Option<&'a View>, String> {
-    let Some(wanted) = nested::tag(record) else { return Ok(None) };
+/// Checks that the current content has no type that the record lacks.
+fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
+    let Some(wanted) = records.first().and_then(nested::tag) else { return Ok(()) };
     match there {
-        [] => Ok(None),
-        [one] if nested::tag(one) == Some(wanted) => Ok(Some(one)),
+        _ if there.iter().all(|one| records.iter().any(|record| nested::tag(record) == nested::tag(one))) => Ok(()),
         [one] => Err(format!("error[wrong_type]: the key holds a {}, not a {wanted}", name(one))),
         several => {
             let names: Vec<_> = several.iter().map(name).collect();
@@ -195,6 +209,14 @@ mod tests {
         assert_eq!(siblings(&register(&["1", "2"]), &register(&["1"])), expected);
         let refused = steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
         assert!(refused.contains("keeps one"), "{refused}");
+    }
+
+    #[test]
+    fn the_other_types_of_a_key_are_written_again_after_its_register() {
+        let both = |value| View::Conflict(vec![register(&[value]), View::Flag(true)]);
+        assert_eq!(siblings(&both("1"), &both("1")), []);
+        assert_eq!(siblings(&both("1"), &register(&["1"])), [(None, Operation::Enable)]);
+        assert_eq!(siblings(&both("1"), &both("2"))[1..], [(None, Operation::Enable)]);
     }
 
     #[test]

@@ -5,23 +5,33 @@
 
 use bytes::Bytes;
 use shoal_client::Keyspace;
+use shoal_protocol::time::WallTime;
 use shoal_server::json::record::{self, JsonRecord};
 
-use super::Args;
 use super::apply::versioned_value;
 use super::input::Input;
 use super::lines::Lines;
 use super::survey::InputSurvey;
+use super::{Args, LineCounts, expiry};
 use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
-pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Output) -> Result<(), Failure> {
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
     let (mut valid, mut failed) = (0_usize, 0_usize);
+    let mut left_out = LineCounts::default();
     let mut survey = InputSurvey::new(args, form, true);
     while let Some(line) = lines.next().map_err(|failure| Failure::new(INPUT, failure.message()))? {
-        match line.text.and_then(|text| (form.parse)(&text)).and_then(|record| placed(record, args, keyspace)) {
+        let Some(mut record) = line.text.and_then(|text| (form.parse)(&text)).transpose() else {
+            left_out.obsolete += 1;
+            continue;
+        };
+        if record.as_mut().is_ok_and(|record| !expiry::keep_live(&mut record.view, now, args.without_expiry)) {
+            left_out.expired += 1;
+            continue;
+        }
+        match record.and_then(|record| placed(record, args, keyspace)) {
             Ok(record) => {
                 valid += 1;
                 survey.add(line.number, &record);
@@ -41,6 +51,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<
 
     out.flush()?;
     survey.notes().iter().for_each(note);
+    left_out.note_left_out();
     let bound = if args.if_absent { "at most " } else { "" };
     note(format_args!("would import {bound}{} into {}; nothing was written", plural(valid, "record"), args.keyspace));
     if failed == 0 {

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
-use super::columns::{Columns, ObjectMembers};
 use super::formats::LineForm;
+use super::formats::columns::{Columns, ObjectMembers};
 use super::{Args, hash};
 use crate::terminal::output::{excerpt, plural_as};
 
@@ -32,7 +32,7 @@ impl InputSurvey {
     /// Starts a survey, at the beginning of the input or where an interrupted import continues.
     pub(super) fn new(args: &Args, form: LineForm, is_at_beginning: bool) -> Self {
         Self {
-            columns: args.columns.clone(),
+            columns: args.input.columns.clone(),
             effect: if args.if_absent { "such a record is skipped" } else { EFFECT },
             unit: form.unit,
             keys: BTreeSet::new(),
@@ -72,6 +72,7 @@ impl InputSurvey {
     fn add_cell(&mut self, line: u64, name: &str, json: &[u8]) {
         let kind = match json.first() {
             None | Some(b'n') => return,
+            Some(b'"') if json.starts_with(b"\"{") && json.ends_with(b"}\"") => LITERAL,
             Some(b'"') => "text",
             Some(b't' | b'f') => "bool",
             Some(b'[') => "array",
@@ -100,7 +101,11 @@ impl InputSurvey {
             let (name, kinds) = (excerpt(name, NAME_CHARS), kinds.join(", "));
             format!("note: column `{name}` has mixed types: {kinds}; --type gives it one")
         });
-        repeated.into_iter().chain(mixed).collect()
+        let literals = self.types.iter().filter(|(_, kinds)| matches!(kinds[..], [(LITERAL, _)])).map(|(name, _)| {
+            let name = excerpt(name, NAME_CHARS);
+            format!("note: column `{name}` stays {LITERAL}; --type {name}=set or --type {name}=json reads its items")
+        });
+        repeated.into_iter().chain(mixed).chain(literals).collect()
     }
 }
 
@@ -109,6 +114,7 @@ fn json_of(view: &View) -> Option<&[u8]> {
     if let View::Register { values } = view { values.first().map(|value| &value.bytes[..]) } else { None }
 }
 
+const LITERAL: &str = "text in braces";
 const EFFECT: &str = "writing such a record replaces values, and adds to counters and sets";
 /// The hashes of so many keys take about 100 MiB.
 const KEYS_COUNT_MAX: usize = 4_000_000;

@@ -5,10 +5,13 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use shoal_client::{Client, Value};
 use shoal_e2e::stepped::Stepped;
+use shoal_protocol::object::{Element, Operation};
 
 use super::import::records;
 use super::program::{Dev, Place};
+use super::servers::Servers;
 
 /// Returns the records of a keyspace, except those of the collection that is being written.
 fn quiet(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
@@ -111,7 +114,7 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     let mut create = dev.place.command(&create);
     let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
     backup.run_until(|| dev.place.path("backup/ahead.0001.ndjson.gz").exists());
-    dev.run(&["keyspace", "drop", "ahead"]).ok();
+    dev.run(&["keyspace", "drop", "ahead", "--yes"]).ok();
     let has_succeeded = backup.finish();
     let notes = std::io::read_to_string(backup.process.stderr.take().unwrap()).unwrap();
     assert!(has_succeeded && notes.contains("`ahead` was dropped"), "{notes}");
@@ -157,4 +160,72 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     }
     let remembered = std::fs::read_dir(elsewhere.path("state/shoal/restores")).unwrap();
     assert_eq!(remembered.count(), 0, "the stored progress is deleted at the end");
+}
+
+#[tokio::test]
+async fn a_restore_takes_objects_beyond_the_limits_and_keys_with_several_types() {
+    let servers = Servers::start_with(1, &[("SHOAL_OBJECT_BYTES_MAX", "2000"), ("SHOAL_SIBLINGS_MAX", "2")]);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0) {}
+
+    // What the sides of a split network can write together.
+    let sibling = |n: i64| Operation::AddSibling { value: Value::json(n.to_string()) };
+    let add = |n| Operation::SetAdd { element: Element::Int(n) };
+    let types = [sibling(0), Operation::Enable, add(0), Operation::CounterAdd { by: 7 }];
+    let in_field = |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
+    let keys = [
+        ("siblings", (0..5).map(sibling).collect()),
+        ("large", (0..300).map(add).collect()),
+        ("types", types.to_vec()),
+        ("field", types.map(in_field).to_vec()),
+    ];
+    for (grant, refusal) in [("admin:app", Some("forbidden")), ("admin:*", None)] {
+        let token = servers.run(0, &["token", "create", "writer", "--grant", grant]).ok();
+        let client = Client::builder().access_token(token.trim()).restoring().connect(servers.url(0)).await.unwrap();
+        let collection = client.keyspace("app").await.unwrap().collection("c").unwrap();
+        let mut batch = client.batch();
+        for (key, operations) in &keys {
+            operations.iter().for_each(|operation| batch.operate(&collection.key(*key).unwrap(), operation.clone()));
+        }
+        for response in batch.send().await.unwrap() {
+            assert_eq!(response.err().map(|error| error.code()), refusal);
+        }
+    }
+
+    let place = servers.place_of_operator();
+    let run =
+        |command: &str| place.run(&["--url", servers.url(0)].into_iter().chain(command.split(' ')).collect::<Vec<_>>());
+    run("backup create backup").ok();
+    for restore in ["restore backup --into copy", "restore backup --into copy --as-new"] {
+        let done = run(restore);
+        assert!(done.err.contains("restored 7 records"), "{done:?}");
+        assert_eq!(run("export copy").ok(), run("export app").ok());
+    }
+}
+
+#[test]
+fn an_expired_record_is_counted_apart_and_deletes_nothing() {
+    let dev = Dev::start_one();
+    dev.run(&["put", "cache/k", "2"]).ok();
+    let file = dev.place.write("old.ndjson", r#"{"key":"k","value":{"json":1,"expires_at":1000000000000}}"#);
+    let counts = dev.run(&["import", "cache", &file, "--json"]).ok();
+    assert_eq!(dev.run(&["get", "cache/k"]).ok(), "2\n");
+    assert!(counts.contains(r#""expired":1"#) && counts.contains(r#""imported":0"#), "{counts}");
+    dev.run(&["import", "cache", &file, "--without-expiry"]).ok();
+    assert_eq!(dev.run(&["get", "cache/k"]).ok(), "1\n");
+}
+
+#[test]
+fn a_url_is_refused_wherever_a_path_is_expected() {
+    let place = Place::new().with("SHOAL_DATA_DIR", "s3://b/x");
+    for command in [
+        "backup create @",
+        "restore @",
+        "export app --output @",
+        "import app --resume @",
+        "dev add --data-dir @",
+        "config check --name n1",
+    ] {
+        let done = place.run(&command.replace('@', "s3://b/x").split(' ').collect::<Vec<_>>());
+        assert!(done.code == Some(2) && done.err.contains("not a URL"), "{command}: {done:?}");
+    }
 }

@@ -136,7 +136,7 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
     let (old_version, old_fence) = (row_stats(), fence());
 
-    dev.run(&["keyspace", "drop", "core"]).ok();
+    dev.run(&["keyspace", "drop", "core", "--yes"]).ok();
     let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);
     assert!(restored.err.contains("advance the sequences"), "{}", restored.err);
     restored.ok();
@@ -154,7 +154,7 @@ fn an_import_can_leave_existing_keys_alone() {
     let import = |keyspace| dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"]);
 
     let counts: Value = serde_json::from_str(&import("core").ok()).unwrap();
-    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "failed": 0 }));
+    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "expired": 0, "obsolete": 0, "failed": 0 }));
     assert_eq!(["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()), ["0\n", "2\n"]);
     import("app").fails("usage", 2);
 }

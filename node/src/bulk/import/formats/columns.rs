@@ -4,6 +4,7 @@
 //! becomes a map instead, with one field for each column.
 //! Invariant: the order of columns, and the digits of numbers, stay as they were written.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -12,23 +13,24 @@ use serde_json::{Value, json};
 use shoal_server::json::minify::compact;
 use shoal_server::json::record::said;
 
+use super::literals;
 use crate::terminal::output::excerpt;
 
 /// The options that describe a user's rows.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Columns {
-    /// The column or JSON member that is the key of each row. Several are joined by `:`. Without this option, the input
-    /// consists of records as `shoal export` prints them.
+pub(crate) struct Columns {
+    /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several are joined by `:`.
+    /// Without this option, the input consists of records as `shoal export` prints them.
     #[arg(long = "key", value_name = "COLUMN")]
-    pub(super) keys: Vec<String>,
+    pub(crate) keys: Vec<String>,
     /// The type of a column: text, number, bool or json; or counter, set or flag, which make each row a map. Can be
     /// repeated [default: cells that look like numbers, true or false become those, and empty ones null].
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type, requires = "keys")]
-    pub(super) types: Vec<(String, ColumnType)>,
+    pub(crate) types: Vec<(String, ColumnType)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum ColumnType {
+pub(crate) enum ColumnType {
     Text,
     Number,
     Bool,
@@ -113,10 +115,12 @@ impl ColumnType {
             Self::Number if is_number(text) => text.to_owned(),
             Self::Number => return Err("a number such as -1.5"),
             Self::Bool => truth?.to_string(),
-            Self::Json => compact(text).map_err(|_| "JSON")?,
+            Self::Json => literals::json(text).ok_or("JSON or a collection literal")?,
             Self::Counter => field("counter", text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into()),
             Self::Flag => field("flag", truth?.into()),
-            Self::Set if text.starts_with('[') => field("set", serde_json::from_str(text).map_err(|_| "a JSON array")?),
+            Self::Set if text.starts_with(['[', '{']) => {
+                field("set", literals::elements(text).ok_or("a set such as {'a', 'b'} or [1, 2]")?)
+            }
             Self::Set => field("set", text.split([',', ';']).map(str::trim).filter(|one| !one.is_empty()).collect()),
         })
     }
@@ -147,14 +151,44 @@ impl RowCell<'_> {
 }
 
 fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
-    let Some((_, cell)) = cells.iter().find(|(column, _)| *column == name) else {
-        return Err(format!("no `{name}` for --key; there are {}", listed(cells.iter().map(|(name, _)| *name))));
+    let column = |name: &str| cells.iter().find(|(column, _)| *column == name).map(|(_, cell)| *cell);
+    let nested = || {
+        let steps = path_steps(name);
+        let (first, rest) = steps.split_first()?;
+        let (RowCell::Json(json) | RowCell::Text(json)) = column(first)?;
+        rest.iter().try_fold(json, |json, step| member(json, step)).map(RowCell::Json)
+    };
+    let Some(cell) = column(name).or_else(nested) else {
+        let has_rows = cells.iter().any(|(_, cell)| matches!(cell, RowCell::Json(json) if json.contains("[{")));
+        let remedy = if has_rows { "; if the rows are inside one of them, name it with --rows" } else { "" };
+        return Err(format!(
+            "no `{name}` for --key; there are {}{remedy}",
+            listed(cells.iter().map(|(name, _)| *name))
+        ));
     };
     let is_plain = !matches!(cell, RowCell::Json(json) if json.starts_with(['{', '[', 'n']));
     let text = Some(cell.text()).filter(|text| is_plain && !text.is_empty());
     text.ok_or_else(|| {
-        format!("column `{name}`: a key must be a text or a number, and not empty; choose another --key")
+        format!("column `{name}`: a key must be a text or a number, and not empty; choose another --key, or a path such as `{name}.id`")
     })
+}
+
+/// Splits a path: `a.b`, or a JSON Pointer (RFC 6901) such as `/a/b`, whose names can contain dots. `.` has no steps.
+pub(super) fn path_steps(path: &str) -> Vec<String> {
+    match path.strip_prefix('/') {
+        Some(pointer) => pointer.split('/').map(|step| step.replace("~1", "/").replace("~0", "~")).collect(),
+        None => path.split('.').filter(|step| !step.is_empty()).map(str::to_owned).collect(),
+    }
+}
+
+/// Returns a member of a JSON object, or the item of an array with this index, as it is written.
+pub(super) fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+    let found = if json.starts_with('[') {
+        *serde_json::from_str::<Vec<&RawValue>>(json).ok()?.get(name.parse::<usize>().ok()?)?
+    } else {
+        serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?.remove(name)?
+    };
+    Some(found.get())
 }
 
 /// Lists names of columns for a message.
@@ -162,7 +196,7 @@ pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
     excerpt(&names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "), 5 * EXCERPT_CHARS)
 }
 
-fn is_number(text: &str) -> bool {
+pub(super) fn is_number(text: &str) -> bool {
     text.trim() == text && serde_json::from_str::<serde_json::Number>(text).is_ok()
 }
 
@@ -174,7 +208,7 @@ fn column_type(text: &str) -> Result<(String, ColumnType), String> {
 }
 
 /// The members of a JSON object, in their order.
-pub(super) struct ObjectMembers(pub(super) Vec<(String, Box<RawValue>)>);
+pub(crate) struct ObjectMembers(pub(crate) Vec<(String, Box<RawValue>)>);
 
 impl<'de> Deserialize<'de> for ObjectMembers {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

@@ -1,0 +1,61 @@
+//! The lines that an import applies together, and what becomes of each.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use shoal_protocol::object::View;
+use shoal_server::json::record::JsonRecord;
+
+use super::ledger::ImportProgress;
+
+/// Lines that are applied together.
+#[derive(Default)]
+pub(super) struct LineChunk {
+    pub(super) lines: Vec<ValidLine>,
+    pub(super) keys: BTreeSet<(Bytes, Bytes)>,
+    /// The outcomes of lines without a record.
+    pub(super) outcomes: Vec<LineOutcome>,
+    /// The position after the last line.
+    pub(super) end: ImportProgress,
+}
+
+/// A line with a valid record.
+#[derive(Clone, Debug)]
+pub(super) struct ValidLine {
+    /// Several numbers if a backup has several types for the key.
+    pub(super) numbers: RangeInclusive<u64>,
+    pub(super) hash: [u8; 16],
+    pub(super) record: JsonRecord,
+}
+
+impl ValidLine {
+    /// Takes in the next line, which has another type of the same key.
+    pub(super) fn add_type(&mut self, number: u64, view: View) {
+        self.numbers = *self.numbers.start()..=number;
+        if let View::Conflict(views) = &mut self.record.view {
+            views.push(view);
+        } else {
+            self.record.view = View::Conflict(vec![self.record.view.clone(), view]);
+        }
+    }
+
+    pub(super) fn outcomes(&self, outcome: Result<LineEffect, String>) -> impl Iterator<Item = LineOutcome> {
+        self.numbers.clone().map(move |number| (number, outcome.clone()))
+    }
+}
+
+/// The number of a line, and the reason if it was not imported.
+pub(super) type LineOutcome = (u64, Result<LineEffect, String>);
+
+/// What a valid line has led to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LineEffect {
+    Imported,
+    /// Its key was to be absent, and was not.
+    Skipped,
+    /// All its values have expired.
+    Expired,
+    /// It is a deleted document or a losing revision.
+    Obsolete,
+}

@@ -1,0 +1,84 @@
+//! Finds the live documents in CouchDB's `_all_docs` and in the files of couchbackup.
+//!
+//! Shape: a backup has all leaf revisions of a document, one after the other. As in CouchDB, the winner is the one that
+//! is not deleted and has the highest number, then the highest hash. The others are *obsolete*. A document stays as it is written.
+
+use std::io;
+
+use super::columns::member;
+use super::{InputRow, RowSource};
+use crate::bulk::import::decoding::invalid;
+
+/// Returns the member with the rows, if these are the members of a response of `_all_docs`.
+pub(super) fn rows_member(names: &[String]) -> Option<&'static str> {
+    let is_known = |name: &String| ["total_rows", "offset", "update_seq", "rows"].contains(&name.as_str());
+    (names.iter().all(is_known) && names.iter().any(|name| name == "rows")).then_some("rows")
+}
+
+/// Returns whether the first row of an input is one of CouchDB.
+pub(super) fn recognizes(row: &str) -> bool {
+    let is_listed =
+        member(row, "key").is_some_and(|key| member(row, "id") == Some(key)) && in_value(row, "rev").is_some();
+    is_listed || is_marker(row) || revision(row).or_else(|| revision(member(row, "doc")?)).is_some()
+}
+
+/// Returns the documents of these rows.
+pub(super) fn documents(mut rows: RowSource) -> RowSource {
+    let mut ahead = None;
+    Box::new(move || {
+        let row = if ahead.is_some() { ahead.take() } else { next_document(&mut rows)? };
+        let Some((number, Ok(Some(document)))) = row else { return Ok(row) };
+
+        // The better of two revisions takes the place of the second, where it meets the third.
+        ahead = next_document(&mut rows)?;
+        if let Some((_, Ok(Some(next)))) = &mut ahead
+            && member(next, "_id") == member(&document, "_id")
+        {
+            if (is_live(&document), revision(&document)) > (is_live(next), revision(next)) {
+                *next = document;
+            }
+            return Ok(Some((number, Ok(None))));
+        }
+        Ok(Some((number, Ok(is_live(&document).then_some(document)))))
+    })
+}
+
+fn next_document(rows: &mut RowSource) -> io::Result<Option<InputRow>> {
+    loop {
+        let next = rows()?;
+        let Some((number, Ok(Some(row)))) = next else { return Ok(next) };
+        let document = if member(&row, "_id").is_some() {
+            Ok(Some(row))
+        } else if let Some(document) = member(&row, "doc").filter(|document| member(document, "_id").is_some()) {
+            Ok(Some(document.to_owned()))
+        } else if in_value(&row, "deleted") == Some("true") || member(&row, "doc") == Some("null") {
+            Ok(None)
+        } else if is_marker(&row) {
+            continue;
+        } else if in_value(&row, "rev").is_some() {
+            return Err(invalid("the rows have no documents; request `_all_docs?include_docs=true`"));
+        } else {
+            Err("expected a document with `_id`; if the rows are inside this object, name them with --rows".to_owned())
+        };
+        return Ok(Some((number, document)));
+    }
+}
+
+/// Returns whether couchbackup has written this row about itself.
+fn is_marker(row: &str) -> bool {
+    member(row, "marker") == Some(r#""@cloudant/couchbackup:resume""#)
+        || (member(row, "name") == Some(r#""@cloudant/couchbackup""#) && member(row, "mode").is_some())
+}
+
+fn in_value<'a>(row: &'a str, name: &str) -> Option<&'a str> {
+    member(member(row, "value")?, name)
+}
+
+fn is_live(document: &str) -> bool {
+    member(document, "_deleted") != Some("true")
+}
+
+fn revision(document: &str) -> Option<(u64, &str)> {
+    let (number, hash) = member(document, "_id").and(member(document, "_rev"))?.trim_matches('"').split_once('-')?;
+    Some((number.parse().ok()?, hash))
+}

@@ -1,0 +1,56 @@
+//! Converts DynamoDB's typed JSON, such as `{"id":{"N":"1"}}`, into plain JSON.
+//!
+//! Shape: sets become arrays, and binary values stay text in base64. Source: `AttributeValue` in DynamoDB's API reference.
+//! Invariant: a number keeps all its digits.
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::columns::{ObjectMembers, is_number};
+
+/// Returns the member with the items, if these are the members of a response or of a line of an export.
+pub(super) fn rows_member(names: &[String]) -> Option<&str> {
+    let mut others = names.iter().map(String::as_str).filter(|name| !METADATA.contains(name));
+    others.next().filter(|name| matches!(*name, "Items" | "Item") && others.next().is_none())
+}
+
+/// Returns the plain JSON of an item.
+pub(super) fn plain(item: &str) -> Result<String, String> {
+    content("M", item, 0).ok_or_else(|| "this is not DynamoDB's typed JSON; --format json keeps it as it is".to_owned())
+}
+
+fn attribute(json: &str, depth: usize) -> Option<String> {
+    let ObjectMembers(members) = serde_json::from_str(json).ok()?;
+    let [(tag, value)] = &members[..] else { return None };
+    content(tag, value.get(), depth + 1)
+}
+
+fn content(tag: &str, json: &str, depth: usize) -> Option<String> {
+    match tag {
+        _ if depth > DEPTH_MAX => None,
+        "S" | "B" if json.starts_with('"') => Some(json.to_owned()),
+        "BOOL" if matches!(json, "true" | "false") => Some(json.to_owned()),
+        "NULL" if json == "true" => Some("null".to_owned()),
+        "N" => serde_json::from_str::<String>(json).ok().filter(|digits| is_number(digits)),
+        "L" | "SS" | "NS" | "BS" => {
+            let items = serde_json::from_str::<Vec<&RawValue>>(json).ok()?.into_iter().map(RawValue::get);
+            let items =
+                items.map(|item| if tag == "L" { attribute(item, depth) } else { content(&tag[..1], item, depth) });
+            Some(format!("[{}]", items.collect::<Option<Vec<_>>>()?.join(",")))
+        }
+        "M" => {
+            let ObjectMembers(members) = serde_json::from_str(json).ok()?;
+            let members = members
+                .into_iter()
+                .map(|(name, value)| Some(format!("{}:{}", Value::from(name), attribute(value.get(), depth)?)));
+            Some(format!("{{{}}}", members.collect::<Option<Vec<_>>>()?.join(",")))
+        }
+        _ => None,
+    }
+}
+
+/// What DynamoDB and its tools write beside the items.
+const METADATA: [&str; 6] =
+    ["Count", "ScannedCount", "LastEvaluatedKey", "NextToken", "ConsumedCapacity", "ResponseMetadata"];
+/// Twice what DynamoDB allows.
+const DEPTH_MAX: usize = 64;

@@ -1,0 +1,189 @@
+//! Small files in each format, and the records that they give.
+
+use clap::{Args, Command, FromArgMatches};
+
+use super::columns::member;
+use super::*;
+
+fn open(text: impl Read + 'static, options: &str) -> io::Result<Box<dyn Read>> {
+    let words = format!("import {options} {}", if options.contains("--key") { "" } else { "--key id" });
+    let matches = FormatOptions::augment_args(Command::new("import")).try_get_matches_from(words.split_whitespace());
+    Ok(lines(Box::new(text), &FormatOptions::from_arg_matches(&matches.unwrap()).unwrap())?.0)
+}
+
+/// Converts a text, by default with the key `id`. Returns the lines, or the error of the read.
+fn converted(text: &str, options: &str) -> Result<Vec<String>, String> {
+    let text = open(Cursor::new(text.to_owned()), options).and_then(io::read_to_string);
+    Ok(text.map_err(|error| error.to_string())?.lines().map(str::to_owned).collect())
+}
+
+/// Returns the value of each record, and the other lines as they are.
+fn values(text: &str, options: &str) -> String {
+    let value =
+        |line: &String| member(line, "value").and_then(|value| member(value, "json")).unwrap_or(line).to_owned();
+    converted(text, options).unwrap().iter().map(value).collect()
+}
+
+#[test]
+fn every_format_gives_the_same_record() {
+    let record = r#"{"key":"7","value":{"json":{"id":7,"zip":"01067","say":"a,\"b\"","n":1.50,"ok":true,"no":null}}}"#;
+    let object = r#"{"id": 7, "zip":"01067", "say":"a,\"b\"", "n":1.50, "ok":true, "no":null}"#;
+    let csv = "id,zip,say,n,ok,no\r\n7,01067,\"a,\"\"b\"\"\",1.50,true,\"\"\r\n";
+    let separated = |by: &str| "id zip say n ok no\n7 01067 a,\"b\" 1.50 true ".replace(' ', by);
+    let pretty = object.replace('{', "{\n");
+    for text in [object, &format!("[\n{pretty}\n]"), &pretty, csv, &separated("\t"), &separated(";")] {
+        assert_eq!(converted(text, "").unwrap().concat(), record, "{text}");
+    }
+}
+
+#[test]
+fn a_row_keeps_the_number_of_its_first_line_and_its_error_names_the_column() {
+    for end in ["\n", "\r\n"] {
+        let text = ["id,n,say", "", "a,1,\"two", "lines\"", "b,x,", "c", ",1,"].join(end);
+        let lines = converted(&text, "--type n=number").unwrap();
+        assert!(lines[2].starts_with(r#"{"key":"a""#), "{lines:?}");
+        assert!(lines[4].starts_with("!column `n`: `x` is not a number"), "{lines:?}");
+        assert!(lines[5].starts_with("!1 column, but the table has 3"), "{lines:?}");
+        assert!(lines[6].starts_with("!column `id`: a key must"), "{lines:?}");
+    }
+}
+
+#[test]
+fn counters_sets_and_flags_make_a_row_a_map() {
+    let types = "--type n=counter --type tags=set --type on=flag";
+    let record = |text| JsonRecord::parse(&converted(text, types).unwrap().concat()).unwrap();
+    let expected = r#"{"key":"a","type":"map","value":{"id":{"value":{"json":"a"}},"n":{"type":"counter","value":-3},
+            "tags":{"type":"set","value":["x","y"]},"on":{"type":"flag","value":true}}}"#;
+    assert_eq!(record("id,n,tags,on\na,-3,x; y,Yes"), JsonRecord::parse(expected).unwrap());
+    assert_eq!(record(r#"{"id":"a","n":-3,"tags":["x","y"],"on":true}"#), JsonRecord::parse(expected).unwrap());
+}
+
+#[test]
+fn input_whose_rows_cannot_be_told_apart_is_refused_with_its_position() {
+    for (text, reason) in [
+        ("id,say\na,ok\nb,\"open\nc,swallowed\n", "line 3, column 2: the quote is never closed"),
+        ("id,n\n1,\"a\n2,b\n3,\"c\"\n", "line 2, column 2: text follows the quotes"),
+        ("id,n\r1,a\r", "carriage return"),
+        ("name,age\nAda,3", "the table has no column `id`, but `name`, `age`"),
+        ("id,a,a\n1,2,3", "column 3 of the header repeats `a`"),
+        ("[{\"id\":1},\n {\"id\" 2}]", "line 2, column 8: expected `:`"),
+        ("[{\"id\":1}, 2]", "line 1, column 12: expected a JSON object"),
+        ("[{\"id\":1},", "the array has no end"),
+    ] {
+        let error = converted(text, "").unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn tables_are_read_with_any_delimiter_and_without_a_header() {
+    for (text, options) in [
+        ("id|a\n1|x,y", ""),
+        ("id::a\n1::x,y", "--delimiter ::"),
+        ("id§a\n1§\"x,y\"", "--delimiter §"),
+        ("id;a;;\r\n1;x,y;;\r\n;;;\r\n", ""),
+        ("1,'x,y'", "--columns id,a --quote single"),
+        ("id\ta\n1\tx,y", "--columns id,a"),
+        ("A \"title\nb,b\n1,\"x,y\"", "--skip-lines 2 --columns id,a"),
+        ("id,a\n1,x\\,y", "--escape backslash"),
+    ] {
+        assert_eq!(values(text, options), r#"{"id":1,"a":"x,y"}"#, "{text}");
+    }
+    assert_eq!(values("1,2\n3,", "--no-header --key 1"), r#"{"1":1,"2":2}{"1":3,"2":null}"#);
+    assert_eq!(values(",id,\n0,1,", ""), r#"{"1":0,"id":1}"#);
+}
+
+#[test]
+fn escapes_and_collection_literals_are_read() {
+    for (cell, options, json) in [
+        (r#""a\"b\\""#, "--escape backslash", r#""a\"b\\""#),
+        ("a\\\"\\n\\\n\\d", "--escape backslash", r#""a\"\n\n\\d""#),
+        (r"\N", "--escape backslash --type a=text", "null"),
+        (r"\N", "--escape none", r#""\\N""#),
+        (r#""C:\new\""#, "", r#""C:\\new\\""#),
+        (r#""a" b"#, "--quote none", r#""\"a\" b""#),
+        (
+            "{'it''s': [1.50, True], 2: {x: (null, 'a}')}}",
+            "--type a=json",
+            r#"{"it's":[1.50,true],"2":{"x":[null,"a}"]}}"#,
+        ),
+    ] {
+        assert_eq!(values(&format!("id|a\n1|{cell}"), options), format!(r#"{{"id":1,"a":{json}}}"#));
+    }
+    for (cell, elements) in
+        [("{'a, b', ''}", r#"["a, b",""]"#), (r#"{"a",b,1,0.10}"#, r#"["a","b",1,"0.10"]"#), ("{}", "[]")]
+    {
+        let record = values(&format!("id|a\n1|{cell}"), "--type a=set");
+        assert!(record.contains(elements), "{record}");
+    }
+    for cell in ["{'a'", "{'a' 'b'}", "{'a': 1}", "{a,,b}", "{a}b", "{NULL}", &"{".repeat(100_000)] {
+        assert!(values(&format!("id|a\n1|{cell}"), "--type a=set").starts_with(REFUSED), "{cell}");
+    }
+}
+
+#[test]
+fn paths_lead_to_the_rows_and_to_the_key() {
+    let text = r#"{"n":-1e3,"x":{"a":[]},"a":[{"b.c":{"u":{"ids":[7]}},"z":1},{"b.c":[{"u":{"ids":[8]}}]}],"m":2}"#;
+    let lines = converted(&text.repeat(2), "--rows /a/b.c --key u.ids.0").unwrap();
+    assert_eq!(lines.iter().filter_map(|line| member(line, "key")).collect::<String>(), r#""7""8""7""8""#);
+    for end in 1..text.len() {
+        assert!(converted(&text[..end], "--rows /a/b.c").is_err(), "{}", &text[..end]);
+    }
+}
+
+#[test]
+fn the_rows_of_a_document_come_before_its_end() {
+    let endless = pieces(|| Ok(Some(br#"{"id":{"N":"1"}},"#.repeat(1_000))));
+    let lines = open(Cursor::new(r#"{"Items":["#).chain(endless), "").unwrap();
+    assert_eq!(BufReader::new(lines).lines().next().unwrap().unwrap(), r#"{"key":"1","value":{"json":{"id":1}}}"#);
+}
+
+#[test]
+fn items_of_dynamodb_lose_their_types_and_no_digit() {
+    let item = r#"{"id":{"N":"12345678901234567890.123456789012345678"},"m":{"M":{"S":{"L":[{"NULL":true},{"BOOL":false},{"B":"AA=="}]}}},"n":{"NS":["1"]},"s":{"SS":["1"]}}"#;
+    let plain = r#"{"id":12345678901234567890.123456789012345678,"m":{"S":[null,false,"AA=="]},"n":[1],"s":["1"]}"#;
+    for text in [
+        "{\n\"Count\": 2, \"Items\": [@,@], \"ScannedCount\": 2}",
+        "{\"Item\":@}\n{\"Item\":@}",
+        "{\"Items\":[]}{\"Items\":[@,@]}",
+        "@\n@",
+    ] {
+        assert_eq!(values(&text.replace('@', item), ""), plain.repeat(2), "{text}");
+    }
+    assert_eq!(values(item, "--format json --key id.N"), item);
+}
+
+#[test]
+fn only_the_winning_revisions_of_live_documents_are_read_from_couchdb() {
+    let winner = r#"{"_id":"a","_rev":"10-a"}"#;
+    let all_docs = r#"{"total_rows":1,"offset":0,"rows":[
+        {"id":"b","key":"b","value":{"rev":"2-b","deleted":true},"doc":null},
+        {"id":"a","key":"a","value":{"rev":"10-a"},"doc":WINNER}]}"#;
+    let backup = r#"{"name":"@cloudant/couchbackup","version":"2.0.0","mode":"full"}
+        [WINNER,{"_id":"a","_rev":"11-a","_deleted":true},{"_id":"a","_rev":"9-z"}]
+        {"marker":"@cloudant/couchbackup:resume"}
+        [{"_id":"b","_rev":"2-b","_deleted":true}]"#;
+    for options in ["--key _id", "--key _id --format json"] {
+        assert_eq!(values(&all_docs.replace("WINNER", winner), options), format!("-{winner}"));
+        assert_eq!(values(&backup.replace("WINNER", winner), options), format!("--{winner}-"));
+    }
+}
+
+#[test]
+fn a_refusal_names_the_option_that_reads_the_file() {
+    for (text, options, remedy) in [
+        ("id:a\n1:2", "", "--delimiter"),
+        ("1;2,5", "--no-header --key 1", "--delimiter"),
+        ("1,2\n3,4", "", "--columns"),
+        ("id,a\n1,\"a\\\"b\"", "", "--escape backslash"),
+        ("id,a\n1,a\\\"b", "", "--escape backslash"),
+        ("id,a\n1,\\N", "", "--escape backslash"),
+        (r#"{"data":[{"id":1}]}"#, "", "--rows"),
+        (r#"{"data":[{"id":1}]}"#, "--rows items", "no `items` for --rows"),
+        (r#"{"id":{"N":"x"}}"#, "--format dynamodb", "--format json"),
+        (r#"{"rows":[{"id":"a","key":"a","value":{"rev":"1-a"}}]}"#, "", "include_docs=true"),
+    ] {
+        let said = converted(text, options).map_or_else(|error| error, |lines| lines.concat());
+        assert!(said.contains(remedy), "{text}: {said}");
+    }
+}
