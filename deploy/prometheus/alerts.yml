@@ -19,6 +19,14 @@ groups:
           summary: "{{ $labels.instance }} runs but accepts no requests; its /readyz prints the reason"
           runbook: docs/runbooks/lost-node.md
 
+      - alert: ShoalVotesLost
+        expr: max(shoal_lost_votes_partitions) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "consistent keys are unavailable until lost disks return or their loss is accepted"
+          runbook: docs/runbooks/lost-node.md
+
       # A node that is down is not a split: this alert counts only nodes that run and do not reach each other.
       - alert: ShoalNetworkSplit
         expr: shoal_members_reachable < on () group_left () count(up{job="shoal"} == 1)

@@ -30,6 +30,9 @@ pub enum LayoutChange {
         /// that cannot be reached.
         accept_data_loss: bool,
     },
+    /// Go on without what only lost disks had, after most replicas of a partition have lost their data. Committed
+    /// writes of consistent keyspaces can be rolled back. `layout_refused` if the node knows of no such loss.
+    AcceptDataLoss,
 }
 
 /// Changes of a node's role; `None` leaves a setting unchanged.

@@ -308,6 +308,9 @@ impl Node {
             node.found_damaged(cell, damaged_records, out);
         }
         let cells: Vec<CellId> = node.cells.iter().map(|(cell, _)| cell).collect();
+        if node.config.from_snapshot {
+            node.begin_incarnations(cells.clone(), out);
+        }
         cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
         node.notify_leases(now, crate::cluster::leases::Input::Started, out);
         node.metadata_changed(now, out);

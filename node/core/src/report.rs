@@ -8,6 +8,7 @@
 mod explain;
 mod key_reads;
 mod layouts;
+mod losses;
 mod members;
 mod metrics;
 mod removal;

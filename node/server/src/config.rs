@@ -139,6 +139,11 @@ pub struct Settings {
     #[arg(long, help_heading = None)]
     #[serde(skip)]
     pub found_alone: bool,
+    /// The data directory was restored from a snapshot or a copy. The node then catches up before it serves reads or
+    /// votes. Give this for the first start only; it cannot be set in a file or variable.
+    #[arg(long, help_heading = None)]
+    #[serde(skip)]
+    pub from_snapshot: bool,
     /// The cluster secret, which only `SHOAL_SECRET` can set.
     #[arg(skip)]
     #[serde(skip)]
@@ -232,6 +237,7 @@ impl Settings {
             expect: self.expect.unwrap_or(if self.found_alone { 1 } else { EXPECT_DEFAULT }),
             join: self.join.unwrap_or_default(),
             found_alone: self.found_alone,
+            from_snapshot: self.from_snapshot,
             advertise_peer: self.advertise_peer.unwrap_or_default(),
             advertise_client: self.advertise_client.unwrap_or_default(),
             stores: self.stores,
@@ -273,6 +279,8 @@ pub struct ServerConfig {
     pub join: JoinMode,
     /// Whether this node forms a cluster alone.
     pub found_alone: bool,
+    /// Whether the data directory may lack writes that it has acknowledged, by the word of an operator.
+    pub from_snapshot: bool,
     /// Addresses (`host:port`) for other nodes; if there are none, the listen address counts.
     pub advertise_peer: Vec<String>,
     /// Addresses (`host:port`) for clients; if there are none, those for nodes count.

@@ -123,6 +123,7 @@ impl Cluster {
             expect: count,
             join: JoinMode::Auto,
             found_alone: count == 1,
+            from_snapshot: false,
             advertise_peer: Vec::new(),
             advertise_client: Vec::new(),
             stores: Some(processors),

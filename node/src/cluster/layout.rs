@@ -37,6 +37,11 @@ pub(crate) enum Command {
     Leave(Leave),
     /// Replace a node that will not return; its data is copied from the other replicas.
     Remove(Remove),
+    /// Go on without the writes that only lost disks had, when `shoal status` reports such a loss.
+    ///
+    /// Consistent keys become available again. Locks that were held can then be granted again, and sequences can repeat
+    /// numbers, so stop their users first. If the disks still exist, start the nodes with them instead.
+    AcceptDataLoss,
     /// Print how the staged or running rebalancing changes each node's share, and how much data moves.
     Plan,
     /// Apply the staged changes.
@@ -107,6 +112,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             until_down(&client, node).await?;
             (LayoutChange::Remove { node, accept_data_loss: args.accept_data_loss }, args.wait.wait)
         }
+        Command::AcceptDataLoss => (LayoutChange::AcceptDataLoss, false),
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
     };
 

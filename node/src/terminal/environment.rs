@@ -40,12 +40,15 @@ pub(crate) fn unknown_variables() -> Vec<String> {
     variables().unwrap_or_default().into_iter().filter(is_unknown).map(|(name, _)| name).collect()
 }
 
-/// Lists the variables of a server's settings. Each is named after its flag; `found_alone` has none, because
-/// it must be given explicitly.
+/// Lists the variables of a server's settings. Each is named after its flag; `found_alone` and `from_snapshot` have none,
+/// because they must be given explicitly.
 fn settings() -> impl Iterator<Item = String> {
     let flags = Settings::augment_args(Command::new("settings"));
     let names: Vec<String> = flags.get_arguments().map(|flag| flag.get_id().as_str().to_uppercase()).collect();
-    names.into_iter().filter(|name| name != "FOUND_ALONE").map(|name| format!("SHOAL_{name}"))
+    names
+        .into_iter()
+        .filter(|name| name != "FOUND_ALONE" && name != "FROM_SNAPSHOT")
+        .map(|name| format!("SHOAL_{name}"))
 }
 
 /// Whether Kubernetes set this variable. It describes a service called `shoal` or `shoal-...` to every

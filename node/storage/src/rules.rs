@@ -61,6 +61,12 @@ pub enum Rule {
     EpochsAreUnique,
     /// A replica that is catching up does not vote.
     VotesNeedMemory,
+    /// A store whose write-ahead log ends before the epoch in its meta file continues as a new incarnation.
+    WalEndIsRecorded,
+    /// A node remembers across a restart how far the stores of other nodes were synced.
+    PositionsAreStored,
+    /// If a majority of a partition's replicas has lost its votes, no layout names the new stores before an operator agrees.
+    LostVotesNeedConsent,
     /// A replica that has promised a later epoch does not vouch for its state in a read.
     CopiesAreNoVotes,
     /// A read shows only a state that a majority vouches for.

@@ -141,6 +141,9 @@ impl Sim {
         }
         if options.consistent {
             scenario.make_consistent();
+            if options.mix {
+                scenario.unmount_two(&mut dice);
+            }
         }
         if options.workers {
             (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));

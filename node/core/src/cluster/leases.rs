@@ -31,9 +31,10 @@ mod witness;
 
 use std::time::Duration;
 
-use shoal_protocol::id::NodeId;
+use shoal_protocol::id::{Lsn, NodeId};
 use shoal_protocol::peer::{NodeRequest, SyncedStores};
 use shoal_protocol::time::Instant;
+use shoal_storage::{CellId, DiskSpace};
 
 pub(crate) use self::acked::Acked;
 use self::confirmation::Confirmation;
@@ -51,6 +52,9 @@ use self::witness::Witness;
 pub(crate) struct Leases<T> {
     /// The random number that identifies this process.
     boot_nonce: u64,
+    /// How far each store was synced when this process first made a claim. Later writes would hide a gap from a witness
+    /// that is reached late.
+    held: Option<Vec<Lsn>>,
     witness: Witness<T>,
     confirmation: Option<Confirmation>,
     /// Whether other nodes have confirmed the leases of this incarnation, so that this directory is not an
@@ -67,6 +71,7 @@ impl<T: Copy> Leases<T> {
     pub(crate) fn open(stored: Option<&[u8]>, boot_nonce: u64) -> Result<Self, LeasesError> {
         Ok(Self {
             boot_nonce,
+            held: None,
             witness: Witness::new(LeaseNotes::open(stored, boot_nonce)?),
             confirmation: None,
             is_proven: false,
@@ -86,7 +91,15 @@ impl<T: Copy> Leases<T> {
     ) {
         match input {
             Input::Started => self.witness.write_notes(out),
-            Input::Tick => self.tick(now, view, out),
+            Input::Tick => {
+                self.tick(now, view, out);
+                // Positions need no deadline of their own, because gossip causes a tick each second.
+                if self.witness.has_positions_due(now)
+                    && view.stores.all()[&CellId::HOME].free_space() < DiskSpace::None
+                {
+                    self.witness.write_positions(now, out);
+                }
+            }
             Input::Changed => self.confirm(now, view, out),
             Input::Claimed(claim) => self.claimed(now, view, claim, out),
             Input::Response(LeaseCheck::Confirmation, response) => {
@@ -121,12 +134,12 @@ impl<T: Copy> Leases<T> {
 
     /// Notes how far the stores of another node are synced.
     pub(crate) fn note_synced(&mut self, synced: &SyncedStores) {
-        self.witness.acked.note_synced(synced);
+        self.witness.notes.acked.note_synced(synced);
     }
 
     /// Takes over the acks of other nodes. All that have arrived must be here before the next input.
     pub(crate) fn take_acks(&mut self, acks: &mut Acked) {
-        self.witness.acked.take_over(acks);
+        self.witness.notes.acked.take_over(acks);
     }
 
     /// Returns when the next `Tick` is due.

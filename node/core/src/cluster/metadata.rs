@@ -24,6 +24,7 @@ mod joining;
 mod keys;
 mod keyspaces;
 mod layouts;
+mod losses;
 mod peers;
 #[cfg(test)]
 mod simulation;
@@ -52,6 +53,7 @@ pub use intents::{IntentCall, IntentCommand};
 pub use joining::JoinMode;
 pub use keys::{ClusterKeys, SessionKey};
 pub use layouts::{Fenced, StoresId, Synced};
+pub use losses::Losses;
 pub use stability::{Horizon, MemberProgress, RoundId, Stability};
 pub use state::{MetadataState, StateError};
 
@@ -144,7 +146,7 @@ impl ClusterMetadata {
             MetadataInput::Request { from, request, body } => self.on_request(from, request, body, out),
             MetadataInput::Response { from, round, response } => self.on_response(from, round, response, out),
             MetadataInput::Heard { from, state } => _ = self.learn(from, None, &state, out),
-            MetadataInput::Replaced { incarnation } => self.replaced(incarnation),
+            MetadataInput::Replaced { incarnation, is_intact } => self.replaced(incarnation, is_intact),
             MetadataInput::Proven => self.changes.proven(),
             MetadataInput::Fenced { layouts } => self.attest(|state, store| {
                 layouts.into_iter().fold(false, |new, layout| state.fence(Fenced { store, layout }) | new)
@@ -152,9 +154,12 @@ impl ClusterMetadata {
             MetadataInput::Synced { from, to, class, stores } => {
                 self.attest(|state, store| state.sync(Synced { store, from, to, class, stores }));
             }
-            MetadataInput::CaughtUp => {
+            MetadataInput::CaughtUp { is_partial, may_vote } => {
                 let me = self.node;
-                self.attest(|state, _| state.may_publish() && state.publish(BTreeMap::new(), |node| node == me));
+                self.attest(|state, store| is_partial && state.losses.partial.insert(store));
+                self.attest(|state, _| {
+                    may_vote && state.may_publish() && state.publish(BTreeMap::new(), |node| node == me)
+                });
             }
             MetadataInput::Retire { layout } => self.attest(|state, _| state.retire(layout)),
             MetadataInput::Stability(news) => self.attest(|state, _| state.stability.join(&news)),
@@ -404,7 +409,11 @@ impl ClusterMetadata {
         self.copies.founded.is_none() || self.changes.is_proven() && is_newest()
     }
 
-    fn replaced(&mut self, incarnation: Actor) {
+    fn replaced(&mut self, incarnation: Actor, is_intact: bool) {
+        if is_intact {
+            self.copies.working.losses.returned.insert((self.incarnation, incarnation));
+            self.copies.version += 1;
+        }
         self.incarnation = incarnation;
         self.was_newest = false;
         self.formation.go_on_as(incarnation);

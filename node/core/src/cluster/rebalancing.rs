@@ -17,6 +17,7 @@
 //! (`ClusterMetadata::has_met`).
 //!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
+//! `lost_votes` holds the steps back that would let a store vote after most holders have lost their data.
 //! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
 //! Invariants: pulls for one target do not count for another; a node attests only what is durable.
 
@@ -24,6 +25,7 @@ mod catching_up;
 mod dropped;
 mod effect;
 mod input;
+mod lost_votes;
 mod pulls;
 mod steps;
 mod view;
@@ -37,6 +39,7 @@ use shoal_protocol::time::Instant;
 use self::dropped::DroppedPartitions;
 pub(crate) use self::effect::Effect;
 pub(crate) use self::input::Input;
+pub(crate) use self::lost_votes::LostVotes;
 use self::pulls::Pulls;
 pub(crate) use self::steps::evidence;
 pub(crate) use self::view::RebalancingView;
@@ -53,9 +56,7 @@ pub(crate) struct Rebalancing {
     met_count: usize,
     /// Layouts that do not name this store, although it has all the data that they assign to this node.
     caught_up: BTreeSet<LayoutId>,
-    /// Whether acknowledged writes may be lost for good. With W = 1 no other holder needs to have them. With
-    /// a greater W this happens if too many holders lose their stores at the same time.
-    is_lossy: bool,
+    lost_votes: LostVotes,
     dropped: DroppedPartitions,
 }
 
@@ -96,9 +97,8 @@ impl Rebalancing {
         self.pulls.counts()
     }
 
-    /// Returns whether acknowledged writes may be lost for good.
-    pub(crate) const fn is_lossy(&self) -> bool {
-        self.is_lossy
+    pub(crate) const fn lost_votes(&self) -> &LostVotes {
+        &self.lost_votes
     }
 
     /// Returns the partitions that this node gave away, and must still compare with their owners.

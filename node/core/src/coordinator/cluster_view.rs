@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
-use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ViewId};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now};
@@ -36,9 +36,11 @@ pub struct ClusterView<'a> {
     /// Nodes in another zone than this one.
     pub in_other_zones: &'a BTreeSet<NodeId>,
     /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
-    /// are catching up: they are not read from, they are asked last to validate or bind a write, and acks of their
+    /// are catching up: they do not vote, they are asked last to validate or bind a write, and acks of their
     /// earlier stores do not count.
     pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    /// See `Losses::partial`.
+    pub partial: &'a BTreeSet<Actor>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
     /// Keys that seal and verify contexts.
@@ -47,6 +49,11 @@ pub struct ClusterView<'a> {
 }
 
 impl ClusterView<'_> {
+    /// Returns whether a node cannot be read from, because it has yet to pull its data.
+    pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
+        self.replaced.get(&node).is_some_and(|store| !self.partial.contains(&store.incarnation))
+    }
+
     /// Returns the distance of the farthest node.
     pub(crate) fn farthest(&self) -> Distance {
         self.far.values().copied().max().unwrap_or(Distance::NEAR)

@@ -103,7 +103,7 @@ impl Read {
         let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s.is_none());
 
         let primaries = around.rings.owners(partition);
-        let is_catching_up = |node: &&NodeId| around.replaced.contains_key(*node);
+        let is_catching_up = |node: &&NodeId| around.is_catching_up(**node);
         let (replied, needed) = tally.reach(|node| around.alive.contains(node) && !is_catching_up(&node));
         if replied < needed {
             return Err(RequestError::Unavailable { replied, needed });
@@ -433,7 +433,7 @@ fn is_object(bytes: &Bytes) -> bool {
 fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let rotation = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(rotation);
-    primaries.retain(|node| !around.replaced.contains_key(node));
+    primaries.retain(|node| !around.is_catching_up(*node));
     around.sort_by_preference(&mut primaries);
     primaries
 }

@@ -134,7 +134,7 @@ impl ScanPages {
 
         let (tally, _) = validate::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
         let mut candidates = around.rings.owners(partition);
-        candidates.retain(|node| !around.replaced.contains_key(node));
+        candidates.retain(|node| !around.is_catching_up(*node));
         around.sort_by_preference(&mut candidates);
 
         Ok(Self {
@@ -178,7 +178,7 @@ impl ScanPages {
             !self.candidates.contains(node) && !self.feeds.contains_key(node) && !self.passed_over.contains(node)
         };
         let new: Vec<NodeId> =
-            owners.into_iter().filter(|node| is_new(node) && !cx.around.replaced.contains_key(node)).collect();
+            owners.into_iter().filter(|node| is_new(node) && !cx.around.is_catching_up(*node)).collect();
         self.candidates.extend(new);
     }
 

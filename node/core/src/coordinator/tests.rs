@@ -111,6 +111,7 @@ impl Scene {
             far: &self.far,
             in_other_zones: &self.in_other_zones,
             replaced: &self.replaced,
+            partial: const { &BTreeSet::new() },
             keyspaces: &self.keyspaces,
             context_keys: &self.keys,
             digest_key: &self.digest_key,

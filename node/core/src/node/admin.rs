@@ -53,6 +53,9 @@ impl Node {
     ) {
         let command = match change {
             LayoutChange::Set { node, role, staged } => Ok(IntentCommand::Set { node, change: role, staged }),
+            LayoutChange::AcceptDataLoss => {
+                Ok(IntentCommand::AcceptLoss(self.operator_view().unaccepted_losses().into_values().collect()))
+            }
             LayoutChange::Commit => Ok(IntentCommand::Commit),
             LayoutChange::Remove { node, accept_data_loss } => self.operator_view().removal(node, accept_data_loss),
         };

@@ -38,6 +38,8 @@ pub(super) struct Cells {
     view: Option<ViewId>,
     /// New incarnations of stores that are not durable yet.
     pub(super) renewing: BTreeMap<CellId, Actor>,
+    /// Whether the stores had lost nothing when they last got new incarnations.
+    pub(super) is_intact: bool,
 }
 
 impl Cells {
@@ -63,7 +65,16 @@ impl Cells {
         }
         let home = &groups[0][0];
         let (incarnation, refills) = (home.store().leases().incarnation, home.refills().clone());
-        Ok(Self { groups, count, workers_count, incarnation, refills, view: None, renewing: BTreeMap::new() })
+        Ok(Self {
+            groups,
+            count,
+            workers_count,
+            incarnation,
+            refills,
+            view: None,
+            renewing: BTreeMap::new(),
+            is_intact: false,
+        })
     }
 
     pub(super) const fn count(&self) -> u8 {
@@ -312,12 +323,11 @@ mod tests {
         rig.stored(0, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Reopened(Box::new(recovered(2, 1))));
-        assert_eq!((of(&rig, 0), of(&rig, 2) == before[2]), (before[0], false));
+        assert_eq!([0, 1, 2].map(|cell| of(&rig, cell)), before, "no other store goes first");
         assert!(rig.status().members[0].catching_up);
 
         rig.stored(0, StoreDone::Reopened(Box::new(recovered(0, 0))));
-        assert_ne!(of(&rig, 0), before[0]);
-        assert_eq!(of(&rig, 1), before[1]);
+        assert_eq!([0, 1, 2].map(|cell| before.contains(&of(&rig, cell))), [false, true, false]);
         let status = rig.status();
         assert_eq!(status.incarnation, of(&rig, 0));
         // There is no other node to pull from. So the next layout names the new store, and a warning tells of

@@ -74,6 +74,7 @@ impl ClusterState {
             far: self.peers.gossip.far(),
             in_other_zones: &self.peers.in_other_zones,
             replaced: &self.replaced,
+            partial: &self.metadata.state().losses().partial,
             keyspaces: self.metadata.keyspaces(),
             context_keys: &keys.contexts,
             digest_key: &keys.digest,

@@ -31,6 +31,8 @@ pub struct NodeConfig {
     pub seeds: Vec<String>,
     /// Whether the node may found a cluster alone. Only an operator can allow this.
     pub found_alone: bool,
+    /// Whether the data directory may lack writes that it has acknowledged, by the word of an operator.
+    pub from_snapshot: bool,
     /// What the node does about nodes that no layout lists.
     pub join: JoinMode,
     /// A random number that identifies this process.

@@ -64,6 +64,10 @@ impl Node {
                 }
                 leases::Effect::Proven => self.notify_metadata(now, MetadataInput::Proven, out),
                 leases::Effect::Renew(cells) => self.begin_incarnations(cells, out),
+                leases::Effect::RenewIntact => {
+                    self.begin_incarnations((0..self.cells.count()).map(CellId), out);
+                    self.cells.is_intact = true;
+                }
             }
         }
     }
@@ -83,7 +87,9 @@ impl Node {
             self.cells.renewing.remove(&cell);
             if cell.is_home() {
                 self.notify_leases(now, leases::Input::HomeRenewed, out);
-                self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable }, out);
+                let is_intact = self.cells.is_intact;
+                self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable, is_intact }, out);
+                (1..self.cells.count()).for_each(|cell| self.renew_again(CellId(cell), out));
             }
         }
         self.describe(now, out);
@@ -97,7 +103,8 @@ impl Node {
     /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
     /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
     /// incarnation per node.
-    fn begin_incarnations(&mut self, cells: impl IntoIterator<Item = CellId>, out: &mut Vec<Effect>) {
+    pub(super) fn begin_incarnations(&mut self, cells: impl IntoIterator<Item = CellId>, out: &mut Vec<Effect>) {
+        self.cells.is_intact = false;
         let cells: BTreeSet<CellId> = cells.into_iter().chain([CellId::HOME]).collect();
         for cell in cells {
             let incarnation = Actor::incarnation(self.rng.next_u64());
@@ -120,6 +127,10 @@ impl Node {
     /// reopened, because the failure may have lost the write.
     pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
         let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
+        // The home store goes first. A renewed store no longer shows its loss, so a crash in between would hide it.
+        if !cell.is_home() && self.cells.renewing.contains_key(&CellId::HOME) {
+            return;
+        }
         let mut effects = Vec::new();
         self.cells.get_mut(cell).store_mut().begin_incarnation(incarnation, &mut effects);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));

@@ -233,6 +233,7 @@ pub(super) fn config() -> NodeConfig {
         join: crate::cluster::metadata::JoinMode::Auto,
         seeds: Vec::new(),
         found_alone: true,
+        from_snapshot: false,
         boot_nonce: 1,
         workers_count: 1,
         allocations: None,

@@ -64,6 +64,7 @@ pub(super) mod tests {
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),
+            partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),

@@ -99,6 +99,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("keyspaces".into(), self.view.metadata.keyspaces().len() as u64),
             ("stores".into(), u64::from(self.stores.count)),
             ("layouts".into(), self.view.metadata.layouts().len() as u64),
+            ("lost_votes_partitions".into(), self.view.rebalancing.lost_votes().partitions.len() as u64),
             ("gossip_health".into(), u64::from(self.view.gossip.health())),
             (
                 "gossip_malformed".into(),

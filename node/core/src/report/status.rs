@@ -90,13 +90,7 @@ impl<T: Copy> ReportView<'_, T> {
         if self.view.state.presence == Presence::Parting {
             warnings.push("this node is draining and still passes hints on: do not stop it yet".into());
         }
-        if self.view.rebalancing.is_lossy() {
-            warnings.push(
-                "this node lost its data when too few other replicas were complete: writes that \
-                 only lost disks had acknowledged are gone"
-                    .into(),
-            );
-        }
+        warnings.extend(self.view.loss_warnings());
 
         if let Some(ahead_ms) = self.health.clock_ahead_ms {
             let seconds = ahead_ms.unsigned_abs() / 1_000;

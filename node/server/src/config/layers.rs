@@ -60,18 +60,19 @@ impl Settings {
     pub fn merge(layers: impl IntoIterator<Item = Self>) -> Result<Self, ConfigError> {
         let mut merged = Figment::new();
         let (mut secret, mut secret_file) = (None, None);
-        let mut found_alone = false;
+        let (mut found_alone, mut from_snapshot) = (false, false);
         for layer in layers {
             let mut values = Value::serialize(&layer).map_err(invalid)?;
             remove_unset(&mut values);
             merged = merged.merge(Serialized::defaults(values));
 
             found_alone |= layer.found_alone;
+            from_snapshot |= layer.from_snapshot;
             if layer.secret.is_some() || layer.secret_file.is_some() {
                 (secret, secret_file) = (layer.secret, layer.secret_file);
             }
         }
-        Ok(Self { secret, secret_file, found_alone, ..merged.extract().map_err(invalid)? })
+        Ok(Self { secret, secret_file, found_alone, from_snapshot, ..merged.extract().map_err(invalid)? })
     }
 }
 

@@ -64,7 +64,7 @@ fn count_made<D: Disk>(home: &D, options: &OpenOptions) -> Result<Option<u8>, Op
         return Ok(None);
     }
     let meta = Meta::new(open_file(home, options, META_FILE)?);
-    let (identity, ..) = in_file(META_FILE, || meta.read())?;
+    let identity = in_file(META_FILE, || meta.read())?.identity;
     if identity.format != super::open::FORMAT {
         return Err(OpenError::OtherFormat { found: identity.format });
     }

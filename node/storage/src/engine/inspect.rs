@@ -11,7 +11,7 @@ use shoal_protocol::id::{ClusterId, Lsn, NodeId, Partition};
 use shoal_protocol::object::{DigestKey, Object};
 
 use super::disk::{Disk, WalMode};
-use super::meta::Meta;
+use super::meta::{Meta, MetaContent};
 use super::open::{META_FILE, OpenError, ROWS_FILE, WAL_FILES, damaged, exists, in_file, open_database};
 use super::rows::RowsWriter;
 use super::wal::{self, Damage, SegmentInfo};
@@ -108,7 +108,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             }
         }
         let meta = Meta::new(open_database(disk, META_FILE, CACHE_BYTES)?);
-        let (identity, leases, blobs) = in_file(META_FILE, || meta.read())?;
+        let MetaContent { identity, leases, blobs, .. } = in_file(META_FILE, || meta.read())?;
         if identity.format != super::open::FORMAT {
             return Err(OpenError::OtherFormat { found: identity.format });
         }

@@ -12,6 +12,7 @@ use super::{Disk, guarded};
 use crate::effect::{
     FeedRequest, Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord,
 };
+use crate::lease::StoreLeases;
 use crate::rowset::{CommittedChunk, IngestRow};
 
 /// One worker of an engine.
@@ -70,6 +71,9 @@ pub(super) struct WalWork<D: Disk> {
     pub(super) disk: D,
     pub(super) wal: Wal<D::WalFile>,
     pub(super) meta: Meta,
+    /// The leases and the WAL's epoch, as the meta file has them.
+    pub(super) leases: StoreLeases,
+    pub(super) wal_epoch: u64,
     pub(super) free_space: FreeSpaceMonitor,
     /// Length of the WAL when the last burst of writes was noticed.
     pub(super) burst_at: u64,
@@ -110,7 +114,10 @@ impl<D: Disk> IoThread for WalThread<D> {
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
             work.burst_at = work.wal.position();
-            work.wal.seal(&work.disk)?;
+            // A new segment would hide a missing one before the store has its new incarnation.
+            if work.wal.epoch() >= work.wal_epoch {
+                work.wal.seal(&work.disk)?;
+            }
             work.idle_count = work.idle_count.saturating_add(1);
             if !work.is_shrunk {
                 work.wal.prepare(&work.disk)?;
@@ -134,6 +141,10 @@ impl<D: Disk> WalWork<D> {
 
         if let Some(through) = records.last().map(|record| record.lsn) {
             self.wal.append(&self.disk, &records)?;
+            if self.wal_epoch < self.wal.epoch() {
+                self.wal_epoch = self.wal.epoch();
+                self.meta.put_leases(self.leases, self.wal_epoch)?;
+            }
             // The key is in the row and in the feed.
             let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
             self.free_space.appended(through, bytes.sum());
@@ -148,7 +159,11 @@ impl<D: Disk> WalWork<D> {
                     self.free_space.flushed(replay_from);
                 }
                 WalEffect::Lease(leases) => {
-                    self.meta.put_leases(leases)?;
+                    // A new incarnation has acknowledged nothing that a missing file had.
+                    if std::mem::replace(&mut self.leases, leases).incarnation != leases.incarnation {
+                        self.wal_epoch = self.wal_epoch.min(self.wal.epoch());
+                    }
+                    self.meta.put_leases(leases, self.wal_epoch)?;
                     done.push(StoreDone::Leased(leases));
                 }
                 WalEffect::Persist { persist_id, name, bytes } => {

@@ -2,7 +2,8 @@
 //!
 //! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
 //! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation
-//! (8), dots end (8), lsns end (8); `blob/NAME` = bytes. Big-endian.
+//! (8), dots end (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached (8); `blob/NAME` =
+//! bytes. Big-endian.
 //! Invariant: commits have two phases. If the last commit here were lost, a dot could be minted twice, and a
 //! flipped bit was seen to roll back one-phase commits silently (docs/design/storage.md#checksums).
 
@@ -22,6 +23,7 @@ use super::failed;
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
 const IDENTITY: &str = "identity";
 const LEASES: &str = "leases";
+const WAL: &str = "wal";
 const BLOB: &str = "blob/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +35,16 @@ pub(super) struct StoreIdentity {
     pub(super) cluster: Option<ClusterId>,
     /// Number of this store among those of the node.
     pub(super) place: CellPlace,
+}
+
+/// The content of the meta file.
+#[derive(Debug)]
+pub(super) struct MetaContent {
+    pub(super) identity: StoreIdentity,
+    pub(super) leases: StoreLeases,
+    /// The WAL had a segment of this epoch, so a WAL that ends earlier has lost files. 0 before the first record.
+    pub(super) wal_epoch: u64,
+    pub(super) blobs: BTreeMap<String, Bytes>,
 }
 
 /// The open meta file.
@@ -55,8 +67,8 @@ impl Meta {
         self.put(&[(IDENTITY, &encode_identity(identity))])
     }
 
-    pub(super) fn put_leases(&self, leases: StoreLeases) -> Result<(), StoreFailure> {
-        self.put(&[(LEASES, &encode_leases(leases))])
+    pub(super) fn put_leases(&self, leases: StoreLeases, wal_epoch: u64) -> Result<(), StoreFailure> {
+        self.put(&[(LEASES, &encode_leases(leases)), (WAL, &wal_epoch.to_be_bytes())])
     }
 
     pub(super) fn put_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StoreFailure> {
@@ -64,11 +76,12 @@ impl Meta {
     }
 
     /// Reads and checks everything.
-    pub(super) fn read(&self) -> Result<(StoreIdentity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
+    pub(super) fn read(&self) -> Result<MetaContent, StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let table = transaction.open_table(META).map_err(failed)?;
         let mut identity = None;
         let mut leases = None;
+        let mut wal_epoch = 0;
         let mut blobs = BTreeMap::new();
         for item in table.iter().map_err(failed)? {
             let (name, value) = item.map_err(failed)?;
@@ -77,13 +90,15 @@ impl Meta {
             match name {
                 IDENTITY => identity = decode_identity(body),
                 LEASES => leases = decode_leases(body),
+                WAL => [wal_epoch] = numbers(body).ok_or_else(|| damaged(WAL))?,
                 other => {
                     let blob = other.strip_prefix(BLOB).ok_or_else(|| damaged(other))?;
                     blobs.insert(blob.into(), Bytes::copy_from_slice(body));
                 }
             }
         }
-        Ok((identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?, blobs))
+        let (identity, leases) = (identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?);
+        Ok(MetaContent { identity, leases, wal_epoch, blobs })
     }
 
     fn put(&self, values: &[(&str, &[u8])]) -> Result<(), StoreFailure> {

@@ -18,11 +18,12 @@ use crate::cell::CellPlace;
 use crate::effect::{Recovered, StoreFailure, WalRecord};
 use crate::lease::StoreLeases;
 use crate::memtable::{Delta, Memtable};
+use crate::rules::Rule;
 
 use super::disk::Disk;
 use super::free_space::FreeSpaceMonitor;
 use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
-use super::meta::{Meta, StoreIdentity};
+use super::meta::{Meta, MetaContent, StoreIdentity};
 use super::metered::MeteredFile;
 use super::rows::{self, Marks, RowsWriter};
 use super::rows_files::DiskRowsFiles;
@@ -30,7 +31,7 @@ use super::wal::{Damage, Damaged, Wal, WalOptions};
 use super::{Engine, guarded};
 
 /// Format version of the data directory that this version reads and writes.
-pub(super) const FORMAT: u32 = 3;
+pub(super) const FORMAT: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
@@ -155,7 +156,7 @@ impl<D: Disk> Engine<D> {
         }
 
         let meta = Meta::new(open_file(disk, options, META_FILE)?);
-        let (identity, leases, blobs) = in_file(META_FILE, || meta.read())?;
+        let MetaContent { identity, leases, wal_epoch, blobs } = in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
 
         let rows = open_file(disk, options, ROWS_FILE)?;
@@ -165,8 +166,12 @@ impl<D: Disk> Engine<D> {
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
 
-        let (wal, ReplayedWal { memtable, damaged_records }) =
+        let (wal, ReplayedWal { memtable, mut damaged_records }) =
             in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
+        if wal.epoch() < wal_epoch && !Rule::WalEndIsRecorded.is_broken() {
+            tracing::error!("the newest file of the write-ahead log is missing");
+            damaged_records += 1;
+        }
         let recovered = Recovered {
             created,
             cluster,
@@ -184,6 +189,8 @@ impl<D: Disk> Engine<D> {
                 disk: disk.clone(),
                 wal,
                 meta,
+                leases,
+                wal_epoch,
                 free_space,
                 burst_at: 0,
                 idle_count: 0,
@@ -206,7 +213,7 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
         copy.set_len(meta_file.len() as u64)?;
         copy.write(0, meta_file)?;
         let database = Database::builder().create_with_backend(copy).map_err(super::failed)?;
-        Meta::new(database).read().map(|(identity, ..)| identity.format)
+        Meta::new(database).read().map(|content| content.identity.format)
     });
     match found {
         Ok(found) if found != FORMAT => Err(OpenError::OtherFormat { found }),
@@ -424,7 +431,7 @@ mod tests {
         let place = CellPlace::ALONE;
         let identity = StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
         meta.begin(identity, StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
-        let (identity, ..) = meta.read().unwrap();
+        let identity = meta.read().unwrap().identity;
         let options = OpenOptions {
             node: NodeId(1),
             cluster: None,

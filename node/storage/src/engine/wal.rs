@@ -14,6 +14,7 @@
 //!   by a successful sync. So all visible records survive a later crash, even if an earlier sync failed and
 //!   the page cache hides that.
 //! - A segment is reused only when all its records are at or below a durable `replay_from`.
+//! - The segment of the newest epoch is never removed, so a WAL that ends before a known epoch has lost files.
 //! - After a failure nothing is written until the WAL was opened again.
 //! - Damage in synced data is never returned as data, and never taken for a torn write. The only exception is
 //!   the last group while nothing follows it, so `seal` writes an empty group after it.
@@ -23,6 +24,7 @@ mod group;
 mod replay;
 mod segment;
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use redb::StorageBackend;
@@ -240,9 +242,10 @@ impl<F: StorageBackend> Wal<F> {
             }
             let free_max = usize::try_from(FREE_BYTES_MAX / wal.options.segment_bytes).unwrap_or(usize::MAX);
             let free_max = free_max.min(FREE_SEGMENTS_MAX);
-            let mut kept = VecDeque::new();
+            let (mut kept, newest) = (VecDeque::new(), wal.epoch());
             for segment in std::mem::take(&mut wal.free) {
-                if segment.bytes == wal.options.segment_bytes && kept.len() < free_max {
+                let is_newest = segment.epoch == newest && newest > 0;
+                if is_newest || segment.bytes == wal.options.segment_bytes && kept.len() < free_max {
                     kept.push_back(segment);
                 } else {
                     disk.remove(&segment.name)?;
@@ -269,6 +272,7 @@ impl<F: StorageBackend> Wal<F> {
         }
         self.stopping(|wal| {
             let kept_count = usize::from(!is_flushed || wal.active.is_none());
+            wal.free.make_contiguous().sort_by_key(|segment| Reverse(segment.epoch));
             let spare = wal.free.split_off(wal.free.len().min(kept_count));
             spare.into_iter().try_for_each(|segment| disk.remove(&segment.name))?;
             if is_flushed && wal.unfinished.take().is_some() {
@@ -282,6 +286,13 @@ impl<F: StorageBackend> Wal<F> {
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position
+    }
+
+    /// Returns the epoch of the newest segment; 0 if none was ever used.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        let newest = || self.full.iter().chain(&self.free).map(|segment| segment.epoch).max().unwrap_or(0);
+        self.active.as_ref().map_or_else(newest, |active| active.segment.epoch)
     }
 
     /// Returns all segments in the order of their last use.

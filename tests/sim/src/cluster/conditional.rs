@@ -5,12 +5,15 @@
 
 use std::time::Duration;
 
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest};
+use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest};
+use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Limits, Object, Versioned};
 use shoal_protocol::time::Instant;
 
 use super::Sim;
+use super::dice::Dice;
+use super::faults::Act;
 use super::scenario::Scenario;
 use super::stage::CONSISTENT;
 use super::world::{ClientMessage, Outcome, client_clock};
@@ -18,6 +21,20 @@ use crate::conditional::callers::Callers;
 use crate::conditional::history::Response;
 
 impl Scenario {
+    /// Lets two machines start without their disks for a while, unless other disks are lost.
+    pub(super) fn unmount_two(&mut self, dice: &mut Dice) {
+        if self.loser.is_some() || !self.duplicates.is_empty() {
+            return;
+        }
+        let at = dice.millis((2_000, 4_000));
+        // Node 0 is the seed, without which empty nodes would form a cluster of their own.
+        for node in [1, 2] {
+            let back = at + dice.millis((1_000, 7_000));
+            self.script.extend([(at, Act::Unmount(node)), (at + dice.millis((1, 500)), Act::Boot(node))]);
+            self.script.extend([(back, Act::Mount(node)), (back + dice.millis((1, 500)), Act::Boot(node))]);
+        }
+    }
+
     /// Replaces the keyspaces by one that is consistent.
     pub(super) fn make_consistent(&mut self) {
         self.limits = Limits::default();
@@ -39,6 +56,13 @@ impl Sim {
         }
 
         self.calm();
+        // A store that crashes while it returns cannot show that it is intact. All disks are back, so accepting loses nothing.
+        if self.scenario.script.iter().any(|(_, act)| matches!(act, Act::Unmount(_))) {
+            self.run_for(RETURN_MAX);
+            if self.sum("lost_votes_partitions") > 0 && self.accept_data_loss().is_ok() {
+                self.world.count("losses accepted");
+            }
+        }
         if self.see_leavers_off() && self.wait_until_serving() {
             callers.finish();
             self.let_call(&mut callers, self.world.now + READS_MAX);
@@ -50,6 +74,12 @@ impl Sim {
         callers.calls.findings().into_iter().for_each(|finding| self.world.find("linearizability", finding));
         callers.calls.endings().for_each(|ending| self.world.count(ending));
         self.world.inspect();
+    }
+
+    pub(super) fn accept_data_loss(&mut self) -> Result<(), RequestError> {
+        let request = ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::AcceptDataLoss));
+        self.admin.forget_session();
+        self.insist(0, &request).expect("node 0 runs").map(drop)
     }
 
     fn let_call(&mut self, callers: &mut Callers, until: Instant) {
@@ -101,3 +131,5 @@ const STEP: Duration = Duration::from_secs(1);
 const DEADLINE_MS: u32 = 1_500;
 /// Time in which a cluster without faults lets all keys be read.
 const READS_MAX: Duration = Duration::from_secs(60);
+/// Time in which the nodes of a cluster without faults have met.
+const RETURN_MAX: Duration = Duration::from_secs(20);

@@ -24,6 +24,16 @@ pub enum Act {
     Wipe(usize),
     /// A machine loses power and gets back the disk of before its last start.
     Restore(usize),
+    /// A machine loses power, and the files of its write-ahead logs.
+    LoseWal(usize),
+    /// A copy of a machine's disk is set aside.
+    Snapshot(usize),
+    /// A machine loses power and gets an empty disk. Its own one is set aside.
+    Unmount(usize),
+    /// A machine loses power and gets the disk that was set aside.
+    Mount(usize),
+    /// From now on, a node starts with `--from-snapshot`.
+    DeclareSnapshot(usize),
     /// Requests about this topic are lost if this machine sends or receives them.
     Hush(usize, Talk),
     /// Ends `Hush`.

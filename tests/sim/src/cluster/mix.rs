@@ -1,7 +1,7 @@
 //! The mix: a history with all kinds of faults at once, in addition to the random events of its seed.
 //!
-//! What: nodes join and leave; one machine loses its disk, gets back an older copy of it, or runs next to a copy of
-//! itself; nodes run twice; processes stand still; bits flip. All other faults happen as well, in strict and sloppy
+//! What: nodes join and leave; one machine loses its disk or its WAL, gets back an older copy of it, or runs next to a
+//! copy of itself; nodes run twice; processes stand still; bits flip. All other faults happen as well, in strict and sloppy
 //! keyspaces.
 //! Rule: the faults stay within the promises (docs/design/README.md#promises). Only one machine at a time loses
 //! data, and every write is on two others or is repeated.
@@ -49,6 +49,7 @@ impl Scenario {
         let mut apart = Dice::new(!self.seed);
         if loses {
             self.empty_copies(&mut apart);
+            self.vary_wipes(&mut apart);
         } else if !grows && apart.percent(70) {
             self.run_twice(&mut apart);
         }
@@ -90,6 +91,22 @@ impl Scenario {
                 *act = Act::Duplicate(node);
             }
         }
+    }
+
+    /// Lets some of the wiped machines lose only their WAL, or start from a snapshot as the runbook says.
+    fn vary_wipes(&mut self, dice: &mut Dice) {
+        let is_only_loss = self.script.iter().filter(|(_, act)| !matches!(act, Act::Boot(_))).count() == 1;
+        let mut before = Vec::new();
+        for (at, act) in &mut self.script {
+            let Act::Wipe(node) = *act else { continue };
+            if dice.percent(35) {
+                *act = Act::LoseWal(node);
+            } else if is_only_loss && !at.is_zero() && dice.percent(50) {
+                *act = Act::Mount(node);
+                before.extend([(*at / 2, Act::Snapshot(node)), (*at / 2, Act::DeclareSnapshot(node))]);
+            }
+        }
+        self.script.extend(before);
     }
 
     /// Runs some or all nodes a second time, with empty or copied disks. These processes start, restart and end.

@@ -200,6 +200,14 @@ impl Stage {
         response.expect("node 0 runs").map(drop)
     }
 
+    /// Asks node 0 to go on without what only lost disks had.
+    ///
+    /// # Errors
+    /// The node's response.
+    pub fn accept_data_loss(&mut self) -> Result<(), RequestError> {
+        self.0.accept_data_loss()
+    }
+
     /// Returns the warnings of a running node, as one text.
     #[must_use]
     pub fn warnings(&self, node: usize) -> String {

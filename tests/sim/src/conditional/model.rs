@@ -251,6 +251,7 @@ impl Model {
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),
+            partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),

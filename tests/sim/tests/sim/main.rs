@@ -11,6 +11,7 @@ mod conditional;
 mod crowds;
 mod gc;
 mod histories;
+mod lost_votes;
 mod oracle;
 mod replay;
 mod storage;

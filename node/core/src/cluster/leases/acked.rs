@@ -3,59 +3,78 @@
 //! A process that asks for the leases of a store must have every write that the store has ever acknowledged.
 //! If it lacks one, its directory is an outdated copy. The list of processes in the directory does not show
 //! this if the copy was made while the last process ran.
-//! Shape: the position of each store's last ack in its change feed, by the incarnation of the node's home
-//! store and the number of the cell. It is kept in memory only.
-//! Invariant: a process is not compared with its own acks, because an ack that it sent after its claim can
-//! arrive first.
+//! Shape: the position of the last ack in the store's change feed, by the incarnation of the node's home store, the
+//! process and the number of the cell. The witness stores the positions with its notes.
+//! Invariant: the positions of a process stay until a later process has shown that it has them.
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::peer::{Applied, SyncedStores};
 
 use super::Claim;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Acked {
-    /// The process that sent the last ack, and the lsn in that ack.
-    last: BTreeMap<(Actor, u8), (u64, Lsn)>,
+    last: BTreeMap<Sender, Lsn>,
+    /// Whether a position has advanced since they were last stored.
+    #[serde(skip)]
+    pub(super) has_advanced: bool,
+}
+
+/// A store in the time of one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Sender {
+    home: Actor,
+    process: u64,
+    cell: u8,
+}
+
+impl Sender {
+    /// Returns whether this is a store of the claimant, in the time of an earlier process.
+    fn precedes<T>(&self, claim: &Claim<T>) -> bool {
+        claim.stores.iter().any(|store| store.incarnation == self.home) && claim.earlier.contains(&self.process)
+    }
 }
 
 impl Acked {
     /// Notes an ack of a process.
     pub(crate) fn note(&mut self, process: u64, applied: &Applied) {
-        self.note_lsn((applied.store.incarnation, applied.cell), process, applied.lsn);
+        self.note_lsn(Sender { home: applied.store.incarnation, process, cell: applied.cell }, applied.lsn);
     }
 
     /// Notes the positions that a process has reported. They include the writes that it has coordinated itself, whose acks
     /// no other node gets.
     pub(super) fn note_synced(&mut self, synced: &SyncedStores) {
         for (cell, lsn) in (0..=u8::MAX).zip(&synced.held) {
-            self.note_lsn((synced.incarnation, cell), synced.boot_nonce, *lsn);
+            self.note_lsn(Sender { home: synced.incarnation, process: synced.boot_nonce, cell }, *lsn);
         }
     }
 
     /// Moves the acks of `later` here.
     pub(super) fn take_over(&mut self, later: &mut Self) {
-        for (store, (process, lsn)) in std::mem::take(&mut later.last) {
-            self.note_lsn(store, process, lsn);
-        }
+        std::mem::take(&mut later.last).into_iter().for_each(|(sender, lsn)| self.note_lsn(sender, lsn));
     }
 
-    fn note_lsn(&mut self, store: (Actor, u8), process: u64, lsn: Lsn) {
-        if self.last.len() >= STORES_COUNT_MAX && !self.last.contains_key(&store) {
+    fn note_lsn(&mut self, sender: Sender, lsn: Lsn) {
+        if self.last.len() >= STORES_COUNT_MAX && !self.last.contains_key(&sender) {
             self.last.clear();
         }
-        let last = self.last.entry(store).or_insert((process, lsn));
-        *last = if last.0 == process { (process, last.1.max(lsn)) } else { (process, lsn) };
+        let last = self.last.entry(sender).or_default();
+        self.has_advanced |= lsn > *last;
+        *last = lsn.max(*last);
     }
 
     /// Returns whether an earlier process has acknowledged a write that the claimant lacks.
     pub(super) fn is_beyond<T>(&self, claim: &Claim<T>) -> bool {
-        (0..).zip(&claim.held).any(|(cell, held)| {
-            let acks = claim.stores.iter().filter_map(|home| self.last.get(&(home.incarnation, cell)));
-            acks.into_iter().any(|(process, lsn)| *process != claim.boot_nonce && lsn > held)
-        })
+        let mut earlier = self.last.iter().filter(|(sender, _)| sender.precedes(claim));
+        earlier.any(|(sender, lsn)| claim.held.get(usize::from(sender.cell)).is_some_and(|held| lsn > held))
+    }
+
+    /// Drops the positions of the claimant's earlier processes. The note on its leases now exposes a copy from their time.
+    pub(super) fn forget_earlier<T>(&mut self, claim: &Claim<T>) {
+        self.last.retain(|sender, _| !sender.precedes(claim));
     }
 }
 
@@ -84,7 +103,7 @@ mod tests {
             from: NodeId(1),
             stores: vec![StoreLease { incarnation: HOME, lease_end: 10 }],
             boot_nonce: process,
-            earlier: vec![1],
+            earlier: (1..process).collect(),
             held: held.map(Lsn).into(),
         }
     }
@@ -99,5 +118,13 @@ mod tests {
         // Process 2 continues the store, and the next claim can come from a copy made in its time.
         acked.note(2, &ack(0, 6));
         assert!(acked.is_beyond(&claim(3, [5, 9])));
+    }
+
+    #[test]
+    fn a_copy_that_reports_its_position_before_its_claim_is_recognized() {
+        let mut acked = Acked::default();
+        acked.note(1, &ack(0, 9));
+        acked.note_synced(&SyncedStores { boot_nonce: 2, incarnation: HOME, held: vec![Lsn(5), Lsn(0)] });
+        assert!(acked.is_beyond(&claim(2, [5, 0])));
     }
 }

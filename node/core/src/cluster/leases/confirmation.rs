@@ -68,7 +68,7 @@ impl<T: Copy> Leases<T> {
                 let stores = confirmation.stores.values().copied().collect();
                 let mut earlier = self.witness.notes.processes.clone();
                 earlier.pop();
-                let held = own.values().map(|store| store.synced()).collect();
+                let held = self.held.get_or_insert_with(|| own.values().map(|store| store.synced()).collect()).clone();
                 let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier, held };
                 confirmation.in_flight.insert(number, to);
                 out.push(Effect::Request {
@@ -184,6 +184,9 @@ impl<T: Copy> Leases<T> {
         out.extend(confirmation.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
         if !std::mem::replace(&mut self.is_proven, true) {
             self.duplicate_claims.clear_duplicate();
+            if view.metadata.is_superseded() {
+                return self.check_own_store(view, out);
+            }
             out.push(Effect::Proven);
         }
     }

@@ -17,6 +17,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
+use shoal_storage::CellId;
 
 use super::{Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
 
@@ -159,9 +160,17 @@ impl<T: Copy> Leases<T> {
     /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
     /// two processes would replace each other for ever.
     fn found_superseded(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        // While the layout still names this store, the other one has not voted. So this one has all votes of the node,
+        // unless the witnesses find it outdated.
+        let own = view.stores.all()[&CellId::HOME].leases().incarnation;
+        let named = view.layout.and_then(|layout| layout.stores().get(&view.me));
+        if !self.is_proven && named.is_some_and(|store| store.incarnation == own) {
+            return;
+        }
+
         if !std::mem::replace(&mut self.duplicate_connections.was_superseded, true) {
             tracing::error!("another store took over as this node: a second process, or this is an older directory");
-            out.push(Effect::Renew(view.all_cells()));
+            out.push(if self.is_proven { Effect::RenewIntact } else { Effect::Renew(view.all_cells()) });
         } else if !std::mem::replace(&mut self.duplicate_connections.has_own, true) {
             tracing::error!("another process runs as this node: this one serves nothing until it is started again");
         }

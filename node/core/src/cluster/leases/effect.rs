@@ -22,6 +22,8 @@ pub(crate) enum Effect<T> {
     Proven,
     /// Give the home store and the stores of these cells new incarnations.
     Renew(Vec<CellId>),
+    /// Give all stores new incarnations, although they have everything that they ever acknowledged.
+    RenewIntact,
 }
 
 /// The purpose of a request to another node.

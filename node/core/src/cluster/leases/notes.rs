@@ -1,7 +1,7 @@
 //! The durable notes: the processes that used this data directory, and the last lease of each store of other nodes.
 //!
-//! Shape of the blob: a version byte, the processes that used the directory, and the last noted lease of each
-//! store with its process, sorted by store.
+//! Shape of the blob: a version byte, the processes that used the directory, the last noted lease of each
+//! store with its process, sorted by store, and the positions of `acked`.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,17 @@ use shoal_protocol::codec;
 use shoal_protocol::id::Actor;
 use shoal_protocol::member::{EARLIER_MAX, StoreLease};
 use shoal_protocol::peer::{LeaseSeen, PeerResponse};
+use shoal_storage::rules::Rule;
+
+use super::acked::Acked;
 
 #[derive(Debug, Default)]
 pub(super) struct LeaseNotes {
     /// The processes that used this data directory, this one last.
     pub(super) processes: Vec<u64>,
     seen: BTreeMap<Actor, LeaseSeen>,
-    /// Whether something was noted since the last write began.
+    pub(super) acked: Acked,
+    /// Whether a lease was noted since the last write began.
     pub(super) is_behind: bool,
 }
 
@@ -28,18 +32,19 @@ pub struct LeasesError {
     reason: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct StoredNotes {
     processes: Vec<u64>,
     seen: Vec<LeaseSeen>,
+    acked: Acked,
 }
 
 impl LeaseNotes {
     /// Decodes the blob that a store has kept (`None`: there is none yet), and lists this process in it.
     pub(super) fn open(stored: Option<&[u8]>, boot_nonce: u64) -> Result<Self, LeasesError> {
         let damaged = |reason: String| LeasesError { reason };
-        let StoredNotes { mut processes, seen } = match stored.map(<[u8]>::split_first) {
-            None => StoredNotes { processes: Vec::new(), seen: Vec::new() },
+        let StoredNotes { mut processes, seen, acked } = match stored.map(<[u8]>::split_first) {
+            None => StoredNotes::default(),
             Some(None) => return Err(damaged("empty".into())),
             Some(Some((&VERSION, body))) => codec::decode(body).map_err(|error| damaged(error.to_string()))?,
             Some(Some((version, _))) => {
@@ -49,12 +54,14 @@ impl LeaseNotes {
         processes.push(boot_nonce);
         processes.drain(..processes.len().saturating_sub(1 + EARLIER_MAX));
         let seen = seen.into_iter().map(|seen| (seen.store.incarnation, seen)).collect();
-        Ok(Self { processes, seen, is_behind: true })
+        let acked = if Rule::PositionsAreStored.is_broken() { Acked::default() } else { acked };
+        Ok(Self { processes, seen, acked, is_behind: true })
     }
 
     pub(super) fn bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
-        let stored = StoredNotes { processes: self.processes.clone(), seen: self.seen.values().copied().collect() };
+        let seen = self.seen.values().copied().collect();
+        let stored = StoredNotes { processes: self.processes.clone(), seen, acked: self.acked.clone() };
         bytes.extend_from_slice(&codec::encode(&stored));
         bytes.into()
     }
@@ -95,7 +102,7 @@ impl LeaseNotes {
 }
 
 /// Format version of the blob.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// Most stores with notes, of all nodes and all times. Guess: more than a thousand nodes with sixteen stores
 /// that were replaced four times.
 pub(super) const SEEN_COUNT_MAX: usize = 65_536;

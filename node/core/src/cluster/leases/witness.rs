@@ -2,10 +2,12 @@
 //!
 //! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for the next one.
 
+use std::time::Duration;
+
 use shoal_protocol::id::Actor;
 use shoal_protocol::peer::Refusal;
+use shoal_protocol::time::Instant;
 
-use super::acked::Acked;
 use super::notes::{LeaseNotes, SEEN_COUNT_MAX};
 use super::{Claim, Effect};
 
@@ -13,7 +15,8 @@ use super::{Claim, Effect};
 #[derive(Debug)]
 pub(super) struct Witness<T> {
     pub(super) notes: LeaseNotes,
-    pub(super) acked: Acked,
+    /// The earliest time at which the notes are written for the sake of new positions.
+    positions_due: Instant,
     /// Whether the durable notes list this process.
     pub(super) is_listed: bool,
     is_writing: bool,
@@ -31,18 +34,20 @@ struct WaitingClaim<T> {
 
 impl<T: Copy> Witness<T> {
     pub(super) fn new(notes: LeaseNotes) -> Self {
-        Self { notes, acked: Acked::default(), is_listed: false, is_writing: false, waiting: Vec::new() }
+        Self { notes, positions_due: Instant(0), is_listed: false, is_writing: false, waiting: Vec::new() }
     }
 
     /// Notes the leases of a claim that no other process disputes. The response follows when the note is
     /// durable.
     pub(super) fn note_leases(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
-        if self.acked.is_beyond(&claim) {
+        if self.notes.acked.is_beyond(&claim) {
             // The node's earlier process has acknowledged writes that this one lacks. A note under the
             // earlier process tells the claimant that its directory is an outdated copy.
             let process = claim.earlier.last().copied().unwrap_or_default();
             self.notes.keep(&claim.stores, process);
-        } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_none() {
+        } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_some() {
+            self.notes.acked.forget_earlier(&claim);
+        } else {
             tracing::error!(limit = SEEN_COUNT_MAX, "the table of leases is full: refusing new stores");
             return out.push(claim.refuse(Refusal::Overloaded));
         }
@@ -53,11 +58,23 @@ impl<T: Copy> Witness<T> {
         }
     }
 
+    /// Returns whether the positions of other nodes should be stored now.
+    pub(super) fn has_positions_due(&self, now: Instant) -> bool {
+        self.notes.acked.has_advanced && self.positions_due <= now && !self.is_writing
+    }
+
+    pub(super) fn write_positions(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
+        self.positions_due = now + POSITIONS_PERIOD;
+        self.notes.is_behind = true;
+        self.write_notes(out);
+    }
+
     /// Writes the notes. If there is nothing new to write, responds to all claims that wait.
     pub(super) fn write_notes(&mut self, out: &mut Vec<Effect<T>>) {
         self.waiting.iter_mut().for_each(|claim| claim.needs_next_write = false);
         if std::mem::take(&mut self.notes.is_behind) {
             self.is_writing = true;
+            self.notes.acked.has_advanced = false;
             out.push(Effect::Persist(self.notes.bytes()));
         } else {
             self.respond_to_waiting(out);
@@ -87,3 +104,7 @@ impl<T: Copy> Witness<T> {
         }
     }
 }
+
+/// Least time between two writes of positions. Each delays the home store's WAL by two syncs, and a loss of power takes back
+/// the positions since the last one.
+const POSITIONS_PERIOD: Duration = Duration::from_secs(2);

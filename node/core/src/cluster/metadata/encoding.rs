@@ -25,6 +25,7 @@ use super::founding::{Founding, Proposal, ProposalId};
 use super::keys::{ClusterKeys, SessionKey};
 use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
+use super::losses::Losses;
 use super::stability::Stability;
 use super::state::MetadataState;
 
@@ -54,6 +55,7 @@ struct WireState {
     given_up: Vec<Actor>,
     incarnations: BTreeMap<NodeId, (u64, Actor)>,
     rejoined: Vec<Actor>,
+    losses: Losses,
     records: BTreeMap<KeyspaceId, WireRecord>,
     dropped: Vec<KeyspaceId>,
     credentials: Vec<Credential>,
@@ -99,6 +101,7 @@ pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
         given_up: state.given_up.iter().copied().collect(),
         incarnations: state.incarnations.iter().map(|(&node, register)| (node, register.marker)).collect(),
         rejoined: state.rejoined.read().into_iter().collect(),
+        losses: state.losses.clone(),
         records: state.keyspaces.records.iter().map(|(&id, record)| (id, WireRecord::from(record))).collect(),
         dropped: state.keyspaces.dropped.read().into_iter().collect(),
         credentials: state.credentials.records.values().cloned().collect(),
@@ -140,6 +143,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
         given_up: wire.given_up.into_iter().collect(),
         incarnations: wire.incarnations.into_iter().map(|(node, marker)| (node, register(marker))).collect(),
         rejoined: set(wire.rejoined),
+        losses: wire.losses,
         keyspaces: KeyspaceTable {
             records: wire.records.into_iter().map(|(id, record)| (id, KeyspaceRecord::from(record))).collect(),
             dropped: set(wire.dropped),
@@ -226,4 +230,4 @@ fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
 /// Largest encoded state in bytes: space for 100,000 dropped keyspaces, all live ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;

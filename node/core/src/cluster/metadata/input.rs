@@ -52,11 +52,12 @@ pub enum MetadataInput {
         /// Canonical bytes.
         state: Bytes,
     },
-    /// This node's store lost acknowledged data, and continues under a new incarnation, which is already
-    /// durable.
+    /// This node's store continues under a new incarnation, which is already durable.
     Replaced {
         /// The new incarnation.
         incarnation: Actor,
+        /// Whether it has everything that its last incarnation acknowledged.
+        is_intact: bool,
     },
     /// The data directory is not an outdated copy: this store's own state is complete.
     Proven,
@@ -72,8 +73,13 @@ pub enum MetadataInput {
         /// The stores of the older layout's members at that time.
         stores: StoresId,
     },
-    /// This store has pulled everything that the active layouts assign to it, so a new layout should name it.
-    CaughtUp,
+    /// This store has pulled everything that the active layouts assign to it.
+    CaughtUp {
+        /// Whether the other holders may have lacked acknowledged writes.
+        is_partial: bool,
+        /// Whether it has its votes again, so that a new layout should name it.
+        may_vote: bool,
+    },
     /// No data depends on this layout any more.
     Retire { layout: LayoutId },
     /// A day has begun, this store has made progress with it, or the horizon has moved.

@@ -40,6 +40,8 @@ pub enum IntentCommand {
     GiveUp {
         nodes: Vec<NodeId>,
     },
+    /// Let these replacement stores go on with the data that is left.
+    AcceptLoss(Vec<Actor>),
     Register(Credential),
     Revoke(CredentialId),
 }
@@ -133,13 +135,15 @@ enum Sought {
     Revocation(CredentialId),
     /// These stores, declared lost.
     GivenUp(Vec<Actor>),
+    /// The losses of these stores, accepted.
+    Accepted(Vec<Actor>),
 }
 
 impl Sought {
     /// Returns whether all reachable nodes must have the change: a client may send its next request to any
     /// node, or these nodes may be all that are left.
     const fn is_for_all(&self) -> bool {
-        matches!(self, Self::Credential(_) | Self::Revocation(_) | Self::GivenUp(_))
+        matches!(self, Self::Credential(_) | Self::Revocation(_) | Self::GivenUp(_) | Self::Accepted(_))
     }
 
     fn is_in(&self, state: &MetadataState) -> bool {
@@ -147,6 +151,7 @@ impl Sought {
             Self::Roles { revisions, staged } => (revisions, *staged),
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
+            Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
             }
@@ -268,6 +273,11 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         }
         IntentCommand::Commit if state.staged().is_empty() => Err(refused("nothing is staged")),
         IntentCommand::Commit => assign(state.staged().clone(), When::Now, state),
+        IntentCommand::AcceptLoss(stores) if stores.is_empty() => Err(refused("there is no loss to accept")),
+        IntentCommand::AcceptLoss(stores) => {
+            state.losses.accepted.extend(&stores);
+            Ok(Sought::Accepted(stores))
+        }
         IntentCommand::GiveUp { nodes } => {
             let gone: Vec<Actor> = nodes.iter().filter_map(|node| state.incarnation(*node)).collect();
             let leaving = RoleChange { leaving: Some(true), ..RoleChange::default() };

@@ -260,7 +260,7 @@ impl World {
         if self.machines[node].metadata.as_ref().is_some_and(ClusterMetadata::is_superseded) {
             self.machines[node].wipes += 1;
             let incarnation = self.incarnation(node);
-            self.handle(node, MetadataInput::Replaced { incarnation });
+            self.handle(node, MetadataInput::Replaced { incarnation, is_intact: false });
             self.prove(node);
         }
     }

@@ -25,6 +25,7 @@ use super::founding::Founding;
 use super::keys::ClusterKeys;
 use super::keyspaces::KeyspaceTable;
 use super::layouts::{Fenced, Synced};
+use super::losses::Losses;
 use super::stability::Stability;
 
 pub use super::encoding::StateError;
@@ -47,6 +48,7 @@ pub struct MetadataState {
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
     /// Replacement stores that have learned, from enough members, what their predecessors may have been told.
     pub(super) rejoined: GSet<Actor>,
+    pub(super) losses: Losses,
     pub(super) keyspaces: KeyspaceTable,
     pub(super) credentials: Credentials,
     pub(super) stability: Stability,
@@ -74,6 +76,7 @@ impl MetadataState {
                 .or_insert_with(|| incarnation.clone());
         }
         self.rejoined.merge(other.rejoined.clone());
+        self.losses.join(&other.losses);
         self.keyspaces.join(&other.keyspaces);
         self.credentials.join(&other.credentials);
         self.stability.join(&other.stability);
@@ -196,6 +199,11 @@ impl MetadataState {
         &self.stability
     }
 
+    #[must_use]
+    pub const fn losses(&self) -> &Losses {
+        &self.losses
+    }
+
     /// Makes `store` the newest store of `node`. Returns false if it already was.
     pub(super) fn announce(&mut self, node: NodeId, store: Actor) -> bool {
         if self.incarnation(node) == Some(store) {
@@ -269,6 +277,10 @@ mod tests {
                 state.announce(node, store);
                 if step.is_multiple_of(2) {
                     state.rejoined.insert(store);
+                    state.losses.partial.insert(store);
+                } else {
+                    state.losses.accepted.insert(store);
+                    state.losses.returned.insert((Actor(me), store));
                 }
             }
             (3, Some(id)) => state.keyspaces.establish(id),

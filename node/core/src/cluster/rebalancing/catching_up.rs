@@ -4,21 +4,28 @@
 //! after a wiped or restored directory or a WAL that lost acknowledged writes, the node is *catching up*. It
 //! first exchanges views with enough other holders of a partition. Then it stores and acknowledges writes,
 //! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
-//! pulled everything that is missing (`steps`). Source: docs/design/layouts.md#catching-up.
+//! pulled everything that is missing (`steps`). It serves consistent keys only when all active layouts name it.
+//! Source: docs/design/layouts.md#catching-up.
 //! A process serves no requests before other nodes have confirmed its leases, because its directory may be an
 //! older copy.
 
 use shoal_protocol::id::Partition;
-use shoal_protocol::peer::{Refusal, ReplicaRequest};
+use shoal_protocol::peer::{Refusal, ReplicaRequest, StoreGeneration};
 use shoal_storage::rules::Rule;
 
 use super::{Rebalancing, RebalancingView};
 use crate::cluster::ring::Ring;
 
 impl Rebalancing {
-    /// Returns whether this node has all its data: each active layout that lists the node names its home
-    /// store, or the node has caught up with it; and none of its other stores has lost anything.
+    /// Returns whether this node has all its data, or all that was left after most holders had lost theirs.
     pub(crate) fn is_synced(&self, view: &RebalancingView<'_>) -> bool {
+        let is_partial = |store: StoreGeneration| view.metadata.state().losses().partial.contains(&store.incarnation);
+        self.has_pulled_all(view) || !view.is_renewing && view.metadata.store_generation().is_some_and(is_partial)
+    }
+
+    /// Returns whether each active layout that lists this node names its home store, or the node has caught up with it;
+    /// and none of its other stores has lost anything.
+    pub(super) fn has_pulled_all(&self, view: &RebalancingView<'_>) -> bool {
         let (Some(rings), Some(store)) = (view.rings, view.metadata.store_generation()) else {
             return false;
         };
@@ -40,14 +47,18 @@ impl Rebalancing {
         request: &ReplicaRequest,
         is_repair: bool,
     ) -> Result<(), Refusal> {
+        let is_consistent =
+            || view.metadata.keyspace_by_id(request.keyspace()).is_some_and(|info| info.spec.is_consistent());
+        if !is_repair && view.replaced.contains_key(&view.me) && is_consistent() && !Rule::VotesNeedMemory.is_broken() {
+            return Err(Refusal::NotSynced);
+        }
+
         let may_be_served = match request {
             ReplicaRequest::Apply { .. } | ReplicaRequest::Validate { .. } | ReplicaRequest::StoreHint { .. } => {
                 is_repair || self.is_synced(view) || view.has_met_owners(partition)
             }
             ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Held { .. } => {
-                Rule::NeverAbsent.is_broken()
-                    || (is_repair && view.is_short_of_holders(partition))
-                    || self.is_synced(view)
+                Rule::NeverAbsent.is_broken() || (is_repair && view.may_show_remains(partition)) || self.is_synced(view)
             }
             ReplicaRequest::Vote { .. } => Rule::VotesNeedMemory.is_broken() || self.is_synced(view),
             ReplicaRequest::Mint { .. }
@@ -61,7 +72,7 @@ impl Rebalancing {
     /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
     pub(crate) fn may_serve_anti_entropy(&self, view: &RebalancingView<'_>, partition: Partition) -> bool {
         let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
-        let is_synced = (view.is_short_of_holders(partition) || self.is_synced(view)) && self.is_open(view, partition);
+        let is_synced = (view.may_show_remains(partition) || self.is_synced(view)) && self.is_open(view, partition);
         is_held && (is_synced || Rule::PullsFromSynced.is_broken())
     }
 

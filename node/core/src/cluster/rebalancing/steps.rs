@@ -18,6 +18,7 @@ use crate::cluster::ring::{Evidence, RebalancingStep, Ring, Rings};
 impl Rebalancing {
     pub(super) fn check(&mut self, now: Instant, view: &RebalancingView<'_>, out: &mut Vec<Effect>) {
         let Some(rings) = view.rings else { return };
+        self.follow_lost_votes(view, rings);
         let Some(store) = view.metadata.store_generation().map(|store| store.mark()) else { return };
         if view.is_renewing {
             return;
@@ -33,16 +34,30 @@ impl Rebalancing {
         self.pulls.begin(now);
         self.recover(view, rings, store, &mut wanted);
         let is_behind = rings.target().layout().lists(view.me) && !rings.target().layout().names(view.me, store);
-        if wanted.is_empty() && is_behind && self.is_synced(view) {
-            out.push(Effect::Attest(MetadataInput::CaughtUp));
+        if wanted.is_empty() && is_behind && self.has_pulled_all(view) {
+            let may_vote = !self.lost_votes.nodes.contains(&view.me);
+            out.push(Effect::Attest(MetadataInput::CaughtUp { is_partial: view.stays_partial(rings), may_vote }));
         }
         for from in rings.older() {
             self.take_in(view, RebalancingStep { from, to: rings.target() }, &mut wanted, out);
         }
         self.want(wanted, out);
 
-        retire_layouts(view, rings, out);
+        if self.lost_votes.nodes.is_empty() {
+            retire_layouts(view, rings, out);
+        }
         forget_former_members(view, rings, out);
+    }
+
+    fn follow_lost_votes(&mut self, view: &RebalancingView<'_>, rings: &Rings) {
+        let before = std::mem::replace(&mut self.lost_votes, view.lost_votes(rings));
+        if before.nodes.contains(&view.me) && before != self.lost_votes {
+            // A store may have returned with the votes.
+            self.caught_up.clear();
+        }
+        if before.nodes.is_empty() && !self.lost_votes.nodes.is_empty() {
+            tracing::error!("most replicas of some consistent keys have lost their votes: see `shoal status`");
+        }
     }
 
     /// Restarts the pulls if the target or this store has changed, because more may have been written in between.
@@ -53,7 +68,7 @@ impl Rebalancing {
             return false;
         }
         let before = std::mem::take(self);
-        *self = Self { goal, is_lossy: before.is_lossy, dropped: before.dropped, ..Self::default() };
+        *self = Self { goal, lost_votes: before.lost_votes, dropped: before.dropped, ..Self::default() };
         if before.goal.is_some_and(|(earlier, _)| earlier == store) {
             self.pulls = before.pulls.toward_another();
             self.caught_up = before.caught_up;
@@ -89,15 +104,10 @@ impl Rebalancing {
             if !layout.lists(me) || layout.names(me, store) || self.has_caught_up(layout.id()) {
                 continue;
             }
-            let is_short = view.held(ring).any(|partition| view.is_short_of_holders(partition));
-            self.is_lossy |= is_short;
-            let pulls = view.lost(ring).collect();
+            let pulls = view.lost(ring).map(|pull| view.preferring_intact(ring, pull)).collect();
             if self.pulls.need(PullPurpose::Recovery, pulls, |node| view.drawbacks(node), wanted) {
-                let numbers = |class| ring.numbers(class);
-                self.is_lossy |= view.classes().into_iter().map(numbers).any(|n| n.pulls() > n.pulls_of_others());
                 self.caught_up.insert(layout.id());
-                let is_lossy = self.is_lossy;
-                tracing::info!(layout = %layout.id(), is_lossy, "caught up: everything that others hold is here again");
+                tracing::info!(layout = %layout.id(), "caught up: everything that others hold is here again");
             }
         }
     }
@@ -138,12 +148,13 @@ impl Rebalancing {
         let target = step.to.layout().id();
         let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.metadata.state(), node, target);
         let is_source = |node: &&NodeId| **node != me && is_fenced(**node) && view.knows_this_store(**node);
-        PartitionPull {
+        let pull = PartitionPull {
             partition,
             sources: holders.iter().filter(is_source).copied().collect(),
             needed: (step.from.numbers(partition.class).pulls().saturating_sub(usize::from(is_own)))
                 .min(view.others_left(step.from, partition)),
-        }
+        };
+        view.preferring_intact(step.from, pull)
     }
 
     /// Returns whether this node has all data that a layout assigns to it.

@@ -102,6 +102,12 @@ impl RebalancingView<'_> {
         self.rings.is_some_and(|rings| rings.iter().any(is_short))
     }
 
+    /// Returns whether this store may be pulled from while it is catching up. The other holders must know that it has lost
+    /// data, or they would take it for complete.
+    pub(super) fn may_show_remains(&self, partition: Partition) -> bool {
+        self.is_short_of_holders(partition) && self.has_met_owners(partition)
+    }
+
     /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and
     /// no partition is while the target layout has no members.
     pub(super) fn is_given_away(&self, partition: Partition) -> bool {

@@ -47,6 +47,6 @@ impl Watch {
 /// Returns the replicas that can be read from now.
 pub(super) fn readable_replicas(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     let mut owners = around.rings.owners(partition);
-    owners.retain(|node| around.alive.contains(node) && !around.replaced.contains_key(node));
+    owners.retain(|node| around.alive.contains(node) && !around.is_catching_up(*node));
     owners
 }

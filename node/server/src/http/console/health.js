@@ -4,7 +4,7 @@ import { byName, counted, sentence, total } from './dom.js';
 
 const LEVELS = ['bad', 'warn', 'good'];
 // The runbook for a warning of the node, by a phrase in the warning.
-const RUNBOOKS = [[/the disk/, 'full-disk'], [/tombstones/, 'away-node'], [/lost its data|hints use/, 'lost-node'], [/memtables/, 'growing']];
+const RUNBOOKS = [[/the disk/, 'full-disk'], [/tombstones/, 'away-node'], [/lost data|hints use/, 'lost-node'], [/memtables/, 'growing']];
 const NAMES_COUNT_MAX = 4;
 
 // Returns the nodes that hold data or run. A node that was removed is left out.

@@ -160,6 +160,7 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64) -> NodeConf
         join: config.join,
         seeds: config.seeds,
         found_alone: config.found_alone,
+        from_snapshot: config.from_snapshot,
         boot_nonce,
         workers_count: config.processors,
         allocations: crate::ALLOCATIONS.get().copied(),

@@ -7,9 +7,9 @@
 //! header that continues from the last good group.
 //! Units: lsns; a loss is a range of them. Source: docs/design/storage.md#write-ahead-log.
 //! Invariants: only groups with a correct checksum are visited, in the order in which they were written.
-//! Records at or below `replay_from` are in the rows; they are neither visited nor reported as missing. Two
-//! kinds of damage cannot be detected: in the very last group while nothing follows it (see `Wal::seal`), and
-//! a newest segment that was deleted.
+//! Records at or below `replay_from` are in the rows; they are neither visited nor reported as missing. Damage in
+//! the very last group cannot be detected while nothing follows it (see `Wal::seal`). That the newest segment was
+//! deleted shows only in the meta file.
 
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;

@@ -51,6 +51,7 @@ pub(super) fn config(data_dir: &Path, name: &str) -> ServerConfig {
         expect: 1,
         join: JoinMode::Auto,
         found_alone: true,
+        from_snapshot: false,
         advertise_peer: Vec::new(),
         advertise_client: Vec::new(),
         stores: None,

@@ -88,6 +88,7 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
     let of = |name: &str, seeds: Vec<String>| ServerConfig {
         expect: 3,
         found_alone: false,
+        from_snapshot: false,
         seeds,
         limits,
         ..config(&data.path().join(name), name)

@@ -30,6 +30,7 @@ fn one_of_two(data_dir: &Path, name: &str, listen: SocketAddr, seed: SocketAddr,
         seeds: vec![seed.to_string()],
         expect: 2,
         found_alone: false,
+        from_snapshot: false,
         secrets: Some(ClusterSecrets::one(secret(secret_byte))),
         ..config(data_dir, name)
     }

@@ -73,6 +73,7 @@ impl Two {
             seeds: vec![at_a.to_string()],
             expect: 2,
             found_alone: false,
+            from_snapshot: false,
             secrets: Some(ClusterSecrets::one(secret(1))),
             ..config(&data.path().join(name), name)
         };

@@ -105,6 +105,7 @@ async fn nodes_with_one_common_seed_find_each_other() {
     let node = |index: usize, seeds: Vec<String>| ServerConfig {
         expect: 4,
         found_alone: false,
+        from_snapshot: false,
         seeds,
         ..config(data[index].path(), &format!("node{index}"))
     };

@@ -90,6 +90,7 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
             Server::start(ServerConfig {
                 expect: 3,
                 found_alone: false,
+                from_snapshot: false,
                 seeds: seeds.into_iter().collect(),
                 traces: collector.config(),
                 ..config(data.path(), &format!("node{index}"))

@@ -153,6 +153,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         join: JoinMode::Auto,
         seeds: (0..scenario.seeds()).filter(|_| scenario.nodes > 1 || index > 0).map(seed_address).collect(),
         found_alone: scenario.nodes == 1 && index == 0,
+        from_snapshot: false,
         boot_nonce: 0,
         workers_count: scenario.workers,
         allocations: None,

@@ -28,6 +28,11 @@ impl World {
             Act::Crash(node) => self.crash(node),
             Act::Wipe(node) => self.wipe(node),
             Act::Restore(node) => self.restore(node),
+            Act::LoseWal(node) => self.lose_wal(node),
+            Act::Snapshot(node) => self.snapshot(node),
+            Act::Unmount(node) => self.unmount(node),
+            Act::Mount(node) => self.mount(node),
+            Act::DeclareSnapshot(node) => self.hosts[node].config.from_snapshot = true,
             Act::Hush(node, talk) => self.hosts[node].hushed = Some(talk),
             Act::Hear(node) => self.hosts[node].hushed = None,
             Act::Copy(node) => self.duplicate(node, self.hosts[node].disk.copy()),
@@ -173,7 +178,7 @@ impl World {
         let doubt = self.hosts[node].doubt[cell];
         let (engine, recovered) = Engine::open(disk, &OpenOptions { doubt, ..options })?;
         self.hosts[node].doubt[cell] = Doubt::Nothing;
-        if recovered.damaged_records > 0 {
+        if recovered.damaged_records > 0 && !self.stale.without_wal.contains(&options.node) {
             self.find("no damage", format!("node {node} finds {} damaged records", recovered.damaged_records));
         }
         Ok((engine, recovered))

@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::Actor;
+use shoal_protocol::id::{Actor, NodeId};
+use shoal_storage::engine::Disk;
 
 use super::{Event, World};
 use crate::cluster::disk::SimDisk;
@@ -26,6 +27,10 @@ pub(super) struct Stale {
     copied: Option<Actor>,
     /// Nodes with a second process, and their incarnations when that process started.
     originals: BTreeMap<usize, Actor>,
+    /// The disks for `Act::Mount`, by machine.
+    set_aside: BTreeMap<usize, SimDisk>,
+    /// Nodes whose write-ahead logs were deleted.
+    pub(super) without_wal: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +88,32 @@ impl World {
         let restored = self.stale.restored.get_or_insert_default();
         restored.began = None;
         restored.witnesses.extend(witnesses);
+    }
+
+    pub(super) fn lose_wal(&mut self, node: usize) {
+        self.count("lost write-ahead logs");
+        self.crash(node);
+        self.stale.without_wal.insert(self.id(node));
+        let disk = &self.hosts[node].disk;
+        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("wal-")) {
+            disk.remove(&name).expect("a disk has no faults after a loss of power");
+        }
+    }
+
+    pub(super) fn snapshot(&mut self, node: usize) {
+        self.stale.set_aside.insert(node, self.hosts[node].disk.copy());
+    }
+
+    pub(super) fn unmount(&mut self, node: usize) {
+        self.count("unmounted disks");
+        self.crash(node);
+        self.stale.set_aside.insert(node, std::mem::take(&mut self.hosts[node].disk));
+    }
+
+    pub(super) fn mount(&mut self, node: usize) {
+        self.count("mounted disks and snapshots");
+        self.crash(node);
+        self.hosts[node].disk = self.stale.set_aside.remove(&node).expect("a disk was set aside");
     }
 
     /// Starts a second process under the machine's name, on this disk.

@@ -247,6 +247,37 @@ fn a_damaged_wal_record_is_detected_and_never_returned() {
 }
 
 #[test]
+fn a_deleted_wal_is_reported_at_each_start_until_the_store_has_a_new_incarnation() {
+    let (disk, _) = store_with_three_records();
+    disk.remove(WAL_FILE).unwrap();
+    for is_renewed in [false, true] {
+        let mut rig = Rig::open(&disk).unwrap();
+        assert_eq!(rig.recovered.damaged_records, 1);
+        if is_renewed {
+            rig.store.begin_incarnation(Actor::incarnation(99), &mut rig.out);
+        }
+        rig.settle();
+        rig.engine.wal.idle();
+    }
+    assert_eq!(Rig::open(&disk).unwrap().recovered.damaged_records, 0);
+}
+
+#[test]
+fn a_quiet_store_that_gives_its_segments_back_misses_none() {
+    let (disk, _) = store_with_three_records();
+    for start in 0..6 {
+        let mut rig = Rig::open(&disk).unwrap();
+        assert_eq!(rig.recovered.damaged_records, 0, "start {start}");
+        if start % 3 == 0 {
+            History::default().go_on(&mut rig, &mut random(start), 50);
+        }
+        rig.store.flush_all(&mut rig.out);
+        rig.settle();
+        (0..start % 3 * 20).for_each(|_| _ = rig.engine.wal.idle());
+    }
+}
+
+#[test]
 fn a_missing_wal_record_is_detected_by_the_record_after_it() {
     let (disk, texts) = store_with_three_records();
     assert_eq!(Rig::open(&disk).unwrap().recovered.damaged_records, 0);

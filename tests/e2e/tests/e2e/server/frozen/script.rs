@@ -45,6 +45,7 @@ impl Pair {
                 seeds: vec![known[1 - node].to_string()],
                 expect: 2,
                 found_alone: false,
+                from_snapshot: false,
                 secrets: Some(ClusterSecrets::one(secret(1))),
                 advertise_peer: vec![known[node].to_string()],
                 advertise_client: vec![known[node].to_string()],

@@ -92,6 +92,7 @@ impl Scene {
             far: &BTreeMap::new(),
             in_other_zones: &BTreeSet::new(),
             replaced: &BTreeMap::new(),
+            partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: &DigestKey([2; 32]),

@@ -1,0 +1,101 @@
+//! Finds the partitions whose intact holders are too few to have every acknowledged write among them.
+//!
+//! Shape: a holder is *intact* if it has the store that the target layout names, also under a later incarnation
+//! (`Losses::returned`). Keyspaces that merge go on with what is left. If the partition belongs to a consistent keyspace,
+//! its *votes are lost*.
+//! Source: docs/design/layouts.md#when-most-holders-lose-their-data.
+//! Invariant: while votes are lost, no layout names the stores that lost them, and none is retired. So these stores do
+//! not vote, and every node can see the loss in the cluster metadata.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::layout::StoreMark;
+use shoal_protocol::peer::StoreGeneration;
+use shoal_storage::rules::Rule;
+
+use super::RebalancingView;
+use super::pulls::PartitionPull;
+use crate::cluster::ring::{Ring, Rings};
+
+/// The lost votes that no operator has accepted.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct LostVotes {
+    pub(crate) partitions: BTreeSet<Partition>,
+    /// The holders that have lost them.
+    pub(crate) nodes: BTreeSet<NodeId>,
+}
+
+impl RebalancingView<'_> {
+    pub(super) fn lost_votes(&self, rings: &Rings) -> LostVotes {
+        let mut lost = LostVotes::default();
+        if self.replaced.is_empty() || Rule::LostVotesNeedConsent.is_broken() {
+            return lost;
+        }
+
+        let state = self.metadata.state();
+        let is_unaccepted = |node: &&NodeId| {
+            let is_accepted =
+                self.replaced.get(node).is_none_or(|store| state.losses().accepted.contains(&store.incarnation));
+            !is_accepted && !self.is_intact(**node) && !state.is_given_up(**node)
+        };
+        let specs = self.metadata.keyspaces().values().map(|info| info.spec);
+        let classes: BTreeSet<_> = specs.filter(|spec| spec.is_consistent()).map(|spec| spec.class).collect();
+        for partition in
+            classes.into_iter().flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }))
+        {
+            for ring in rings.iter().filter(|ring| are_too_few(ring, partition, |node| self.is_intact(node))) {
+                for node in ring.preference(partition).primaries.iter().filter(is_unaccepted) {
+                    lost.partitions.insert(partition);
+                    lost.nodes.insert(*node);
+                }
+            }
+        }
+        lost
+    }
+
+    /// Limits a pull to intact sources if there are enough, because after a loss the others serve pulls, too.
+    pub(super) fn preferring_intact(&self, ring: &Ring, mut pull: PartitionPull) -> PartitionPull {
+        let others = || ring.preference(pull.partition).primaries.iter().filter(|node| **node != self.me);
+        let partial = &self.metadata.state().losses().partial;
+        let serves_partly = |node: &NodeId| {
+            let store = self.replaced.get(node);
+            store.is_some_and(|store| partial.contains(&store.incarnation) || self.is_short_of_holders(pull.partition))
+        };
+        if others().any(serves_partly) && others().filter(|node| self.is_intact(**node)).count() >= pull.needed {
+            pull.sources.retain(|node| self.is_intact(*node));
+        }
+        pull
+    }
+
+    /// Returns whether this store can lack acknowledged writes, although it has caught up. A store that has returned does
+    /// not count here: the one in its place has not voted, but has acknowledged other writes.
+    pub(super) fn stays_partial(&self, rings: &Rings) -> bool {
+        rings
+            .iter()
+            .any(|ring| self.held(ring).any(|partition| are_too_few(ring, partition, |node| self.is_named(node))))
+    }
+
+    fn is_intact(&self, node: NodeId) -> bool {
+        let state = self.metadata.state();
+        let has_returned = |(named, newest): (&StoreMark, &StoreGeneration)| {
+            state.losses().returned.contains(&(named.incarnation, newest.incarnation)) && !state.is_given_up(node)
+        };
+        self.is_named(node) || self.named(node).zip(self.replaced.get(&node)).is_some_and(has_returned)
+    }
+
+    fn is_named(&self, node: NodeId) -> bool {
+        let has_named = self.replaced.get(&node).is_none_or(|newest| self.named(node) == Some(&newest.mark()));
+        has_named && !self.metadata.state().is_given_up(node)
+    }
+
+    fn named(&self, node: NodeId) -> Option<&StoreMark> {
+        self.metadata.target()?.stores().get(&node)
+    }
+}
+
+/// Returns whether a write can have been acknowledged without any of the holders that count.
+fn are_too_few(ring: &Ring, partition: Partition, counts: impl Fn(NodeId) -> bool) -> bool {
+    let holders = ring.preference(partition).primaries.iter();
+    holders.filter(|node| counts(**node)).count() < ring.numbers(partition.class).pulls()
+}
