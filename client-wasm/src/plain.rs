@@ -48,8 +48,6 @@ pub fn reading(reading: &Reading, conflict: Conflict, wall: WallTime) -> Plain {
     out.push(truth(reading.is_pending));
     out.push(",\"writes\":");
     list(&reading.last_writes, &mut out, |write, out| out.push(&write.0.to_string()));
-    out.push(",\"cached\":");
-    out.push(truth(reading.is_from_cache));
     out.push(",\"context\":");
     text(&hex(&codec::encode(&reading.context)), &mut out.text);
     out.push("}");

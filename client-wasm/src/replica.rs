@@ -117,6 +117,10 @@ pub enum Input {
     },
     /// A subscription ended, but the connection did not.
     WatchEnded(Collection),
+    /// The user may not read this collection. Its rows are deleted. It stays held, in case access is granted again.
+    WatchForbidden(Collection),
+    /// The node refused a request for its access token, and the connection is about to end. The next one repeats it.
+    Deferred(RequestId),
     /// The time of `next_deadline` has come.
     Tick,
 }
@@ -267,6 +271,8 @@ impl Replica {
             Input::Told(told) => self.told(told, out),
             Input::CaughtUp { collection, cursor, gone } => self.caught_up(collection, cursor, gone, out),
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
+            Input::WatchForbidden(collection) => self.forbidden(&collection, out),
+            Input::Deferred(request) => self.delivery.defer(now.instant, request),
             Input::Tick => self.delivery.tick(now.instant),
         }
 

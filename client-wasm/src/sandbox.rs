@@ -107,7 +107,7 @@ impl Sandbox {
                 }
                 FrameKind::Request => {
                     let Ok(call) = codec::decode::<ClientCall>(&frame.body) else { return false };
-                    self.on_request(connection, frame.request, call.request, wall);
+                    self.on_request(connection, frame.request, call, wall);
                 }
                 FrameKind::Welcome
                 | FrameKind::Response
@@ -139,8 +139,8 @@ impl Sandbox {
         SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16] }
     }
 
-    fn on_request(&mut self, connection: u32, id: RequestId, request: ClientRequest, wall: WallTime) {
-        let response = match request {
+    fn on_request(&mut self, connection: u32, id: RequestId, call: ClientCall, wall: WallTime) {
+        let response = match call.request {
             ClientRequest::Data(DataRequest::Propose(_)) => {
                 Err(RequestError::BadRequest { reason: "the sandbox has no consistent keyspaces".into() })
             }
@@ -175,7 +175,10 @@ impl Sandbox {
                 }))
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
-                let Some(changes) = self.changes(&watch) else {
+                // The sandbox has no timers, so a short deadline is over at once.
+                let lapsed = Changes { rows: Vec::new(), cursor: watch.cursor.clone(), horizon: Day::NONE };
+                let lapsed = (call.deadline_ms <= crate::tab::DEADLINE_MS).then_some(lapsed);
+                let Some(changes) = self.changes(&watch).or(lapsed) else {
                     if let Some(open) = self.connections.get_mut(&connection) {
                         open.watches.push((id, watch));
                     }
@@ -327,7 +330,9 @@ mod tests {
                     | Action::Welcomed(_)
                     | Action::Changed(_)
                     | Action::CollectionChanged(_)
-                    | Action::Refused(..)
+                    | Action::Subscription(..)
+                    | Action::CheckToken(_)
+                    | Action::Delayed(_)
                     | Action::Resolved { .. }
                     | Action::Responded { .. } => {}
                 }

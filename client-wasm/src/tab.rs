@@ -6,17 +6,18 @@
 //! the replica sends its open writes again on the next one; other open requests fail with `ConnectionLost`.
 //! Source: docs/decisions/0022, 0024.
 
+mod subscriptions;
+
 use bytes::Bytes;
-use shoal_client::watching::{WatchEvent, Watching};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, Row};
-use shoal_protocol::codec;
+use shoal_protocol::client::{ClientResponse, DataRequest, Get};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Object;
-use shoal_protocol::sorted::SortedSet;
-use shoal_protocol::time::{Day, Instant, Now};
+use shoal_protocol::time::{Instant, Now};
 
+use self::subscriptions::Subscription;
+pub use self::subscriptions::SubscriptionState;
 use crate::conversation::{BrowserRequest, Conversation, Heard, KeyspaceQuery};
 use crate::replica::{
     Collection, Effect, Input, LocalWrite, Outcome, Reading, Replica, StoreError, StoredRecord, Told,
@@ -34,6 +35,10 @@ pub struct Tab {
     subscriptions: Vec<Subscription>,
     in_flight: Vec<(RequestId, RequestPurpose)>,
     queries_count: u64,
+    /// Whether a subscription has failed on this connection, perhaps because its deadline was too short.
+    has_subscription_failed: bool,
+    /// `Forbidden` responses that wait for `confirm_refusal`, each with its number.
+    refusals: Vec<(u64, RequestId, RequestError)>,
 }
 
 /// One task for the host. Actions must be performed in order.
@@ -54,9 +59,13 @@ pub enum Action {
     Changed(Place),
     /// The collection became complete, or is no longer held.
     CollectionChanged(Collection),
-    /// The node refused a subscription, because this client may not read the collection. The next connection
-    /// tries again.
-    Refused(Collection, RequestError),
+    /// The state of a held collection's subscription.
+    Subscription(Collection, SubscriptionState),
+    /// The access token does not allow a request. If a newer token has other grants, connect again with that one.
+    /// Otherwise call `confirm_refusal` with this number.
+    CheckToken(u64),
+    /// The node cannot take a write now. The tab tries again after a pause.
+    Delayed(RequestError),
     /// The state of a local write changed.
     Resolved {
         /// The id in `LocalWrite`.
@@ -95,6 +104,9 @@ pub enum QueryError {
     /// The node's response does not fit the request.
     #[error("the node's response is invalid")]
     Senseless,
+    /// The response may lack rows. Ask again.
+    #[error("too few replicas responded")]
+    Incomplete,
 }
 
 impl QueryError {
@@ -105,6 +117,7 @@ impl QueryError {
             Self::ConnectionLost => "offline",
             Self::Refused(error) => error.code(),
             Self::Senseless => "protocol",
+            Self::Incomplete => "unavailable",
         }
     }
 }
@@ -118,17 +131,6 @@ enum RequestPurpose {
     /// The id of a keyspace that the node does not know any more. The request looks up the keyspace that now
     /// has its name.
     Successor(KeyspaceId),
-}
-
-#[derive(Debug)]
-struct Subscription {
-    collection: Collection,
-    watching: Watching,
-    /// The open request.
-    request: Option<RequestId>,
-    /// Set while the whole collection is sent again: the held keys that have not come yet. Keys that are left
-    /// at the end no longer exist.
-    unnamed: Option<SortedSet<Bytes>>,
 }
 
 impl Tab {
@@ -148,6 +150,8 @@ impl Tab {
             subscriptions: Vec::new(),
             in_flight: Vec::new(),
             queries_count: 0,
+            has_subscription_failed: false,
+            refusals: Vec::new(),
         })
     }
 
@@ -180,6 +184,9 @@ impl Tab {
     pub fn closed(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.conversation.take().is_some() {
             self.fail_queries(out);
+            for (_, request, _) in std::mem::take(&mut self.refusals) {
+                self.handle(now, Input::Deferred(request), out);
+            }
             self.handle(now, Input::Disconnected, out);
         }
     }
@@ -198,32 +205,61 @@ impl Tab {
                     out.push(Action::Welcomed(welcome.node));
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
-                Heard::Response { request, response } => {
-                    if let Err(RequestError::KeyspaceGone { id }) = response {
-                        self.look_for_successor(id, out);
-                    }
-                    let purpose = self.in_flight.iter().position(|(open, _)| *open == request);
-                    // The access token has expired. The next connection uses a new one and sends the request
-                    // again.
-                    if let (Some(_), Err(RequestError::Unauthenticated { .. })) = (purpose, &response) {
-                        return self.hang_up(now, response.err(), out);
-                    }
-                    match purpose.map(|at| self.in_flight.swap_remove(at).1) {
-                        Some(RequestPurpose::Subscription(collection)) => {
-                            if self.subscription(&collection).is_some_and(|open| open.request == Some(request)) {
-                                self.on_subscription_response(now, &collection, response, out);
-                            }
-                        }
-                        Some(purpose) => self.on_response(now, purpose, response, out),
-                        None => self.handle(now, Input::Response { request, response }, out),
-                    }
+                // The access token has expired. The next connection uses a new one and sends the request again.
+                Heard::Response { request, response: Err(error @ RequestError::Unauthenticated { .. }) } => {
+                    self.handle(now, Input::Deferred(request), out);
+                    return self.hang_up(now, Some(error), out);
                 }
+                Heard::Response { request, response: Err(error @ RequestError::Forbidden { .. }) } => {
+                    self.queries_count += 1;
+                    self.refusals.push((self.queries_count, request, error));
+                    out.push(Action::CheckToken(self.queries_count));
+                }
+                Heard::Response { request, response } => self.route(now, request, response, out),
                 Heard::Goodbye(error) => {
                     if matches!(error, RequestError::SessionExpired | RequestError::ForeignSession) {
                         self.handle(now, Input::SessionRefused, out);
                     }
                     return self.hang_up(now, Some(error), out);
                 }
+            }
+        }
+    }
+
+    /// Accepts the refusal of `Action::CheckToken` as final. Does nothing if its connection has ended.
+    pub fn confirm_refusal(&mut self, now: Now, number: u64, out: &mut Vec<Action>) {
+        if let Some(at) = self.refusals.iter().position(|(known, ..)| *known == number) {
+            let (_, request, error) = self.refusals.swap_remove(at);
+            self.route(now, request, Err(error), out);
+        }
+    }
+
+    /// Hands a response to the sender of its request.
+    fn route(
+        &mut self,
+        now: Now,
+        request: RequestId,
+        response: Result<ClientResponse, RequestError>,
+        out: &mut Vec<Action>,
+    ) {
+        if let Err(RequestError::KeyspaceGone { id }) = response {
+            self.look_for_successor(id, out);
+        }
+        let purpose = self.in_flight.iter().position(|(open, _)| *open == request);
+        match purpose.map(|at| self.in_flight.swap_remove(at).1) {
+            Some(RequestPurpose::Subscription(collection)) => {
+                if self.subscription(&collection).is_some_and(|open| open.request == Some(request)) {
+                    self.on_subscription_response(now, &collection, response, out);
+                }
+            }
+            Some(purpose) => self.on_response(now, purpose, response, out),
+            None => {
+                if let Err(error) = &response
+                    && (error.is_retryable() || matches!(error, RequestError::DiskFull))
+                {
+                    out.push(Action::Delayed(error.clone()));
+                }
+                self.handle(now, Input::Response { request, response }, out);
             }
         }
     }
@@ -300,6 +336,7 @@ impl Tab {
     fn fail_queries(&mut self, out: &mut Vec<Action>) {
         self.is_welcome = false;
         self.subscriptions.clear();
+        self.has_subscription_failed = false;
         for (_, purpose) in std::mem::take(&mut self.in_flight) {
             if let RequestPurpose::Keyspace(query) | RequestPurpose::Object(query, _) = purpose {
                 out.push(Action::Responded { query, response: Err(QueryError::ConnectionLost) });
@@ -322,9 +359,13 @@ impl Tab {
         self.queries_count += 1;
         // The replica numbers its own requests from 1, without this bit.
         let request = RequestId(QUERY_BIT | self.queries_count);
-        let waits = matches!(&body, BrowserRequest::Data(DataRequest::Watch(watch)) if watch.cursor.is_some());
+        let deadline_ms = if let RequestPurpose::Subscription(collection) = &purpose {
+            self.subscription_deadline_ms(collection)
+        } else {
+            DEADLINE_MS
+        };
         self.in_flight.push((request, purpose));
-        self.send(request, body, if waits { WAIT_MS } else { DEADLINE_MS }, out);
+        self.send(request, body, deadline_ms, out);
         Some(request)
     }
 
@@ -362,8 +403,16 @@ impl Tab {
             (RequestPurpose::Successor(_), Ok(ClientResponse::Keyspace(info))) => {
                 return self.handle(now, Input::Keyspace(info), out);
             }
-            (RequestPurpose::Successor(id), Err(RequestError::UnknownKeyspace { .. })) => {
-                return self.handle(now, Input::Dropped(id), out);
+            (RequestPurpose::Successor(id), Err(mut error)) => {
+                if matches!(error, RequestError::UnknownKeyspace { .. }) {
+                    self.handle(now, Input::Dropped(id), out);
+                    error = RequestError::KeyspaceGone { id };
+                }
+                for held in self.replica.collections().filter(|held| held.keyspace == id) {
+                    let state = SubscriptionState::Failed(QueryError::Refused(error.clone()));
+                    out.push(Action::Subscription(held.clone(), state));
+                }
+                return;
             }
             // Any response will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
             (RequestPurpose::Subscription(_) | RequestPurpose::Successor(_) | RequestPurpose::Ping, _) => return,
@@ -371,106 +420,12 @@ impl Tab {
 
         out.push(Action::Responded { query, response });
     }
-
-    fn subscribe(&mut self, collection: Collection, cursor: Option<Bytes>, out: &mut Vec<Action>) {
-        let place = Place { keyspace: collection.keyspace, collection: collection.name.clone(), key: Bytes::new() };
-        let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
-        // Only held keys can turn out to be gone. If none are held, the first transmission can be interrupted and
-        // continue from its cursor.
-        let held = || Some(self.replica.told_keys(&collection)).filter(|held| !held.is_empty());
-        let unnamed = if kept.is_none() { held() } else { None };
-        let watching = kept.unwrap_or_else(|| Watching::new(place, true));
-        self.unsubscribe(&collection);
-        self.subscriptions.push(Subscription { collection: collection.clone(), watching, request: None, unnamed });
-        self.continue_subscription(collection, out);
-    }
-
-    fn subscription(&mut self, collection: &Collection) -> Option<&mut Subscription> {
-        self.subscriptions.iter_mut().find(|open| open.collection == *collection)
-    }
-
-    fn unsubscribe(&mut self, collection: &Collection) {
-        self.subscriptions.retain(|open| open.collection != *collection);
-    }
-
-    /// Sends the next request of a subscription.
-    fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
-        let Some(subscription) = self.subscription(&collection) else { return };
-        let body = BrowserRequest::Data(subscription.watching.request());
-        let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
-        if let Some(subscription) = self.subscription(&collection) {
-            subscription.request = request;
-        }
-    }
-
-    /// Handles the response to the open request of a subscription.
-    fn on_subscription_response(
-        &mut self,
-        now: Now,
-        collection: &Collection,
-        response: Result<ClientResponse, RequestError>,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(subscription) = self.subscription(collection) else { return };
-
-        if let Err(error @ RequestError::Forbidden { .. }) = response {
-            self.unsubscribe(collection);
-            return out.push(Action::Refused(collection.clone(), error));
-        }
-        let horizon = response.as_ref().map_or(Day::NONE, ClientResponse::horizon);
-        let Some(events) = response.ok().and_then(|response| subscription.watching.on_response(response)) else {
-            self.unsubscribe(collection);
-            return self.handle(now, Input::WatchEnded(collection.clone()), out);
-        };
-
-        // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
-        // stored either.
-        let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
-        let last = events.len().saturating_sub(1);
-        for (at, event) in events.into_iter().enumerate() {
-            match event {
-                WatchEvent::Changed(row) => {
-                    if let Some(told) = self.read_row(collection, row, cursor.clone().filter(|_| at == last)) {
-                        self.handle(now, Input::Told(Told { horizon, ..told }), out);
-                    }
-                }
-                WatchEvent::CaughtUp => self.caught_up(now, collection, out),
-                WatchEvent::Restarted => {
-                    let unnamed = Some(self.replica.told_keys(collection));
-                    if let Some(subscription) = self.subscription(collection) {
-                        subscription.unnamed = unnamed;
-                    }
-                }
-            }
-        }
-
-        self.continue_subscription(collection.clone(), out);
-    }
-
-    /// Notes that a row of a subscription has arrived, and decodes it.
-    fn read_row(&mut self, collection: &Collection, row: Row, cursor: Option<Bytes>) -> Option<Told> {
-        let unnamed = self.subscription(collection).and_then(|open| open.unnamed.as_mut());
-        unnamed.map(|unnamed| unnamed.remove(&row.key));
-        let place = Place { keyspace: collection.keyspace, collection: row.collection, key: row.key };
-        // An unreadable row is skipped. Otherwise it would end the subscription again and again.
-        let object = Object::decode_shared(&row.object).ok()?;
-        Some(Told { place, object, context: row.context?, horizon: Day::NONE, cursor })
-    }
-
-    fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
-        let Some(subscription) = self.subscription(collection) else { return };
-        let gone = subscription.unnamed.take().unwrap_or_default();
-        let cursor = codec::encode(&subscription.watching).freeze();
-        self.handle(now, Input::CaughtUp { collection: collection.clone(), cursor, gone }, out);
-    }
 }
 
 /// Set in the ids of requests that do not come from the replica.
 const QUERY_BIT: u64 = 1 << 63;
 /// How long a node may take to respond to a request. Guess.
-const DEADLINE_MS: u32 = 5_000;
-/// How long a node waits for a change before it responds that there was none.
-const WAIT_MS: u32 = 20_000;
+pub(crate) const DEADLINE_MS: u32 = 5_000;
 /// Largest jump of the browser's clock after which a connection is kept, in ms. Nodes ignore as much.
 const CLOCK_STEP_MS_MAX: u64 = 5_000;
 

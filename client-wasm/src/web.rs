@@ -23,7 +23,7 @@ use crate::plain::{self, Plain, unhex};
 use crate::replica::{
     Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table, WriteId,
 };
-use crate::tab::{Action, QueryResult, Tab};
+use crate::tab::{Action, QueryResult, SubscriptionState, Tab};
 
 #[wasm_bindgen]
 extern "C" {
@@ -106,6 +106,18 @@ impl Engine {
     /// Sends an empty request, to see whether the node still responds.
     pub fn ping(&mut self) -> Array {
         self.act(|tab, _, out| tab.ping(out))
+    }
+
+    /// Accepts the refusal that a `checkToken` action has named as final.
+    #[wasm_bindgen(js_name = confirmRefusal)]
+    pub fn confirm_refusal(&mut self, number: f64) -> Array {
+        self.act(|tab, now, out| tab.confirm_refusal(now, number as u64, out))
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    #[must_use]
+    pub fn time(&self) -> f64 {
+        self.tab.replica().time(WallTime(wall() as u64)).0 as f64
     }
 
     /// Looks up a keyspace.
@@ -272,7 +284,7 @@ impl Engine {
             Action::Keep(witness) => array(&[text("keep"), bytes(&codec::encode(&witness))]),
             Action::Send(frame) => array(&[text("send"), bytes(&frame)]),
             Action::HangUp(None) => array(&[text("hangUp")]),
-            Action::HangUp(Some(why)) => array(&[text("hangUp"), text(&why.to_string())]),
+            Action::HangUp(Some(why)) => array(&[text("hangUp"), text(why.code()), text(&why.to_string())]),
             Action::Welcomed(node) => array(&[text("welcomed"), text(&node.to_string())]),
             Action::Changed(place) => {
                 let (collection, key) = (utf8(&place.collection)?, utf8(&place.key)?);
@@ -282,11 +294,18 @@ impl Engine {
                 let name = utf8(&collection.name)?;
                 array(&[text("collection"), text(self.name(collection.keyspace)?), text(&name)])
             }
-            Action::Refused(collection, why) => {
+            Action::Subscription(collection, state) => {
                 let keyspace = self.name(collection.keyspace)?;
                 let name = utf8(&collection.name)?;
-                array(&[text("refused"), text(keyspace), text(&name), text(why.code()), text(&why.to_string())])
+                let (code, message) = match state {
+                    SubscriptionState::Behind => ("behind", String::new()),
+                    SubscriptionState::Live => ("live", String::new()),
+                    SubscriptionState::Failed(why) => (why.code(), why.to_string()),
+                };
+                array(&[text("subscription"), text(keyspace), text(&name), text(code), text(&message)])
             }
+            Action::CheckToken(number) => array(&[text("checkToken"), (number as f64).into()]),
+            Action::Delayed(why) => array(&[text("delayed"), text(why.code()), text(&why.to_string())]),
             Action::Resolved { write, outcome } => {
                 let (outcome, code, message) = match outcome {
                     Outcome::Durable => ("durable", "", String::new()),

@@ -7,7 +7,17 @@
  * app.get('/token', (request, response) => response.send(key.sign(request.user, [grant`write:app/user:${request.user}`])));
  * ```
  *
- * The page then connects with `connect({ account: user, token: () => fetch('/token').then((response) => response.text()) })`.
+ * In the page:
+ *
+ * ```js
+ * async function token({ signal }) {
+ *   const response = await fetch('/token', { signal, cache: 'no-store' });
+ *   if (response.status === 401) return null;
+ *   if (!response.ok) throw new Error(`status ${response.status}`);
+ *   return response.text();
+ * }
+ * const shoal = await connect({ nodes, account: user, token });
+ * ```
  */
 export class SigningKey {
   /** Reads a JSON Web Key (RFC 8037). Throws if the text is not one. */

@@ -21,7 +21,7 @@ export async function collections(options, keyspace, prefix, signal) {
 
 // Asks one node after the other, until one responds or refuses for good.
 async function request({ urls, token }, path, signal) {
-  const text = typeof token === 'function' ? await token() : token;
+  const text = await token();
   const headers = text ? { authorization: `Bearer ${text}` } : {};
   let error = new ShoalError('offline', 'no node responds');
   for (const url of urls) {

@@ -4,32 +4,43 @@ import { ShoalError } from './errors.js';
 import { COUNTER, FLAG, Handle, MAP, REGISTER, SET } from './handles.js';
 import { Observable } from './observable.js';
 
-export class Collection {
+export class Collection extends Observable {
   #parts;
   #keyspace;
   #rows;
 
   constructor(parts, keyspace, name) {
+    super();
     this.name = name;
     this.#parts = parts;
     this.#keyspace = keyspace;
-    this.#rows = parts.mirror.collection(keyspace, name);
+    this.#rows = this.source = parts.mirror.collection(keyspace, name);
+    this.subscribe = this.#rows.subscribe;
   }
+
+  get state() {
+    return this.#rows.state;
+  }
+
+  get error() {
+    return this.#rows.error;
+  }
+
+  getSnapshot = () => this.state;
 
   // Keeps the collection in this browser from now on. Resolves when all of it has arrived.
   async sync({ signal, onProgress = () => {} } = {}) {
     if (this.name === '') throw new ShoalError('bad_request', 'a keyspace with layout `key` has no collections to hold');
     await this.#parts.tabs.hold([this.#keyspace, this.name]);
-    const calledOff = this.#parts.insist(this.#held(true));
     const rows = this.#rows;
     const stop = rows.subscribe(() => onProgress(rows.size));
     rows.refusal = null;
+    this.#parts.tabs.say(this.#held(true));
     try {
       await rows.until(() => rows.isComplete || rows.refusal, signal);
-      if (!rows.isComplete) throw (this.#parts.tabs.say(this.#held(false)), rows.refusal);
+      if (!rows.isComplete) throw rows.refusal;
     } finally {
       stop();
-      calledOff();
     }
     return this;
   }
@@ -59,7 +70,7 @@ export class Collection {
 
   // Returns the current rows of such a query.
   scan(query = {}) {
-    if (!this.#rows.isComplete) throw new ShoalError('not_available_offline', `call sync() on ${this.name} first`);
+    if (!this.#rows.isComplete) throw this.error ?? new ShoalError('not_available_offline', `call sync() on ${this.name} first`);
     return this.live(query).value;
   }
 

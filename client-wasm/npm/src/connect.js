@@ -1,56 +1,49 @@
 // Opens the replica of a browser: finds the cluster and the account, and with them the store.
 
-import { ShoalError } from './errors.js';
-import { claims } from './leader.js';
+import { ShoalError, within } from './errors.js';
 import { discover } from './link.js';
 import { load } from './module.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore, openStore, recall, remember } from './store.js';
+import { accountOf, fetchToken, tokensOf } from './token.js';
+
+// How long a browser that has been here before waits to hear that the cluster, or the user, is another one now.
+const CLUSTER_MS = 200;
+const ACCOUNT_MS = 2000;
 
 export async function connect(options = {}) {
   const { nodes = globalThis.location?.origin, storage = 'browser', wasm, signal } = options;
   const { transport = 'auto', webSocket = globalThis.WebSocket, token } = options;
   const urls = [nodes].flat().filter(Boolean);
   if (urls.length === 0) throw new ShoalError('config', 'name a node: connect({ nodes: "http://host:7400" })');
-  await load(wasm);
-  const cluster = await known(urls);
-  const account = options.account ?? (token ? await holder(token, `shoal/${urls[0]}/account`) : '');
+
+  const [clusterPlace, accountPlace] = [`shoal/${urls[0]}`, `shoal/${urls[0]}/account`];
+  const isNamed = options.account != null;
+  const user = !isNamed && token && fetchToken(token).then(accountOf);
+  const [cluster, account] = await Promise.all([
+    freshOrLast(discover(urls).then(JSON.stringify), clusterPlace, CLUSTER_MS).then(JSON.parse),
+    user ? freshOrLast(user, accountPlace, ACCOUNT_MS) : String(options.account ?? ''),
+    load(wasm),
+  ]);
+
+  // Each account has its own store, so that the next person who uses this browser does not find the data of the last one.
   const name = `shoal/${cluster.cluster}/${account}`;
-  const shoal = new Shoal(name, { urls, transport, webSocket, token }, cluster);
+  const onOtherCluster = () => discover(urls).then((other) => remember(clusterPlace, JSON.stringify(other)), () => {});
+  const onLogout = () => recall(accountPlace) === account && remember(accountPlace);
+  const shoal = new Shoal(name, { urls, transport, webSocket, token: tokensOf(account, isNamed, token), onOtherCluster, onLogout }, cluster);
   await shoal.open(storage === 'memory' ? new MemoryStore() : await openStore(name));
+  const mistaken = { auth: 'other-user', problem: 'another user has logged in: reload' };
+  if (user) user.then((late) => late && late !== account && shoal.abandon(mistaken), () => {});
   signal?.addEventListener('abort', () => shoal.close());
   if (signal?.aborted) shoal.close();
   signal?.throwIfAborted();
   return shoal;
 }
 
-// Returns the account to which a token belongs: its subject (`sub`), or its last 8 characters if it has none. Each
-// account has its own store, so that the next person who uses this browser does not find the data of the last one.
-// If no token can be fetched now, returns the account of the last one.
-async function holder(token, place) {
-  try {
-    const text = typeof token === 'function' ? await token() : token;
-    const { sub = text.slice(-8) } = claims(text);
-    remember(place, sub);
-    return sub;
-  } catch {
-    return recall(place) ?? '';
-  }
-}
-
-// Returns the cluster's description of itself, or the last one that this browser has received.
-async function known(urls) {
-  const place = `shoal/${urls[0]}`;
-  // Store descriptions only where the replica is stored, too. In Node.js, access to `localStorage` may print a
-  // warning.
-  const isKept = globalThis.indexedDB;
-  try {
-    const cluster = await discover(urls);
-    if (isKept) remember(place, JSON.stringify(cluster));
-    return cluster;
-  } catch (error) {
-    const kept = isKept && recall(place);
-    if (kept) return JSON.parse(kept);
-    throw error;
-  }
+// Returns the text of the promise `fresh`, and stores it at `place`. If it is empty, fails or takes longer than `ms`,
+// returns the text that was stored before, if there is one.
+async function freshOrLast(fresh, place, ms) {
+  const last = recall(place);
+  fresh.then((text) => text && remember(place, text), () => {});
+  return last ? (await within(ms, '', () => fresh).catch(() => {})) || last : fresh;
 }

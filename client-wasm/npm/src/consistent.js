@@ -13,6 +13,9 @@ const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
 const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced'];
 
+// The result of an attempt for which there was no token. An earlier attempt may have been stored all the same.
+const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: message, retry_after_ms: 1000 });
+
 export class Nodes {
   #urls;
   #token;
@@ -44,7 +47,7 @@ export class Nodes {
     const deadline = performance.now() + CALL_MS;
     let mayBeStored = false;
     for (let failures = 1; ; failures++) {
-      const result = await this.#send(operation);
+      const result = await this.#send(operation).catch(unsent);
       if (!result.code || result.code === 'not_found') return result;
 
       const error = Object.assign(new ShoalError(result.code, result.detail), { problem: result });
@@ -123,7 +126,7 @@ export class Versioned {
   }
 
   // The JSON API has no watches, and a subscription would copy the whole collection into the replica. So this reads.
-  async *watch({ seconds = 1, signal } = {}) {
+  async *watch({ seconds = 1, signal, onError } = {}) {
     for (let shown; !signal?.aborted; await sleep(seconds * 1000, signal)) {
       try {
         const state = await this.read();
@@ -134,6 +137,7 @@ export class Versioned {
       } catch (error) {
         if (error.code === 'closed') return;
         if (!error.retryable) throw error;
+        onError?.(error);
       }
     }
   }

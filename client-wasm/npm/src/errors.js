@@ -1,6 +1,6 @@
 // Errors with their codes. `retryable`: the same call may succeed later.
 
-const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'rate_limited', 'not_serving', 'not_available_offline', 'unknown']);
+const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'rate_limited', 'not_serving', 'not_available_offline', 'unknown', 'no_token']);
 
 export class ShoalError extends Error {
   constructor(code, message) {
@@ -9,4 +9,14 @@ export class ShoalError extends Error {
     this.code = code;
     this.retryable = RETRYABLE.has(code);
   }
+}
+
+// Returns the result of `work(signal)`. After `ms`, aborts the signal and fails with `timeout` and this message.
+export function within(ms, message, work) {
+  const late = new AbortController();
+  let timer;
+  return new Promise((resolve, reject) => {
+    timer = setTimeout(() => (reject(new ShoalError('timeout', message)), late.abort()), ms);
+    Promise.resolve(work(late.signal)).then(resolve, reject);
+  }).finally(() => clearTimeout(timer));
 }

@@ -26,10 +26,10 @@ export class Handle extends Observable {
     this.source = rows;
     const subscribe = this.subscribe;
     this.subscribe = (listener) => {
-      let seen = this.#reading();
+      let [seen, fromCache] = [this.#reading(), this.fromCache];
       const look = () => {
-        if (this.#reading() === seen && !rows.isOver) return;
-        seen = this.#reading();
+        if (this.#reading() === seen && this.fromCache === fromCache && !rows.isOver) return;
+        [seen, fromCache] = [this.#reading(), this.fromCache];
         this.changed();
       };
       const stops = [subscribe(listener), rows.subscribe(look)];
@@ -63,7 +63,7 @@ export class Handle extends Observable {
 
   // Whether the nodes may have newer content.
   get fromCache() {
-    return this.#reading()?.fromCache ?? true;
+    return this.#rows.state !== 'live';
   }
 
   getSnapshot = () => this.value;

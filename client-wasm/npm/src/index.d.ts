@@ -26,9 +26,12 @@ export interface Options {
   /** URLs of some nodes; the client finds the others through them. Default: the server of the page. */
   nodes?: string | URL | (string | URL)[];
   /**
-   * The user to whom the data belongs. Each account has a store of its own in this browser. Default: the subject
-   * (`sub`) of a signed token. Other tokens have no subject, so each of them has its own store. Set the account if
-   * such a token can be replaced.
+   * The user to whom the data belongs. Each account has a store of its own in this browser. A signed token is used only
+   * if its subject (`sub`) is the account. Other tokens have no subject, so each of them is an account of its own; set
+   * the account if such a token can be replaced.
+   *
+   * Default: the account of the first token. If there is none within 2 s, it is the last one of this browser; and if
+   * that token then arrives for another user, the client closes with `other-user`.
    */
   account?: string;
   /** With `memory`, nothing is kept when the page closes. */
@@ -36,10 +39,13 @@ export interface Options {
   /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
   transport?: 'auto' | 'webtransport' | 'websocket';
   /**
-   * An access token, or a function that fetches one. The function is called before each connection, after a
-   * refusal, and before a token expires (if it is a JWT with `exp`).
+   * An access token, or a function that fetches one. The function returns `null` if no user is logged in. If it throws,
+   * takes more than 10 s or returns a text that is no token, it is called again after a pause.
+   *
+   * It is called before each connection, before a JWT expires, for each request of `versioned`, `lock`, `keyspaces` and
+   * `collections`, and when another request is forbidden. That request is repeated if the new token has other grants.
    */
-  token?: string | (() => Promise<string>);
+  token?: string | ((options: { signal: AbortSignal }) => Promise<string | null>);
   /** The class for WebSockets, if there is no global one. */
   webSocket?: typeof WebSocket;
   /** The address or the content of `engine_bg.wasm`. Default: the file next to this module. */
@@ -48,7 +54,10 @@ export interface Options {
   signal?: AbortSignal;
 }
 
-/** Opens the replica of this browser and connects. Without a connection, it opens if it was connected once before. */
+/**
+ * Opens the replica of this browser, and connects in the background. The first time, it needs the network, and fails with
+ * `offline` or `no_token`. Later it waits for the network for at most 0.2 s, or 2 s with `token` but without `account`.
+ */
 export function connect(options?: Options): Promise<Shoal>;
 
 /**
@@ -56,7 +65,10 @@ export function connect(options?: Options): Promise<Shoal>;
  * changes.
  */
 export interface Observable<T> extends AsyncIterable<T> {
-  /** Calls `listener` after each change. Returns a function that ends this. */
+  /**
+   * Calls `listener` after changes; for the first 8 writes of an event handler, before the write returns. An exception of
+   * the listener goes to `reportError`. Returns a function that ends this.
+   */
   subscribe(listener: () => void): () => void;
   getSnapshot(): T;
   /** Yields the current state, and then each new one. It may skip intermediate states, but never the last one. */
@@ -65,6 +77,13 @@ export interface Observable<T> extends AsyncIterable<T> {
 
 export interface Status {
   readonly state: 'connecting' | 'online' | 'offline' | 'closed';
+  /**
+   * `needs-login`: there is no token, or nodes refuse it. `other-user`: the token belongs to another account, for which the
+   * page must call `connect` again. In both cases nothing is sent, and writes wait for a token of their own account.
+   */
+  readonly auth: 'ok' | 'needs-login' | 'other-user';
+  /** `failing`: the browser stores nothing, usually for lack of space. New writes fail with `storage`, and stored ones wait. */
+  readonly storage: 'ok' | 'failing';
   /** The node to which this browser is connected. */
   readonly node: string | null;
   readonly transport: 'webtransport' | 'websocket' | null;
@@ -108,13 +127,18 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   versioned<T = unknown>(address: string | readonly string[]): Versioned<T>;
   /** Acquires a lock in a consistent keyspace, and renews its lease in the background. It needs a connection. */
   lock(address: string | readonly string[], options?: LockOptions): Promise<Lease>;
-  /** Resolves when no write waits for a node. */
+  /**
+   * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are connected with it. Fails with
+   * `no_token`, `unauthenticated`, `other_user` or `offline`.
+   */
+  refreshToken(): Promise<void>;
+  /** Resolves when the client is online and no write waits for a node. Until then, `status` says why. */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
   persist(): Promise<boolean>;
   /**
    * Deletes everything that is stored in this browser. Fails with `pending` while writes wait to be sent, unless
-   * forced.
+   * forced. Fails with `timeout` if another tab stands still for 30 s, which delays the deletion.
    */
   logout(options?: { force?: boolean }): Promise<void>;
   /**
@@ -143,9 +167,9 @@ export interface Versioned<T = unknown> {
   /**
    * Yields the state as `read` returns it, and then each one with a new version. It reads the key every `seconds` (by default 1),
    * so it may skip states, but never the last one. It waits while the client is offline, and ends when `signal` is aborted or the
-   * client is closed.
+   * client is closed. `onError` gets each error after which it tries again; other errors are thrown.
    */
-  watch(options?: { seconds?: number; signal?: AbortSignal }): AsyncGenerator<VersionedState<T>, void>;
+  watch(options?: { seconds?: number; signal?: AbortSignal; onError?: (error: ShoalError) => void }): AsyncGenerator<VersionedState<T>, void>;
   /** Writes the value if the key is absent, and returns its version. */
   create(value: T): Promise<number>;
   /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
@@ -238,12 +262,27 @@ export interface Row<T = unknown> {
   readonly pending: boolean;
 }
 
-export interface Collection {
+/**
+ * - `loading`: this browser does not have all of the collection, also before `sync()`.
+ * - `cached`: it has a copy, but the nodes may have newer content.
+ * - `live`: the copy has caught up, and changes arrive as they are made.
+ * - `forbidden`: the newest token does not allow reading it. The copy was deleted, and is loaded again when a token does.
+ * - `gone`: the keyspace was dropped. The copy was deleted, and follows the next keyspace with that name.
+ */
+export type CollectionState = 'loading' | 'cached' | 'live' | 'forbidden' | 'gone';
+
+export interface Collection extends Observable<CollectionState> {
   readonly name: string;
+  readonly state: CollectionState;
+  /**
+   * The error with which a node last refused to send changes; `null` once one sends them again. The client keeps trying, and
+   * leaves a node that is cut off or has too many watches. A lost connection shows in `status` instead.
+   */
+  readonly error: ShoalError | null;
   /**
    * Keeps the collection in this browser from now on. Resolves when all of it has arrived, now or earlier.
    * Meanwhile, calls `onProgress` with the number of keys that have arrived. Fails with `forbidden` if the token
-   * does not allow reading it.
+   * does not allow reading it, and with `keyspace_gone`. It waits through errors that may pass, which `error` shows.
    */
   sync(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
   /**
@@ -262,13 +301,14 @@ export interface Collection {
    * Returns rows in order, and keeps them up to date. A row is the same object as long as its content is the same.
    */
   live<T = unknown>(query?: Query): Observable<readonly Row<T>[]> & { readonly value: readonly Row<T>[] };
-  /** Returns the current rows once. Throws `not_available_offline` before `sync()` has resolved. */
+  /** Returns the current rows once. Throws `error` or `not_available_offline` before `sync()` has resolved. */
   scan<T = unknown>(query?: Query): readonly Row<T>[];
 }
 
 /**
  * A write. Its value shows at once. The promise resolves when the write is durable in this browser. It fails if the
- * write is refused, and then the value no longer shows. If no code awaits it, that is an unhandled rejection.
+ * write is refused or cannot be stored (`storage`), and then the value no longer shows.
+ * If no code awaits it, that is an unhandled rejection.
  */
 export interface Write extends Promise<void> {
   /**
@@ -293,7 +333,7 @@ export interface Handle<T> extends Observable<T | undefined> {
   /** The value; `undefined` if this browser does not know it. */
   readonly value: T | undefined;
   readonly pending: boolean;
-  /** Whether the nodes may have newer content. */
+  /** Whether the nodes may have newer content, because the collection is not `live`. */
   readonly fromCache: boolean;
   /**
    * Returns the value, from a node if the collection is not kept here. Fails with `not_available_offline` if no
@@ -340,7 +380,8 @@ export interface MapHandle extends Handle<{ readonly [field: string]: unknown }>
 export class ShoalError extends Error {
   /**
    * A stable code for programs: one of those of the nodes, or `offline`, `not_available_offline`, `not_taken`,
-   * `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `config`.
+   * `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `store_damaged`, `storage`, `no_token`, `other_user`,
+   * `config`.
    */
   readonly code: string;
   /** Whether the same call may succeed later. */

@@ -5,83 +5,105 @@
 // performed here in order. All tabs speak to the leader in messages, also the leading one. After each call, the
 // leader reports all changes at once.
 
-import { addresses, dial, discover } from './link.js';
+import { Connection, TIMER_MAX_MS } from './connection.js';
 
-const PING_AFTER_MS = 3000;
-const PAUSE_MS = [100, 5000];
-const RENEWAL_MIN_MS = 1000;
+const OUTCOMES_MAX = 10_000;
+const COMMIT_SLOW_MS = 10_000;
 // A reading begins with the time at which one of its values expires; 0 if none does.
 const ENDS = /^{"ends":(\d+)/;
-// Longest time of a timer in browsers.
-const TIMER_MAX_MS = 2 ** 31 - 1;
+// Errors that another node may not have.
+const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 1;
+export const TAB_PROTOCOL = 2;
 
 export class Leader {
   #engine;
   #store;
-  #options;
-  #tell;
-  #cluster;
-  #link = null;
+  #term;
+  #connection;
   #isStopped = false;
-  #failures = 0;
   #timer;
-  #pinger;
-  #isDialling = false;
-  #renewal;
-  // Times: when the node last sent something, when data last left this page, and when the node was asked whether it
-  // is alive.
-  #life = {};
+  // By collection: its keyspace, its name, and `live`, `behind`, or the code and message of an error.
+  #subscriptions = new Map();
   // By place: the timer that reads a place again when a value there expires.
   #ends = new Map();
-  #isFull = false;
+  // Writes of this tab that no commit includes yet.
+  #unstored = [];
+  // Resolves at the end of the last commit, to the writes of this tab that it has failed to store.
+  #running = Promise.resolve([]);
+  // Whether the changes since that commit are still stored after `stop`.
+  #isDraining = false;
+  // The last problem of each kind, as long as it lasts.
+  #problems = {};
   #inbox = { last: 0, taken: [], isReading: false };
   // Writes of this tab that came before the inbox was taken over. The writes in the inbox are older, so these wait.
   // `null` after that.
   #early = [];
+  // The latest outcomes by write, for tabs that have missed them.
+  #outcomes = new Map();
   #rejected = ['[]'];
-  #changed = { rows: new Map(), collections: new Map() };
-  status = { state: 'connecting', node: null, transport: null, pending: 0, problem: null };
+  #changed = unchanged();
+  status = { state: 'connecting', auth: 'ok', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
 
-  // `tell(message)` reaches all tabs. `options`: urls, transport, token.
-  constructor(engine, store, cluster, options, tell) {
+  // `term` has its `number`, `tell(message)`, which reaches all tabs, and `resign()`. `options`: urls, transport, token.
+  constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
     this.#store = store;
-    this.#cluster = cluster;
-    this.#options = options;
-    this.#tell = tell;
+    this.#term = term;
+    this.#connection = new Connection(cluster, options, {
+      opened: (token) => this.#perform(engine.opened(token)),
+      received: (bytes) => this.#perform(engine.received(bytes)),
+      ping: () => this.#perform(engine.ping()),
+      closed: () => this.#perform(engine.closed()),
+      report: (status) => this.#connectionChanged(status),
+    });
   }
 
   start() {
     this.#perform(this.#engine.tick());
-    this.#takeInbox().then(() => this.#takeEarly());
-    this.#connect();
-    this.#pinger = setInterval(() => this.#look(), PING_AFTER_MS / 2);
+    this.#takeInbox().finally(() => this.#takeEarly());
+    this.#connection.start();
   }
 
-  // Stops leading. Writes since the last commit are committed after it, for the next leading tab.
-  stop() {
-    this.#takeEarly();
-    this.#perform(this.#engine.committed(true));
+  // Stops leading, and hands back the writes of this tab that are not stored: the promise of those whose commit
+  // fails, and the later ones. `mayDrain`: the caller keeps the lock until that promise resolves.
+  stop(mayDrain) {
     this.#isStopped = true;
-    for (const timer of [this.#timer, this.#pinger, this.#renewal, ...this.#ends.values()]) clearTimeout(timer);
-    this.#link?.close();
-    this.#store.close();
+    for (const timer of [this.#timer, ...this.#ends.values()]) clearTimeout(timer);
+    this.#connection.stop();
+    const later = [...this.#unstored.splice(0), ...(this.#early?.splice(0) ?? [])];
+    // Another commit would include the later writes, which would then count twice.
+    this.#isDraining = mayDrain && later.length === 0;
+    return [this.#running, later];
   }
 
   // Handles a message from a tab.
   receive(message) {
-    const { tab, type, write } = message;
-    if (type === 'join') return this.#welcome(tab, message.collections);
+    const { type, write } = message;
+    if (type === 'join') return this.#welcome(message);
     if (type === 'inbox') return this.#takeInbox();
-    if (type === 'write') return this.#early ? this.#early.push(write) : this.#write(write);
-    if (type === 'hold') return this.#perform(this.#engine.hold([message.keyspace, message.name], message.isHeld));
+    if (type === 'write') return this.#early ? this.#early.push(write) : this.#writeOwn(write);
+    if (type === 'hold') return this.#hold(message);
     if (type === 'discard') return this.#perform(this.#engine.discard(message.entry));
     if (type === 'request') this.#request(message);
   }
 
+  #hold({ keyspace, name, isHeld }) {
+    this.#connection.requested();
+    if (!isHeld) {
+      this.subscription(keyspace, name, 'behind');
+      this.#subscriptions.delete(JSON.stringify([keyspace, name]));
+    }
+    try {
+      this.#perform(this.#engine.hold([keyspace, name], isHeld));
+    } catch ([code, text]) {
+      this.#term.tell({ type: 'refused', keyspace, name, code, text });
+    }
+  }
+
   #request({ requestId, what, about }) {
+    this.#connection.requested();
+    if (what === 'present') return this.#connection.present(about[0], (code, text) => this.responded(requestId, code, text));
     try {
       this.#perform(this.#engine[what](requestId, about));
     } catch ([code, text]) {
@@ -89,7 +111,13 @@ export class Leader {
     }
   }
 
+  #writeOwn(write) {
+    this.#unstored.push(write);
+    this.#write(write);
+  }
+
   #write({ id, keyspace, collection, key, path, what, form, text, context }) {
+    this.#connection.requested();
     try {
       this.#perform(this.#engine.write(id, [keyspace, collection, key], path, [what, form, text, context]));
     } catch ([code, message]) {
@@ -116,32 +144,44 @@ export class Leader {
   #takeEarly() {
     const early = this.#early ?? [];
     this.#early = null;
-    for (const write of early) this.#write(write);
+    for (const write of early) this.#writeOwn(write);
   }
 
   #perform(actions) {
+    if (this.#isStopped) return;
     for (const [what, ...about] of actions) this[what](...about);
     const wait = this.#engine.wait();
     clearTimeout(this.#timer);
-    if (wait !== undefined && !this.#isStopped) {
+    if (wait !== undefined) {
       this.#timer = setTimeout(() => this.#perform(this.#engine.tick()), Math.ceil(wait) + 1);
     }
     this.#report();
   }
 
+  #connectionChanged({ problem = this.#problems.connection, ...status }) {
+    this.#problems.connection = problem;
+    for (const [keyspace, name, code] of this.#subscriptions.values()) {
+      if (code === 'live') this.subscription(keyspace, name, 'behind');
+    }
+    this.#report(status);
+  }
+
   // Reports everything that has changed since the last report.
   #report(status = {}) {
-    const { rows, collections } = this.#changed;
-    const now = { ...this.status, ...status, pending: this.#engine.pending() };
+    const { rows, collections, subscriptions } = this.#changed;
+    const pending = this.#engine.pending();
+    if (pending < this.status.pending) this.#problems.write = null;
+    const { storage, slow, connection, write } = this.#problems;
+    const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? connection ?? write ?? null };
     const rejected = this.#engine.rejected();
     const isNew = rejected[0] !== this.#rejected[0] || Object.keys(now).some((name) => now[name] !== this.status[name]);
-    if (!isNew && rows.size === 0 && collections.size === 0) return;
+    if (!isNew && rows.size + collections.size + subscriptions.length === 0) return;
     // Send waiting data first. Then the node can work while this tab reports thousands of rows.
-    this.#link?.flush();
+    this.#connection.link?.flush();
     this.status = now;
     this.#rejected = rejected;
-    this.#changed = { rows: new Map(), collections: new Map() };
-    this.#tellOf({ type: 'changes', rows: [...rows.values()].map((place) => [...place, this.#read(place)]) }, [...collections.values()]);
+    this.#changed = unchanged();
+    this.#tellOf({ type: 'changes', subscriptions, rows: [...rows.values()].map((place) => [...place, this.#read(place)]) }, [...collections.values()]);
   }
 
   // `collections`: the collections whose rows are all sent.
@@ -150,13 +190,13 @@ export class Leader {
       const keys = this.#engine.keys([keyspace, name]);
       return { keyspace, name, rows: keys?.map((key) => [key, this.#read([keyspace, name, key])]) };
     };
-    this.#tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), rejected: this.#rejected, status: this.status });
+    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), rejected: this.#rejected, status: this.status });
   }
 
   // Returns the reading of a place. When a value there expires, the place is reported again.
   #read(place) {
     // A value can expire while the engine reads.
-    const now = Date.now();
+    const now = this.#engine.time();
     const told = this.#engine.read(place);
     const id = JSON.stringify(place);
     clearTimeout(this.#ends.get(id));
@@ -169,25 +209,49 @@ export class Leader {
     return told;
   }
 
-  // Sends the current state to a tab that asks for some collections.
-  #welcome(tab, collections) {
-    this.#tellOf({ type: 'state', tab, keyspaces: JSON.parse(this.#engine.keyspaces()), rows: [] }, collections);
+  // Sends the current state to a tab that asks for some collections, and the outcomes of its open `writes`.
+  #welcome({ tab, collections, writes = [] }) {
+    for (const id of writes) if (this.#outcomes.has(id)) this.#term.tell(this.#outcomes.get(id));
+    const subscriptions = collections.map((one) => this.#subscriptions.get(JSON.stringify(one))).filter(Boolean);
+    this.#tellOf({ type: 'state', tab, subscriptions, keyspaces: JSON.parse(this.#engine.keyspaces()), rows: [] }, collections);
   }
 
   // The actions that the engine returns, each by its name.
 
-  async commit(records) {
-    const taken = this.#inbox.taken.splice(0);
-    const error = await this.#store.commit(records, taken).then(() => null, String);
-    if (error) this.#inbox.taken.unshift(...taken);
-    const actions = this.#engine.committed(!error);
-    if (this.#isStopped) {
-      for (const [what, ...about] of actions) if (what === 'resolved') this.resolved(...about);
-      return;
-    }
-    if (error || this.#isFull) this.#report({ problem: error && `nothing can be kept: ${error}` });
-    this.#isFull = error !== null;
+  commit(records) {
+    const [own, taken] = [this.#unstored.splice(0), this.#inbox.taken.splice(0)];
+    const slow = setTimeout(() => {
+      this.#problems.slow = "the browser's storage does not respond: another tab may block it";
+      this.#perform([]);
+    }, COMMIT_SLOW_MS);
+    const stored = this.#store.commit(this.#term.number, records, taken).finally(() => (clearTimeout(slow), delete this.#problems.slow));
+    this.#running = stored.then(() => this.#committed(), (error) => this.#notCommitted(error, own, taken));
+  }
+
+  #committed() {
+    const actions = this.#engine.committed(true);
+    this.#problems.storage = null;
     this.#perform(actions);
+    for (const [what, ...about] of this.#isStopped ? actions : []) {
+      if (what === 'resolved' || (what === 'commit' && this.#isDraining)) this[what](...about);
+    }
+    return [];
+  }
+
+  // Returns the writes of this tab that are neither stored nor failed.
+  #notCommitted({ code, message }, own, taken) {
+    if (this.#isStopped) return own;
+    if (code === 'deposed') return this.#term.resign(), own;
+
+    const failed = [...own, ...this.#unstored.splice(0)];
+    for (const { id } of failed) this.resolved(id, 'failed', code, message);
+    // The engine cannot take writes back. The next one begins with what is stored.
+    if (failed.length > 0) return this.#term.resign(), [];
+
+    this.#inbox.taken.unshift(...taken);
+    this.#problems.storage = message;
+    this.#perform(this.#engine.committed(false));
+    return [];
   }
 
   keep(witness) {
@@ -195,20 +259,25 @@ export class Leader {
   }
 
   send(bytes) {
-    this.#link?.send(bytes);
+    this.#connection.link?.send(bytes);
   }
 
-  // `why`: the node's reason, if the node ended the connection.
-  hangUp(why = this.status.problem) {
-    this.#link?.close();
-    this.#link = null;
-    this.#report({ state: 'connecting', problem: why });
-    this.#again();
+  // The arguments are the node's reason, if the node ended the connection.
+  hangUp(code, text) {
+    this.#connection.leave(code, text);
   }
 
   welcomed() {
-    this.#failures = 0;
-    this.#report({ state: 'online', node: this.#link.node, transport: this.#link.transport, problem: null });
+    this.#connection.welcomed(this.#engine.time());
+  }
+
+  checkToken(number) {
+    this.#connection.checkToken(() => this.#perform(this.#engine.confirmRefusal(number)));
+  }
+
+  delayed(code, text) {
+    this.#problems.write = text;
+    if (CUT_OFF.includes(code)) this.#connection.troubled();
   }
 
   changed(...place) {
@@ -219,116 +288,31 @@ export class Leader {
     this.#changed.collections.set(JSON.stringify(collection), collection);
   }
 
-  refused(keyspace, name, code, text) {
-    this.#tell({ type: 'refused', keyspace, name, code, text });
-    this.#report({ problem: text });
+  subscription(...state) {
+    const [keyspace, name, code, text] = state;
+    const id = JSON.stringify([keyspace, name]);
+    if (this.#subscriptions.get(id)?.[2] !== code) this.#changed.subscriptions.push(state);
+    this.#subscriptions.set(id, state);
+    const isFull = code === 'overloaded' || (code === 'limit' && text.includes('watches'));
+    if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled();
+    if (!text || code === 'rate_limited') return;
+    // The state first, so that the caller of `sync` finds it.
+    this.#report();
+    this.#term.tell({ type: 'refused', keyspace, name, code, text });
   }
 
   resolved(id, outcome, code, message) {
-    this.#tell({ type: 'resolved', id, outcome, code, message });
+    if (this.#unstored.at(-1)?.id === id) this.#unstored.pop();
+    const resolved = { type: 'resolved', id, outcome, code, message };
+    if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX) this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));
+    this.#term.tell(resolved);
   }
 
   responded(requestId, code, text) {
     // The tab may have asked for a keyspace, so the response includes all keyspaces.
     const keyspaces = code ? [] : JSON.parse(this.#engine.keyspaces());
-    this.#tell({ type: 'responded', requestId, code, text, keyspaces });
-  }
-
-  // The connection to a node.
-
-  async #connect() {
-    if (this.#link || this.#isDialling || this.#isStopped) return;
-    this.#isDialling = true;
-    try {
-      const { token, dial = () => this.#dial() } = this.#options;
-      const presented = typeof token === 'function' ? await token() : token;
-      const link = await dial();
-      if (this.#isStopped) return link.close();
-      this.#link = link;
-      link.onreceived = (bytes) => {
-        this.#heard();
-        this.#perform(this.#engine.received(bytes));
-      };
-      link.onclosed = () => this.#lost();
-      this.#heard();
-      this.#perform(this.#engine.opened(presented));
-      this.#renewBefore(expiry(presented));
-    } catch (error) {
-      this.#report({ state: 'offline', problem: error.message });
-      this.#again();
-    } finally {
-      this.#isDialling = false;
-    }
-  }
-
-  // Connects to a node. Asks for the cluster's description each time, because certificates and addresses change,
-  // and asks all nodes that were known.
-  async #dial() {
-    const { urls } = this.#options;
-    this.#cluster = await discover([...urls, ...addresses(this.#cluster)], this.#cluster.cluster);
-    return dial(this.#cluster, this.#options, this.status.node);
-  }
-
-  // Ends the connection before its token expires. The next one presents a new token.
-  #renewBefore(end) {
-    clearTimeout(this.#renewal);
-    if (end === undefined) return;
-    const left = Math.min(0.9 * (end - Date.now()), TIMER_MAX_MS);
-    this.#renewal = setTimeout(() => this.#leave(), Math.max(left, RENEWAL_MIN_MS));
-  }
-
-  #lost() {
-    this.#link = null;
-    this.#perform(this.#engine.closed());
-    this.#report({ state: 'connecting' });
-    this.#again();
-  }
-
-  #again() {
-    if (this.#isStopped) return;
-    const [least, most] = PAUSE_MS;
-    const pause = Math.min(most, least * 2 ** this.#failures) * (0.5 + Math.random() / 2);
-    this.#failures += 1;
-    setTimeout(() => this.#connect(), pause);
-  }
-
-  #heard() {
-    const now = Date.now();
-    this.#life = { heard: now, moved: now, pinged: 0, waiting: 0 };
-  }
-
-  // Asks a silent node whether it is alive, and leaves it if it does not respond. A large value may take minutes to
-  // leave the page, and the ping waits until then. Then the node gets as much time again, because networks
-  // buffer data, too.
-  #look() {
-    if (!this.#link) return;
-    const [life, now, waiting] = [this.#life, Date.now(), this.#link.waiting()];
-    if (waiting < life.waiting) life.moved = now;
-    life.waiting = waiting;
-    if (now - life.moved < PING_AFTER_MS) return;
-    if (life.pinged === 0) {
-      life.pinged = now;
-      this.#perform(this.#engine.ping());
-    } else if (now - Math.max(life.pinged, life.moved) >= PING_AFTER_MS + life.moved - life.heard) {
-      this.#leave();
-    }
-  }
-
-  // Ends the connection, so that another one is opened.
-  #leave() {
-    this.#link?.close();
-    if (this.#link) this.#lost();
+    this.#term.tell({ type: 'responded', requestId, code, text, keyspaces });
   }
 }
 
-// Returns when a token expires, in milliseconds; `undefined` if it does not say so.
-const expiry = (token) => claims(token).exp * 1000 || undefined;
-
-// Returns the claims of a signed token (JWT); none for other tokens.
-export function claims(token) {
-  try {
-    return JSON.parse(atob(token.split('.')[1].replaceAll('-', '+').replaceAll('_', '/')));
-  } catch {
-    return {};
-  }
-}
+const unchanged = () => ({ rows: new Map(), collections: new Map(), subscriptions: [] });

@@ -4,18 +4,19 @@
 // first if the browser has it, then a WebSocket. The owner of a link gets `onreceived` for each piece of data, and
 // `onclosed` once. Source: docs/formats/web.md
 
-import { ShoalError } from './errors.js';
+import { ShoalError, within } from './errors.js';
 import { unhex } from './views.js';
 
 const WEBTRANSPORT_MS = 1500;
 const OPEN_MS = 4000;
 const DISCOVER_MS = 3000;
+const SILENT = 'the node does not respond';
 // Largest message that a node accepts.
 const PIECE_BYTES_MAX = 65_536;
 
 // Returns the cluster's description of itself, from the first of these nodes that responds. `wanted` is the
-// cluster's id: responses of other clusters are refused.
-export async function discover(urls, wanted) {
+// cluster's id: responses of other clusters are refused, and `onOther` is called if there are no others.
+export async function discover(urls, wanted, onOther) {
   const describe = async (url) => {
     const response = await fetch(new URL('/shoal.json', url), { signal: AbortSignal.timeout(DISCOVER_MS) });
     if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
@@ -26,7 +27,9 @@ export async function discover(urls, wanted) {
   try {
     return await Promise.any(urls.map(describe));
   } catch ({ errors }) {
-    throw errors.find(({ code }) => code === 'offline') ?? new ShoalError('offline', 'no node responds');
+    const other = errors.find(({ code }) => code === 'offline');
+    if (other) await onOther?.();
+    throw other ?? new ShoalError('offline', 'no node responds');
   }
 }
 
@@ -37,11 +40,13 @@ export const addresses = (cluster) => cluster.nodes.flatMap(({ websocket }) => w
 // and the class for WebSockets.
 export async function dial(cluster, by, avoided) {
   // Equal nodes are tried in random order, so that pages spread over them.
-  const rank = (node) => (node.alive ? 0 : 4) + (node.name === avoided ? 2 : 0) + Math.random();
-  const nodes = cluster.nodes.map((node) => [rank(node), node]).sort(([a], [b]) => a - b);
+  const rank = (node) => (node.alive ? 0 : 1) + Math.random();
+  const nodes = cluster.nodes.map((node) => [rank(node), node]).sort(([a], [b]) => a - b).map(([, node]) => node);
+  // The avoided node comes after those that are said to be down, because it says so of all others if it is cut off.
+  const [others, last] = [false, true].map((is) => nodes.filter(({ name }) => (name === avoided) === is));
   let problem = new ShoalError('offline', 'the cluster names no node');
-  while (nodes.length > 0) {
-    const dialled = nodes.splice(0, 2).map(([, node]) => reach(node, cluster.certificate_hashes, by));
+  while (others.length + last.length > 0) {
+    const dialled = (others.length > 0 ? others : last).splice(0, 2).map((node) => reach(node, cluster.certificate_hashes, by));
     try {
       const first = await Promise.any(dialled);
       for (const other of dialled) other.then((link) => link !== first && link.close(), () => {});
@@ -57,13 +62,13 @@ async function reach(node, hashes, { transport, webSocket }) {
   const canTransport = transport !== 'websocket' && globalThis.WebTransport && node.webtransport.length > 0;
   if (canTransport) {
     try {
-      return await within(WEBTRANSPORT_MS, (signal) => overWebTransport(node, hashes, signal));
+      return await within(WEBTRANSPORT_MS, SILENT, (signal) => overWebTransport(node, hashes, signal));
     } catch (error) {
       if (transport === 'webtransport') throw error;
     }
   }
   if (!webSocket) throw new ShoalError('config', 'there is no WebSocket here; give its class as `webSocket`');
-  return within(OPEN_MS, (signal) => overWebSocket(node, webSocket, signal));
+  return within(OPEN_MS, SILENT, (signal) => overWebSocket(node, webSocket, signal));
 }
 
 async function overWebTransport(node, hashes, signal) {
@@ -159,18 +164,5 @@ export class Link {
     const whole = new Uint8Array(queue.reduce((sum, bytes) => sum + bytes.length, 0));
     queue.reduce((at, bytes) => (whole.set(bytes, at), at + bytes.length), 0);
     for (let at = 0; at < whole.length; at += PIECE_BYTES_MAX) this.#send(whole.subarray(at, at + PIECE_BYTES_MAX));
-  }
-}
-
-async function within(ms, open) {
-  const late = new AbortController();
-  const timer = setTimeout(() => late.abort(), ms);
-  const tooLate = new Promise((_, reject) => {
-    late.signal.addEventListener('abort', () => reject(new ShoalError('timeout', 'the node does not respond')));
-  });
-  try {
-    return await Promise.race([open(late.signal), tooLate]);
-  } finally {
-    clearTimeout(timer);
   }
 }

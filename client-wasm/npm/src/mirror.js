@@ -1,6 +1,7 @@
 // This tab's copy of the collections that the page uses: the readings from the leading tab, with this tab's latest
 // writes on top.
 
+import { ShoalError } from './errors.js';
 import { Observable } from './observable.js';
 import { preview } from './preview.js';
 import { NOTHING, Reading } from './views.js';
@@ -34,7 +35,13 @@ export class Mirror {
     this.#request([...this.#collections.keys()].map((id) => JSON.parse(id)));
   }
 
-  change({ rows, collections }) {
+  // Notes that no tab has subscriptions now.
+  unsubscribed() {
+    for (const rows of this.#collections.values()) if (!rows.error) rows.subscription('behind');
+  }
+
+  change({ rows, collections, subscriptions }) {
+    for (const [keyspace, name, code, text] of subscriptions) this.known(keyspace, name)?.subscription(code, text);
     for (const { keyspace, name, rows } of collections) this.known(keyspace, name)?.replace(rows);
     for (const [keyspace, name, key, told] of rows) this.known(keyspace, name)?.set(key, told);
   }
@@ -42,6 +49,7 @@ export class Mirror {
   end() {
     this.isOver = true;
     for (const rows of this.#collections.values()) rows.changed();
+    this.unsubscribed();
   }
 }
 
@@ -75,12 +83,29 @@ class Rows extends Observable {
   isTold = false;
   // Whether the whole collection has arrived once. Then a key without a row does not exist.
   isComplete = false;
-  // The error with which nodes refuse to send the collection.
+  // The error with which nodes have refused the collection since the last call of `sync`.
   refusal;
+  // Why no changes arrive, until they do again.
+  error = null;
+  #isLive = false;
 
   constructor(source) {
     super();
     this.source = source;
+  }
+
+  get state() {
+    if (this.error?.code === 'forbidden') return 'forbidden';
+    if (this.error?.code === 'keyspace_gone') return 'gone';
+    if (!this.isComplete) return 'loading';
+    return this.#isLive ? 'live' : 'cached';
+  }
+
+  // Takes the state of the subscription: `live`, `behind`, or the code and message of an error.
+  subscription(code, text) {
+    this.#isLive = code === 'live';
+    this.error = text ? new ShoalError(code, text) : null;
+    this.changed();
   }
 
   get size() {

@@ -1,13 +1,42 @@
-// The base of all objects that change: listeners, and waiting for a condition. Listeners are called at the end of a
-// iteration of the event loop, once for all its changes.
+// The base of all objects that change: listeners, and waiting for a condition. Listeners are called at the end of an
+// iteration of the event loop, once for all its changes, or earlier by `notifyNow`.
 
 import { ShoalError } from './errors.js';
 
 export const closed = () => new ShoalError('closed', 'this client was closed');
 
+// Most calls of `notifyNow` that take effect in one iteration. A loop of writes must not render after each one.
+const EARLY_MAX = 8;
+// The listeners of each object that has changed since they were called.
+const due = new Set();
+let earlyCount = 0;
+let isNotifying = false;
+
+// Calls the listeners before the current event handler returns. After that, React resets a controlled input to the
+// old value, which moves the caret.
+export function notifyNow() {
+  if (earlyCount++ === 0) queueMicrotask(() => (earlyCount = 0));
+  if (earlyCount <= EARLY_MAX) notify();
+}
+
+function notify() {
+  if (isNotifying) return;
+  isNotifying = true;
+  for (const listeners of due) {
+    due.delete(listeners);
+    for (const listener of [...listeners]) {
+      try {
+        listener();
+      } catch (error) {
+        (globalThis.reportError ?? console.error)(error);
+      }
+    }
+  }
+  isNotifying = false;
+}
+
 export class Observable {
   #listeners = new Set();
-  #isTelling = false;
   // The object of which this one is a part. Both end together.
   source;
   #isOver = false;
@@ -28,12 +57,8 @@ export class Observable {
   };
 
   changed() {
-    if (this.#isTelling) return;
-    this.#isTelling = true;
-    queueMicrotask(() => {
-      this.#isTelling = false;
-      for (const listener of [...this.#listeners]) listener();
-    });
+    if (due.size === 0) queueMicrotask(notify);
+    due.add(this.#listeners);
   }
 
   until(isSo, signal) {

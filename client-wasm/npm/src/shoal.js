@@ -6,38 +6,44 @@
 
 import { collections, keyspaces } from './catalog.js';
 import { Engine } from './engine.js';
-import { ShoalError } from './errors.js';
+import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
 import { Nodes, Versioned, acquire } from './consistent.js';
 import { Leader, TAB_PROTOCOL } from './leader.js';
 import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
-import { Observable, closed } from './observable.js';
-import { openStore } from './store.js';
+import { Observable, closed, notifyNow } from './observable.js';
 import { Tabs } from './tabs.js';
 import { argument } from './views.js';
 
+const OFFER_MS = 10_000;
+const LOGOUT_MS = 30_000;
+
 export class Shoal extends Observable {
   #tabs;
-  #mirror = new Mirror((collections) => this.#tabs.say({ type: 'join', collections }));
+  #mirror = new Mirror((collections) => this.#tabs.say({ type: 'join', collections, writes: this.#isTold ? [] : [...this.#writes.keys()] }));
   #keyspaces = new Map();
   #requests = new Map();
-  #wishes = new Set();
   #writes = new Map();
+  // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
+  #untaken = new Set();
+  #pending = 0;
   // The last id of a write or request. It starts at a random number, so that tabs use different ids.
   #numbers = Math.floor(Math.random() * 2 ** 52);
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
   #store;
-  #status = { state: 'connecting', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
+  #status = { state: 'connecting', auth: 'ok', storage: 'ok', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
   #cluster;
   #name;
   #options;
-  // The reason why this tab must not lead or read the store: another version of the page has written it.
+  // The reason why this tab must not lead or read the store: another version of the page has written it, or it
+  // is damaged.
   #outdated;
   // The error of all requests while a tab leads that would not understand them.
   #mismatch;
   #nodes;
+  #offeredAt = -Infinity;
   #closed = new AbortController();
   outbox;
 
@@ -48,25 +54,19 @@ export class Shoal extends Observable {
     this.#cluster = cluster;
     this.#nodes = new Nodes([...options.urls, ...addresses(cluster)], options.token, () => {
       if (this.isOver) throw closed();
-      if (this.#status.state === 'offline') throw new ShoalError('offline', 'consistent keys and locks need a connection');
+      if (this.#status.state === 'offline' && this.#status.auth === 'ok') throw new ShoalError('offline', 'consistent keys and locks need a connection');
     });
     this.outbox = { rejected: [], discard: (id) => this.#tabs.say({ type: 'discard', entry: Number(id) }) };
   }
 
   async open(store) {
     this.#store = store;
-    store.onlost = () => {
-      this.close();
-      this.#tell({ problem: 'the browser has deleted the stored data: reload' });
-    };
-    const lead = async (tell) => {
-      const own = store.isLasting ? await openStore(this.#name) : store;
+    store.onlost = () => this.abandon({ storage: 'failing', problem: 'the browser has deleted the stored data: reload' });
+    const lead = async (term) => {
       try {
-        return new Leader(await load(own), own, this.#cluster, this.#options, tell);
+        return new Leader(await load(store), store, this.#cluster, this.#options, term);
       } catch (error) {
-        own.close();
-        if (!['store_newer', 'store_older'].includes(error.code)) throw error;
-        // Writes of this tab go to the inbox, where a tab with that version finds them.
+        // Writes of this tab go to the inbox, where a tab that can load the store finds them.
         this.#outdated = error;
         this.#tell({ degraded: error.message });
         return null;
@@ -102,7 +102,7 @@ export class Shoal extends Observable {
       await Promise.race([this.#request('lookUp', [name], signal), isKnown]);
     }
     const layout = this.#keyspaces.get(name);
-    const parts = { mirror: this.#mirror, tabs: this.#tabs, insist: this.#insist, write: this.#write, request: this.#request };
+    const parts = { mirror: this.#mirror, tabs: this.#tabs, write: this.#write, request: this.#request };
     const collection = (within) => new Collection(parts, name, within);
     return layout === 'key' ? collection('') : { name, collection };
   }
@@ -123,9 +123,20 @@ export class Shoal extends Observable {
     return acquire(this.versioned(address), options, this.#closed.signal);
   }
 
+  // Fetches a token in this tab, and lets the leading tab connect with it.
+  async refreshToken() {
+    try {
+      await this.#request('present', [await this.#options.token()]);
+    } catch (error) {
+      // The user has left, so the connection must not go on with the old token.
+      if (['unauthenticated', 'other_user'].includes(error.code) && this.#status.auth === 'ok') await this.#request('present', []).catch(() => {});
+      throw error;
+    }
+  }
+
   // Resolves when no write waits for a node.
   synced({ signal } = {}) {
-    return this.until(() => this.#status.pending === 0 && this.#status.state === 'online', signal);
+    return this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
   }
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
@@ -134,7 +145,8 @@ export class Shoal extends Observable {
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.close();
-    await wiped;
+    this.#options.onLogout?.();
+    await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
   }
 
   // Returns the number of writes that would be lost: from the leading tab, or from the store if no tab leads.
@@ -143,7 +155,7 @@ export class Shoal extends Observable {
     if (isLed) await this.until(() => this.#isTold || this.#mismatch);
     if (isLed && this.#mismatch) throw this.#mismatch;
     const posted = await this.#store.waiting(!isLed);
-    return isLed ? posted + this.#status.pending + this.outbox.rejected.length : posted;
+    return isLed ? posted + this.#pending + this.outbox.rejected.length : posted;
   }
 
   // Closes the client. Everything that waits for it fails with `closed`.
@@ -161,6 +173,12 @@ export class Shoal extends Observable {
     }
   }
 
+  // Closes the client, with a status that says why.
+  abandon(status) {
+    this.close();
+    this.#tell(status);
+  }
+
   [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
     this.close();
   }
@@ -171,10 +189,15 @@ export class Shoal extends Observable {
     const fail = (error) => written.become('failed', error);
     if (this.isOver) {
       fail(closed());
+    } else if (this.#status.storage === 'failing') {
+      fail({ code: 'storage', message: this.#status.problem });
     } else {
       written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write);
       this.#writes.set(write.id, written);
-      this.#tabs.write(write).catch((error) => fail({ code: 'storage', message: String(error) }));
+      this.#tabs.write(write);
+      if (!this.#tabs.leads) this.#untaken.add(write.id);
+      this.#recount();
+      notifyNow();
     }
     return written.promise;
   };
@@ -191,15 +214,17 @@ export class Shoal extends Observable {
       this.#tabs.say(message);
     });
 
-  // Sends a message to the leading tab, and to every tab that leads after it. Returns a function that ends this.
-  #insist = (message) => {
-    this.#wishes.add(message);
-    this.#tabs.say(message);
-    return () => this.#wishes.delete(message);
-  };
+  // Not the sum, because the leading tab counts a write before it has stored it.
+  #pendingCount() {
+    return Math.max(this.#pending, this.#untaken.size);
+  }
+
+  #recount() {
+    if (this.#status.pending !== this.#pendingCount()) this.#tell();
+  }
 
   #tell(status) {
-    this.#status = { ...this.#status, leads: this.#tabs.leads, ...status };
+    this.#status = { ...this.#status, leads: this.#tabs.leads, ...status, pending: this.#pendingCount() };
     this.changed();
   }
 
@@ -210,19 +235,23 @@ export class Shoal extends Observable {
     if (type === 'led') {
       this.#isTold = false;
       this.#mismatch = undefined;
+      this.#mirror.unsubscribed();
       this.#mirror.requestAgain();
+    } else if (type === 'unled') {
+      this.#mirror.unsubscribed();
+      this.#tell({ state: 'connecting', problem: message.problem ?? this.#status.problem });
     } else if (type === 'changes' || isAll) {
       if (message.protocol !== TAB_PROTOCOL) return this.#refuseLeader(message.protocol);
       this.#know(message.keyspaces);
       this.#mirror.change(message);
       const [rejected, ...bytes] = message.rejected;
       this.outbox.rejected = JSON.parse(rejected).map((one) => ({ ...one, value: argument(JSON.parse(one.value), bytes) }));
+      if (message.status.auth === 'ok') this.#offeredAt = -Infinity;
+      this.#pending = message.status.pending;
       this.#tell(message.status);
-      if (!isAll || this.#isTold) return;
-      this.#isTold = true;
-      // The new leading tab does not know the requests in flight yet.
-      const inFlight = [...this.#requests.values()].map(({ message }) => message);
-      for (const message of [...inFlight, ...this.#wishes]) this.#tabs.say(message);
+      if (isAll && !this.#isTold) this.#repeatRequests(message.keyspaces);
+    } else if (type === 'pong') {
+      this.#offerToken();
     } else if (type === 'dismissed') {
       this.close();
     } else if (type === 'responded') {
@@ -232,6 +261,31 @@ export class Shoal extends Observable {
     } else if (type === 'resolved') {
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
+      if (outcome !== 'posted') this.#untaken.delete(id);
+      this.#recount();
+      if (this.#writes.size === 0) this.changed();
+    }
+  }
+
+  // If the leading tab has no valid token, this one may: a login can be known to one tab only.
+  #offerToken() {
+    if (this.#status.auth === 'ok' || performance.now() - this.#offeredAt < OFFER_MS) return;
+    this.#offeredAt = performance.now();
+    this.#options.token().then((token) => token && this.#request('present', [token])).catch(() => {});
+  }
+
+  // Tells a new leading tab of the requests in flight, and of what the last one may not have stored. `known`: its keyspaces.
+  #repeatRequests(known) {
+    this.#isTold = true;
+    // These writes have left the outbox, and no tab remembers how.
+    const missed = { type: 'resolved', outcome: 'failed', code: 'unknown', message: 'this tab has missed the outcome: see `outbox.rejected`' };
+    for (const [id, write] of this.#writes) if (write.isInOutbox && this.#pending === 0) this.#heard({ ...missed, id });
+    for (const { message } of [...this.#requests.values()]) this.#tabs.say(message);
+    for (const keyspace of this.#keyspaces.keys()) {
+      const hold = () => {
+        for (const [of, name] of this.#tabs.held) if (of === keyspace) this.#tabs.say({ type: 'hold', keyspace, name, isHeld: true });
+      };
+      known.some(({ name }) => name === keyspace) ? hold() : this.#request('lookUp', [keyspace]).then(hold, () => {});
     }
   }
 
@@ -247,9 +301,9 @@ export class Shoal extends Observable {
     const inFlight = this.#requests.get(requestId);
     if (!inFlight) return;
     this.#know(keyspaces);
-    // Without a connection, a request waits for the next one. But a request for an object fails as soon as it is
+    // Without a connection, a request waits for the next one. But all except look-ups fail as soon as it is
     // certain that no node can be reached.
-    const isInVain = () => inFlight.message.what === 'fetch' && this.#status.state === 'offline';
+    const isInVain = () => inFlight.message.what !== 'lookUp' && this.#status.state === 'offline';
     if (code === 'offline' && !isInVain()) {
       const isSure = this.until(() => this.#status.state === 'online' || isInVain());
       return void isSure.then(() => this.#requests.has(requestId) && this.#tabs.say(inFlight.message), () => {});
@@ -260,7 +314,8 @@ export class Shoal extends Observable {
       const { what, about } = inFlight.message;
       return void this.#request('lookUp', [about[0]]).then(() => this.#request(what, about)).then(inFlight.resolve, inFlight.reject);
     }
-    code ? inFlight.reject(new ShoalError(code === 'offline' ? 'not_available_offline' : code, text)) : inFlight.resolve(text);
+    const isUnfetched = code === 'offline' && inFlight.message.what === 'fetch';
+    code ? inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text)) : inFlight.resolve(text);
   }
 
   #know(keyspaces = []) {
@@ -293,6 +348,7 @@ class Write {
   promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => (this.ignore(), this.#acked.promise) });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
+  isInOutbox = false;
 
   constructor() {
     this.#acked.promise.catch(() => {});
@@ -305,6 +361,7 @@ class Write {
   }
 
   become(outcome, { code, message } = {}) {
+    this.isInOutbox = outcome === 'durable' || this.isInOutbox;
     if (outcome !== 'posted') this.hide();
     if (outcome === 'failed') {
       const error = new ShoalError(code, message);

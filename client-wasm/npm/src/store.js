@@ -4,11 +4,19 @@
 // takes them over. One transaction adds a write to the outbox and removes it from the inbox, so a crash neither
 // loses nor doubles it. The *witness* is stored outside of the database. It shows whether the database is an older
 // copy (docs/decisions/0024).
+// Negative keys of the inbox are *fences*, one for each term that was ended (`tabs.js`). A commit adds the fence of
+// its own term and deletes it again, so it fails if the fence exists.
+// Invariant: no write waits for a callback, because a tab that stands still would then block all others.
 
-import { ShoalError } from './errors.js';
+import { ShoalError, within } from './errors.js';
 
 const TABLES = ['state', 'outbox', 'meta'];
 const INBOX = 'inbox';
+const OPEN_MS = 30_000;
+
+const fence = (term) => -1 - term;
+// Only where the replica is stored, too. In Node.js, access to `localStorage` may print a warning.
+const local = () => globalThis.indexedDB && globalThis.localStorage;
 
 // Pages that are not secure have neither locks nor channels. There, two tabs with a common store would continue the
 // same session and lose each other's writes.
@@ -17,8 +25,9 @@ const canShare = () => globalThis.indexedDB && globalThis.navigator?.locks && gl
 export async function openStore(name) {
   if (!canShare()) return new MemoryStore();
   try {
-    return new BrowserStore(name, await open(name));
+    return new BrowserStore(name, await within(OPEN_MS, 'the stored data does not open: close the other tabs', () => open(name)));
   } catch (error) {
+    if (error.code === 'timeout') throw error;
     if (error.name === 'VersionError') throw new ShoalError('store_newer', 'a newer version of this page has changed the store: reload');
     return new MemoryStore(); // Private windows of some browsers refuse.
   }
@@ -28,15 +37,14 @@ export async function openStore(name) {
 // browsers are full, or do not allow it.
 export function remember(name, text) {
   try {
-    const { localStorage } = globalThis;
-    text ? localStorage.setItem(name, text) : localStorage.removeItem(name);
+    text ? local().setItem(name, text) : local().removeItem(name);
     return true;
   } catch {}
 }
 
 export function recall(name) {
   try {
-    return globalThis.localStorage.getItem(name);
+    return local().getItem(name);
   } catch {}
 }
 
@@ -53,35 +61,39 @@ class BrowserStore {
   }
 
   async records() {
-    const transaction = this.database.transaction(TABLES);
-    const tables = TABLES.map(async (table) => {
-      const store = transaction.objectStore(table);
-      const [keys, values] = await Promise.all([done(store.getAllKeys()), done(store.getAll())]);
-      return keys.map((key, at) => [table, new Uint8Array(key), values[at]]);
-    });
-    return (await Promise.all(tables)).flat();
+    const found = await this.#transact(TABLES, 'readonly', (table) => TABLES.flatMap((name) => [table(name).getAllKeys(), table(name).getAll()]));
+    return TABLES.flatMap((name, index) => found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]));
   }
 
-  // Writes records, and removes the writes in `taken` from the inbox, in one transaction.
-  commit(records, taken) {
-    return this.#change([...TABLES, INBOX], (transaction) => {
-      for (const [table, key, value] of records) {
-        const store = transaction.objectStore(table);
-        value === undefined ? store.delete(key) : store.put(value, key);
-      }
-      for (const key of taken) transaction.objectStore(INBOX).delete(key);
+  // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails with `deposed` if the
+  // term was ended.
+  commit(term, records, taken) {
+    return this.#transact([...TABLES, INBOX], 'readwrite', (table) => {
+      table(INBOX).add(0, fence(term));
+      for (const [name, key, value] of records) value === undefined ? table(name).delete(key) : table(name).put(value, key);
+      for (const key of [fence(term), ...taken]) table(INBOX).delete(key);
     });
+  }
+
+  // Returns the current term.
+  async term() {
+    const [count] = await this.#transact([INBOX], 'readonly', (table) => [table(INBOX).count(IDBKeyRange.upperBound(fence(0)))]);
+    return count;
+  }
+
+  // Ends a term: its leading tab can commit nothing more.
+  endTerm(term) {
+    return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).put(0, fence(term))]);
   }
 
   post(write) {
-    return this.#change([INBOX], (transaction) => transaction.objectStore(INBOX).add(write));
+    return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).add(write)]);
   }
 
   // Returns the writes in the inbox after a key, with their keys.
   async posted(after) {
-    const store = this.database.transaction([INBOX]).objectStore(INBOX);
     const range = IDBKeyRange.lowerBound(after, true);
-    const [keys, writes] = await Promise.all([done(store.getAllKeys(range)), done(store.getAll(range))]);
+    const [keys, writes] = await this.#transact([INBOX], 'readonly', (table) => [table(INBOX).getAllKeys(range), table(INBOX).getAll(range)]);
     return keys.map((key, at) => [key, writes[at]]);
   }
 
@@ -98,8 +110,7 @@ class BrowserStore {
   // Returns the number of writes in the inbox, and with `isAll` also those in the outbox.
   async waiting(isAll) {
     const tables = isAll ? [INBOX, 'outbox'] : [INBOX];
-    const transaction = this.database.transaction(tables);
-    const counts = await Promise.all(tables.map((table) => done(transaction.objectStore(table).count())));
+    const counts = await this.#transact(tables, 'readonly', (table) => tables.map((name) => table(name).count(IDBKeyRange.lowerBound(0))));
     return counts.reduce((sum, count) => sum + count);
   }
 
@@ -113,12 +124,18 @@ class BrowserStore {
     remember(this.name);
   }
 
-  #change(tables, change) {
+  // Runs one transaction, and returns the results of the requests that `request` returns. Fails with `storage`.
+  #transact(tables, mode, request) {
     return new Promise((resolve, reject) => {
-      const transaction = this.database.transaction(tables, 'readwrite', { durability: 'strict' });
-      transaction.oncomplete = () => resolve();
-      transaction.onabort = () => reject(transaction.error);
-      change(transaction);
+      const transaction = this.database.transaction(tables, mode, { durability: 'strict' });
+      const requests = request((name) => transaction.objectStore(name));
+      transaction.oncomplete = () => resolve(requests?.map(({ result }) => result));
+      // The error of a request comes first. That of its transaction may not name the cause.
+      transaction.onerror = transaction.onabort = ({ target }) => reject(target.error?.name === 'ConstraintError' ? target.error : transaction.error);
+      // Not for reads: Chromium would report their end before it has delivered large values.
+      if (mode === 'readwrite') transaction.commit();
+    }).catch((error) => {
+      throw new ShoalError(error?.name === 'ConstraintError' ? 'deposed' : 'storage', `the browser's storage fails: ${error}`);
     });
   }
 }

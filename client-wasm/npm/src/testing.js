@@ -31,7 +31,7 @@ async function replica(node, name) {
     if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
     return (line.link = node.connect());
   };
-  const shoal = new Shoal(name, { dial, urls: [] }, { nodes: [], certificate_hashes: [] });
+  const shoal = new Shoal(name, { dial, urls: [], token: async () => {} }, { nodes: [], certificate_hashes: [] });
   shoal.versioned = () => {
     throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
   };

@@ -5,13 +5,13 @@ export class Reading {
   // `told`: a JSON text, and the bytes to which it refers by their positions.
   constructor(told) {
     const [text, ...bytes] = told;
-    const { view, pending, writes, cached, context } = JSON.parse(text);
-    Object.assign(this, { view: decoded(view, bytes), pending, writes, fromCache: cached, context, told: this });
+    const { view, pending, writes, context } = JSON.parse(text);
+    Object.assign(this, { view: decoded(view, bytes), pending, writes, context, told: this });
   }
 }
 
 // The reading of a key that certainly does not exist.
-export const NOTHING = { view: [], pending: false, writes: [], fromCache: false, context: '' };
+export const NOTHING = { view: [], pending: false, writes: [], context: '' };
 
 // Returns the live content at a path of map fields.
 export const at = (view, path) =>

@@ -105,3 +105,37 @@ test('a page that a server renders shows the values known to the server', async 
   const Visits = () => createElement('b', null, useShoal(here.counter('visits')));
   assert.equal(renderToString(createElement(Visits)), '<b>3</b>');
 });
+
+test('listeners hear of a write before it returns, as controlled inputs need, but not of each one in a loop', async (t) => {
+  const [title, rows] = [here.register('title'), here.live({ prefix: 'title' })];
+  const heard = [];
+  t.after(title.subscribe(() => heard.push(title.value)));
+  t.after(rows.subscribe(() => heard.push(rows.value[0].value)));
+  title.put('fox');
+  assert.deepEqual(heard, ['fox', 'fox']);
+  for (let count = 0; count < 100; count++) title.put(count);
+  assert.ok(heard.length < 20);
+  await ada.synced();
+  assert.equal(heard.at(-1), 99);
+});
+
+test('a listener that throws is reported, and stops no other one', async (t) => {
+  const reported = t.mock.method(console, 'error', () => {});
+  t.after(ada.subscribe(() => assert.fail('a fault of the page')));
+  here.counter('thrown').add(1);
+  await ada.synced();
+  assert.ok(reported.mock.callCount() > 0);
+});
+
+test('a collection is cached without a connection, and live again when it has caught up', async () => {
+  const absent = here.register('absent');
+  for (const missed of [0, 1]) {
+    await ada.offline();
+    assert.deepEqual([absent.fromCache, here.state], [true, 'cached']);
+    if (missed) await there.counter('missed').add(missed).acked;
+    ada.online();
+    await absent.until(() => !absent.fromCache);
+    assert.equal(here.counter('missed').value, missed);
+    assert.equal(renderToString(createElement(() => useShoal(here))), 'live');
+  }
+});

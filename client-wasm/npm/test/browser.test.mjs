@@ -60,22 +60,26 @@ test('a browser without free space in localStorage still stores writes in its da
   assert.deepEqual(await again.evaluate(() => [list.counter('full').value, shoal.outbox.rejected]), [3, []]);
 });
 
-test('a full browser reports that, and stores the writes as soon as it has free space', async () => {
+test('a write that does not fit into the storage fails, and rows that do not fit are stored when there is space', async () => {
   const context = await device();
   const browser = await context.newCDPSession(await context.newPage());
   const setQuota = (quotaSize) => browser.send('Storage.overrideQuotaForOrigin', { origin: cluster.url(0), quotaSize });
   // Set the limit before anything is stored, because the browser caches the amount of free space.
   await setQuota(200_000);
   const page = await tab(context, cluster.url(0));
-  await page.evaluate(() => {
-    globalThis.isKept = false;
-    // Random digits, because browsers compress what they store.
-    const large = Array.from({ length: 70_000 }, Math.random).join('').slice(0, 1_000_000);
-    list.register('room').put(large).then(() => (globalThis.isKept = true));
-  });
-  await until(page, () => [/^nothing can be kept/.test(shoal.status.problem), isKept, list.register('room').value.length], [true, false, 1_000_000]);
+  // Random digits, because browsers compress what they store.
+  const large = Array.from({ length: 50_000 }, Math.random).join('').slice(0, 800_000);
+  const put = (value) => page.evaluate((value) => list.register('room').put(value).acked.then(() => 'acked', ({ code }) => code), value);
+  assert.equal(await put(large), 'storage');
+  await until(page, () => list.register('room').value === null, true);
+  assert.equal(await put('small'), 'acked');
+
+  await cluster.run(['import', 'app'], JSON.stringify({ collection: 'room', key: 'large', value: { json: JSON.stringify(large) } }));
+  await page.evaluate(() => void app.collection('room').sync());
+  await until(page, () => [shoal.status.storage, /Quota/.test(shoal.status.problem)], ['failing', true]);
+  assert.equal(await put('small'), 'storage');
   await setQuota();
-  await until(page, () => [shoal.status.problem, isKept], [null, true]);
+  await until(page, () => [shoal.status.storage, shoal.status.problem], ['ok', null]);
 });
 
 test('a page whose storage was deleted closes with a reason, and a new tab starts again', async () => {

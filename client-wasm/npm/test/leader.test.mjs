@@ -3,21 +3,87 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Leader } from '../src/leader.js';
+import { MemoryStore } from '../src/store.js';
+import { tokensOf } from '../src/token.js';
 
 test('a value that expires while the engine reads it is reported again', (t) => {
   let now = 1000;
-  t.mock.method(Date, 'now', () => now);
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const read = () => {
     const ends = now <= 1001 ? 1001 : 0;
     now += 5;
     return [JSON.stringify({ ends })];
   };
-  const engine = { read, keys: () => ['k'], keyspaces: () => '[]', pending: () => 0, rejected: () => ['[]'] };
+  const engine = { read, time: () => now, keys: () => ['k'], keyspaces: () => '[]', pending: () => 0, rejected: () => ['[]'] };
   const told = [];
-  const leader = new Leader(engine, null, null, {}, (message) => told.push(message));
+  const leader = new Leader(engine, null, null, {}, { tell: (message) => told.push(message) });
 
   leader.receive({ type: 'join', tab: 1, collections: [['app', 'c']] });
   t.mock.timers.tick(5);
   assert.deepEqual(told.at(-1).rows, [['app', 'c', 'k', ['{"ends":0}']]]);
 });
+
+// Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0. `pass` moves the clock.
+function start(t, token) {
+  let now = 0;
+  t.mock.method(performance, 'now', () => now);
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const nodes = ['n1', 'n2'].map((name) => ({ name, alive: name === 'n1', websocket: [`ws://${name}`], webtransport: [] }));
+  t.mock.method(globalThis, 'fetch', async () => ({ ok: true, json: () => ({ nodes }) }));
+  t.mock.method(globalThis, 'setInterval', () => {});
+  class webSocket {
+    set onopen(open) { open(); }
+    close() {}
+  }
+  const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, time: () => 0, pending: () => 0, rejected: () => ['[]'] };
+  const leader = new Leader(engine, new MemoryStore(), { nodes }, { urls: [], webSocket, token: tokensOf('ada', true, token) }, { tell() {} });
+  leader.start();
+  t.after(() => leader.stop());
+  const pass = async (seconds) => {
+    for (let step = 0; step < seconds; step++) {
+      await new Promise(setImmediate);
+      now += 1000;
+      t.mock.timers.tick(1000);
+    }
+    await new Promise(setImmediate);
+  };
+  return [leader, pass];
+}
+
+const TEN_MINUTES = `head.${btoa('{"exp":600}')}.proof`;
+
+test('a token is renewed by the time of the cluster', async (t) => {
+  let calls = 0;
+  const [, pass] = start(t, async () => (calls++, TEN_MINUTES));
+  await pass(500);
+  assert.equal(calls, 1);
+  await pass(90);
+  assert.equal(calls, 2);
+});
+
+test('a request for a token that never ends is reported and repeated', async (t) => {
+  let calls = 0;
+  const [leader, pass] = start(t, () => (calls++ === 0 ? new Promise(() => {}) : TEN_MINUTES));
+  await pass(10);
+  assert.match(leader.status.problem, /token/);
+  await pass(1);
+  assert.deepEqual([leader.status.state, leader.status.problem], ['online', null]);
+});
+
+for (const [what, node, fail] of [
+  ['is cut off', 'n2', (leader) => leader.subscription('app', 'c', 'unavailable', 'too few replicas')],
+  ['has too many watches', 'n2', (leader) => leader.subscription('app', 'c', 'limit', 'too many watches')],
+  ['takes no writes', 'n2', (leader) => leader.delayed('unavailable', 'too few replicas')],
+  ['forbids a watch', 'n1', (leader) => leader.subscription('app', 'c', 'forbidden', 'no grant')],
+]) {
+  test(`if n1 ${what}, the client goes on with ${node}`, async (t) => {
+    const [leader, pass] = start(t);
+    await pass(1);
+    assert.equal(leader.status.node, 'n1');
+    for (let time = 0; time < 2; time++) {
+      fail(leader);
+      await pass(1);
+    }
+    assert.deepEqual([leader.status.state, leader.status.node], ['online', node]);
+  });
+}

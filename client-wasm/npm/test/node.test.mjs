@@ -61,6 +61,8 @@ test('after a keyspace was dropped and created again the client uses the new one
 
   await cluster.run(['keyspace', 'drop', 'shop', '--yes']);
   await stock.counter('old').until(() => stock.counter('old').value === undefined);
+  await assert.rejects(stock.sync(), { code: 'keyspace_gone' });
+  assert.equal(stock.state, 'gone');
   assert.equal(await stock.counter('lost').add(5).acked.catch(({ code }) => code), 'keyspace_gone');
   assert.deepEqual(shoal.outbox.rejected.map(({ key, operation }) => [key, operation]), [['lost', 'add 5']]);
   assert.equal(await shop.collection('other').flag('x').get().catch(({ code }) => code), 'unknown_keyspace');

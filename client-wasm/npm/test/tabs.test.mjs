@@ -385,3 +385,64 @@ test('a logout in a tab that has just opened is refused while writes wait', asyn
   await first.evaluate(() => shoal.synced());
   assert.equal(await cluster.run(['counter', 'get', 'app/list/opened']), '1');
 });
+
+test('a leading tab that stands still during a write is replaced, and its writes count once and in order', async () => {
+  const context = await device();
+  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  // First in the middle of a commit. Then just before one, which the store must refuse.
+  for (const [stuck, next, before] of [[leader, other, 2], [other, leader, 0]]) {
+    const tools = await context.newCDPSession(stuck);
+    await tools.send('Debugger.enable');
+    await stuck.evaluate(() => list.until(() => list.state === 'live'));
+    const paused = new Promise((done) => tools.once('Debugger.paused', done));
+    const written = stuck.evaluate((before) => {
+      for (let count = 0; count < 4; count++) {
+        if (count === before) debugger;
+        list.counter('stuck').add(1);
+        list.register('stuck last').put(count);
+      }
+      return shoal.synced();
+    }, before);
+    await paused;
+    await next.evaluate(() => list.counter('stuck').add(10).acked);
+    await tools.send('Debugger.resume');
+    await written;
+    await until(stuck, () => [shoal.status.leads, list.register('stuck last').siblings, shoal.outbox.rejected], [false, [3], []]);
+  }
+  assert.equal(await cluster.run(['counter', 'get', 'app/list/stuck']), '28');
+});
+
+test('a tab that does not lead counts its write as pending until it is acknowledged', async () => {
+  const context = await device();
+  const [, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  const seen = await other.evaluate(async () => {
+    let isAcked = false;
+    // Chromium stores so large a value in a file, and reads it later than others.
+    list.register('early').put(Array.from({ length: 10_000 }, Math.random)).acked.then(() => (isAcked = true));
+    const { pending } = shoal.status;
+    await shoal.synced();
+    return [pending, isAcked];
+  });
+  assert.deepEqual(seen, [1, true]);
+});
+
+test('a write is taken, shown and acknowledged although either tab misses messages', async () => {
+  const context = await device();
+  await context.addInitScript(() => {
+    globalThis.BroadcastChannel = class extends BroadcastChannel {
+      set onmessage(hear) {
+        super.onmessage = (event) => (globalThis.misses?.includes(event.data.type) ? undefined : hear(event));
+      }
+    };
+  });
+  const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
+  await leader.evaluate(() => (globalThis.misses = ['inbox']));
+  await other.evaluate(() => {
+    globalThis.misses = ['changes', 'resolved', 'state', 'pong'];
+    globalThis.acked = list.counter('missed').add(1).acked;
+  });
+  await until(leader, () => list.counter('missed').value, 1);
+  await leader.evaluate(() => list.counter('missed').add(1).acked);
+  await other.evaluate(() => ((globalThis.misses = []), acked));
+  await until(other, () => list.counter('missed').value, 2);
+});

@@ -49,6 +49,7 @@ export async function example(): Promise<number> {
   const lease = await shoal.lock('core/locks/a', { seconds: 30 });
   await shoal.versioned<string[]>('core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
   for await (const { value } of shoal.versioned<number>('core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
+  if (useShoal(list) === 'forbidden' || useShoal(shoal).auth === 'needs-login' || list.error?.retryable) await shoal.refreshToken();
   await shoal.logout({ force: true });
   return rows.length;
 }

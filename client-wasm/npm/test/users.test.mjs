@@ -77,6 +77,35 @@ test('the next user of a browser gets another store', async () => {
   assert.deepEqual(seen, [0, 2]);
 });
 
+test('stored data opens on a silent network, and closes if the token that comes late is for another user', async () => {
+  const page = await login('fay', 0);
+  const seen = await page.evaluate(async () => {
+    await mine.register('note').put('hers').acked;
+    shoal.close();
+    const { connect } = await import('/shoal/index.js');
+    globalThis.fetch = () => new Promise(() => {});
+    const late = Promise.withResolvers();
+    const again = await connect({ token: () => late.promise });
+    const stored = await (await again.keyspace('app')).collection('user:fay').sync();
+    const seen = [stored.state, stored.register('note').value];
+    late.resolve(`head.${btoa('{"sub":"gus","exp":1}')}.proof`);
+    await again.until(() => again.status.state === 'closed');
+    return [...seen, again.status.auth];
+  });
+  assert.deepEqual(seen, ['cached', 'hers', 'other-user']);
+});
+
+test('the token of another tab is used if the leading tab has none', async () => {
+  const page = await login('hal', 0);
+  await page.evaluate(async () => {
+    shoal.close();
+    const { connect } = await import('/shoal/index.js');
+    globalThis.shoal = await connect({ account: 'hal', token: async () => null });
+    await shoal.until(() => shoal.status.auth === 'needs-login');
+  });
+  await (await login('hal', 0, page.context())).evaluate(() => mine.counter('visits').add(1).acked);
+});
+
 test('a page without a token shows why it gets no data', async () => {
   const context = await browser();
   browsers.push(context);
@@ -86,7 +115,7 @@ test('a page without a token shows why it gets no data', async () => {
     const { connect } = await import('/shoal/index.js');
     globalThis.shoal = await connect();
   });
-  await until(page, () => /not authenticated/.test(shoal.status.problem), true);
+  await until(page, () => [shoal.status.auth, /not authenticated/.test(shoal.status.problem)], ['needs-login', true]);
 });
 
 test('a collection that the token does not allow to read fails with `forbidden`', async () => {
@@ -108,7 +137,7 @@ test('a page whose token was revoked fetches another one, and gets all later cha
   await page.evaluate(async (token) => {
     const { connect } = await import('/shoal/index.js');
     globalThis.token = token;
-    globalThis.shoal = await connect({ token: async () => globalThis.token });
+    globalThis.shoal = await connect({ account: 'reader', token: async () => globalThis.token });
     globalThis.news = await (await shoal.keyspace('app')).collection('news').sync();
   }, first);
   const listed = await cluster.run(['token', 'list']);

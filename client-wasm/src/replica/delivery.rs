@@ -111,6 +111,15 @@ impl Delivery {
         self.failures.push(Failures { id, count, until });
     }
 
+    /// Schedules another attempt of a request that had no effect.
+    pub(super) fn defer(&mut self, now: Instant, request: RequestId) {
+        if let Some(id) = self.landed(request) {
+            self.pause(now, id, Duration::ZERO);
+        }
+        // Another entry must not take its place on the connection that ends, because it would then be in doubt.
+        self.is_connected = false;
+    }
+
     pub(super) fn doubt(&mut self, id: EntryId) {
         self.doubted.insert(id);
     }

@@ -39,10 +39,7 @@ impl Replica {
     pub(super) fn dropped(&mut self, now: Instant, id: KeyspaceId, out: &mut Vec<Effect>) {
         self.give_up_all(id, out);
         for collection in self.held_of(id) {
-            if self.held.is_complete(&collection) || self.held.rows_of(&collection).next().is_some() {
-                self.release(&collection, out);
-                self.held.collections.insert(collection.clone(), Default::default());
-            }
+            self.empty(&collection, out);
             self.held.ended(&collection, now);
         }
     }

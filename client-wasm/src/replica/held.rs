@@ -52,9 +52,9 @@ pub(super) struct Progress {
     pub(super) cursor: Option<Bytes>,
     /// Whether the subscription has sent the whole collection at least once.
     pub(super) is_complete: bool,
-    /// Whether the subscription has caught up on this connection.
+    /// Whether the node has forbidden the subscription on this connection.
     #[serde(skip)]
-    pub(super) is_live: bool,
+    pub(super) is_forbidden: bool,
     /// When to subscribe again, after the subscription ended.
     #[serde(skip)]
     pub(super) again_at: Option<Instant>,
@@ -89,10 +89,6 @@ impl Held {
     pub(super) fn seen(&self, place: &Place) -> Option<&Seen> {
         let fetched = || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen);
         self.rows.get(place).map(|row| &row.seen).or_else(fetched)
-    }
-
-    pub(super) fn is_live(&self, collection: &Collection) -> bool {
-        self.collections.get(collection).is_some_and(|progress| progress.is_live)
     }
 
     /// Returns the rows of a collection, in key order.
@@ -158,17 +154,17 @@ impl Held {
         }
     }
 
-    /// Marks a collection as complete and up to date. Returns whether the collection is held.
+    /// Marks a collection as complete. Returns whether the collection is held.
     pub(super) fn caught_up(&mut self, collection: &Collection, cursor: Bytes) -> bool {
         let Some(progress) = self.collections.get_mut(collection) else { return false };
-        *progress = Progress { cursor: Some(cursor), is_complete: true, is_live: true, again_at: None };
+        *progress = Progress { cursor: Some(cursor), is_complete: true, is_forbidden: false, again_at: None };
         true
     }
 
     /// Schedules another subscription after one has ended.
     pub(super) fn ended(&mut self, collection: &Collection, now: Instant) {
         if let Some(progress) = self.collections.get_mut(collection) {
-            (progress.is_live, progress.again_at) = (false, Some(now + WATCH_PAUSE));
+            progress.again_at = Some(now + WATCH_PAUSE);
         }
     }
 
@@ -180,10 +176,10 @@ impl Held {
         self.collections.get(collection).is_some_and(|progress| progress.is_complete)
     }
 
-    /// Marks all collections as out of date.
+    /// Forgets what holds for one connection only.
     pub(super) fn disconnected(&mut self) {
         for (_, progress) in self.collections.iter_mut() {
-            (progress.is_live, progress.again_at) = (false, None);
+            (progress.is_forbidden, progress.again_at) = (false, None);
         }
     }
 }

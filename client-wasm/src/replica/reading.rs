@@ -25,8 +25,6 @@ pub struct Reading {
     pub object: Object,
     /// The context for a write that is based on this reading (`Basis::Reading`).
     pub context: Context,
-    /// Whether the server may have newer content, because the subscription is not up to date.
-    pub is_from_cache: bool,
     /// Whether some write in it is not acknowledged yet.
     pub is_pending: bool,
     /// The last local writes in it that are not acknowledged yet.
@@ -52,7 +50,7 @@ impl Replica {
     /// `NotAvailableOffline`.
     pub fn read(&self, place: &Place) -> Result<Reading, NotAvailableOffline> {
         self.held.told(place).ok_or(NotAvailableOffline)?;
-        Ok(Reading { is_from_cache: !self.held.is_live(&Collection::of(place)), ..self.fetched(place) })
+        Ok(self.fetched(place))
     }
 
     /// Returns the keys of a collection that have content, in order.
@@ -114,7 +112,6 @@ impl Replica {
         Reading {
             object: self.shown(place).into_owned(),
             context: self.server_state(place).map(|seen| seen.object.context().clone()).unwrap_or_default(),
-            is_from_cache: false,
             is_pending: self.outbox.is_open(place),
             last_writes: self.outbox.last_writes(place),
         }

@@ -79,12 +79,6 @@ impl Replica {
                 self.disconnected();
                 out.push(Effect::Reconnect);
             }
-            // The access token has expired. The next connection presents a new one, and sends the same write again.
-            Err(RequestError::Unauthenticated { .. }) => {
-                self.delivery.pause(now.instant, id, Duration::ZERO);
-                self.disconnected();
-                out.push(Effect::Reconnect);
-            }
             Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
             Err(error) => self.not_taken(now, id, error, out),
         }
@@ -207,14 +201,32 @@ impl Replica {
             self.journal.note(Record::Row(place.clone()));
             out.push(Effect::Changed(place));
         }
+        let was_complete = self.held.is_complete(&collection);
         if self.held.caught_up(&collection, cursor) {
             self.journal.note(Record::Collection(collection.clone()));
-            out.push(Effect::CollectionChanged(collection));
+            if !was_complete {
+                out.push(Effect::CollectionChanged(collection));
+            }
+        }
+    }
+
+    pub(super) fn forbidden(&mut self, collection: &Collection, out: &mut Vec<Effect>) {
+        self.empty(collection, out);
+        if let Some(progress) = self.held.collections.get_mut(collection) {
+            progress.is_forbidden = true;
+        }
+    }
+
+    /// Deletes the rows and the cursor of a collection that stays held.
+    pub(super) fn empty(&mut self, collection: &Collection, out: &mut Vec<Effect>) {
+        if self.held.is_complete(collection) || self.held.rows_of(collection).next().is_some() {
+            self.release(collection, out);
+            self.held.collections.insert(collection.clone(), Default::default());
         }
     }
 
     pub(super) fn hold(&mut self, collection: Collection, out: &mut Vec<Effect>) {
-        if self.held.collections.contains_key(&collection) {
+        if self.held.collections.get(&collection).is_some_and(|progress| !progress.is_forbidden) {
             return;
         }
         self.held.collections.insert(collection.clone(), Default::default());

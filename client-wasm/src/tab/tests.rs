@@ -4,7 +4,8 @@ use bytes::BytesMut;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::client::ClientRequest::{self, Data};
-use shoal_protocol::client::{ClientCall, Got, KeyspaceInfo, KeyspaceRequest, Page, SessionGrant, Welcome};
+use shoal_protocol::client::{ClientCall, Got, KeyspaceInfo, KeyspaceRequest, Page, Row, SessionGrant, Welcome};
+use shoal_protocol::codec;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::{Actor, ClusterId};
@@ -21,6 +22,7 @@ struct Rig {
     tab: Tab,
     in_flight: Vec<(RequestId, ClientRequest)>,
     told: Vec<Action>,
+    commits: Vec<Vec<StoredRecord>>,
 }
 
 fn now() -> Now {
@@ -47,7 +49,12 @@ fn row(key: &'static str, n: u64) -> Row {
 
 impl Rig {
     fn new() -> Self {
-        let mut rig = Self { tab: Tab::load(Vec::new(), None, 1).unwrap(), in_flight: Vec::new(), told: Vec::new() };
+        let mut rig = Self {
+            tab: Tab::load(Vec::new(), None, 1).unwrap(),
+            in_flight: Vec::new(),
+            told: Vec::new(),
+            commits: Vec::new(),
+        };
         rig.act(|tab, out| tab.handle(now(), Input::Keyspace(keyspace()), out));
         rig.connect();
         rig
@@ -59,20 +66,23 @@ impl Rig {
         for action in actions {
             match action {
                 Action::Send(bytes) => self.hear(&bytes),
-                Action::Commit(_) => self.commit(),
+                Action::Commit(records) => self.commit(records),
                 told @ (Action::Keep(_)
                 | Action::HangUp(_)
                 | Action::Welcomed(_)
                 | Action::Changed(_)
                 | Action::CollectionChanged(_)
-                | Action::Refused(..)
+                | Action::Subscription(..)
+                | Action::CheckToken(_)
+                | Action::Delayed(_)
                 | Action::Resolved { .. }
                 | Action::Responded { .. }) => self.told.push(told),
             }
         }
     }
 
-    fn commit(&mut self) {
+    fn commit(&mut self, records: Vec<StoredRecord>) {
+        self.commits.push(records);
         self.act(|tab, out| tab.handle(now(), Input::Committed, out));
     }
 
@@ -132,6 +142,28 @@ impl Rig {
             horizon: Day::NONE,
         }));
         assert!(matches!(request, Data(DataRequest::Scan(_))));
+    }
+
+    /// Returns a tab that holds a collection with the key `a`.
+    fn holding() -> Self {
+        let mut rig = Self::new();
+        rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+        rig.list(vec![row("a", 1)]);
+        rig
+    }
+
+    /// Returns the last state of a subscription that was reported.
+    fn state(&self) -> SubscriptionState {
+        let state =
+            |action: &Action| if let Action::Subscription(_, state) = action { Some(state.clone()) } else { None };
+        self.told.iter().rev().find_map(state).unwrap()
+    }
+
+    /// Forbids the oldest request, and returns the number of the refusal.
+    fn forbid(&mut self) -> u64 {
+        self.respond_with(Err(forbidden()));
+        let Some(Action::CheckToken(number)) = self.told.last() else { panic!("{:?}", self.told) };
+        *number
     }
 
     fn view(&self, key: &'static str) -> Option<View> {
@@ -242,9 +274,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
 /// Returns a tab that holds a collection with one row and has sent one write, after the node has responded to both that
 /// the keyspace is gone.
 fn dropped() -> Rig {
-    let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
-    rig.list(vec![row("a", 1)]);
+    let mut rig = Rig::holding();
     let operation = Operation::CounterAdd { by: 4 };
     let write = LocalWrite { id: WriteId(1), place: place("b"), operation, basis: Basis::Now };
     rig.act(|tab, out| tab.write(now(), write, out));
@@ -298,6 +328,7 @@ fn a_keyspace_without_a_successor_is_empty_and_waits_for_one() {
     rig.respond_with(Err(RequestError::UnknownKeyspace { name }));
     assert!(gave_up(&rig));
     assert_eq!(rig.view("a"), None);
+    assert_eq!(rig.state(), failed(RequestError::KeyspaceGone { id: KeyspaceId(1) }));
     assert!(rig.in_flight.is_empty());
     let later = Now { instant: rig.tab.next_deadline().unwrap(), ..now() };
     rig.act(|tab, out| tab.handle(later, Input::Tick, out));
@@ -353,9 +384,7 @@ fn a_write_after_the_clock_of_the_browser_was_set_ahead_waits_for_the_time_of_a_
 
 #[test]
 fn a_value_whose_removal_the_cluster_has_purged_leaves_the_copy() {
-    let mut rig = Rig::new();
-    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
-    rig.list(vec![row("a", 1)]);
+    let mut rig = Rig::holding();
 
     // The key was deleted, purged, and written again by an actor that never saw the first value.
     let mint = Mint { dot: Dot { actor: Actor::session(20_000, 9), n: 1 }, prev: 0, hlc: Hlc(2), total: None };
@@ -363,4 +392,70 @@ fn a_value_whose_removal_the_cluster_has_purged_leaves_the_copy() {
     let rows = vec![Row { object: again.encode(), ..row("a", 2) }];
     rig.respond(ClientResponse::Changes(Changes { rows, cursor: Some("next".into()), horizon: Day(19_990) }));
     assert_eq!(rig.view("a"), shown(2));
+}
+
+fn forbidden() -> RequestError {
+    RequestError::Forbidden { grant: "write:app".into() }
+}
+
+fn failed(error: RequestError) -> SubscriptionState {
+    SubscriptionState::Failed(QueryError::Refused(error))
+}
+
+#[test]
+fn a_subscription_reports_its_failure_and_is_live_again_after_its_backlog() {
+    let mut rig = Rig::holding();
+    assert_eq!(rig.state(), SubscriptionState::Live);
+    let error = RequestError::Unavailable { replied: 1, needed: 2 };
+    rig.respond_with(Err(error.clone()));
+    assert_eq!(rig.state(), failed(error));
+
+    rig.told.clear();
+    rig.connect();
+    rig.changes(vec![row("b", 1); 256], Some("full"));
+    assert_eq!(rig.state(), SubscriptionState::Behind);
+    rig.changes(vec![row("c", 1)], Some("rest"));
+    assert_eq!(rig.state(), SubscriptionState::Live);
+    assert!(!rig.told.contains(&Action::CollectionChanged(collection())), "the page would read all rows again");
+    rig.changes(vec![], None);
+    assert_eq!(rig.state(), SubscriptionState::Behind);
+}
+
+#[test]
+fn no_commit_stores_a_cursor_before_its_rows() {
+    let mut rig = Rig::holding();
+    rig.changes(vec![row("b", 2), row("c", 3)], Some("next"));
+    for count in 1..=rig.commits.len() {
+        let tab = Tab::load(rig.commits[..count].concat(), None, 1).unwrap();
+        let mut next = Rig { tab, ..Rig::new() };
+        next.connect();
+        let is_past = matches!(&next.in_flight[..], [(_, Data(DataRequest::Watch(watch)))] if watch.cursor == Some("next".into()));
+        assert_eq!(is_past, next.view("c") == shown(3));
+    }
+}
+
+#[test]
+fn a_forbidden_collection_loses_its_rows_and_is_listed_again_on_request() {
+    let mut rig = Rig::holding();
+    let number = rig.forbid();
+    assert_eq!(rig.view("a"), shown(1), "a newer token may allow it");
+    rig.act(|tab, out| tab.confirm_refusal(now(), number, out));
+    assert_eq!((rig.view("a"), rig.state(), rig.tab.next_deadline()), (None, failed(forbidden()), None));
+
+    rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
+    rig.list(vec![row("a", 1)]);
+    assert_eq!((rig.view("a"), rig.state()), (shown(1), SubscriptionState::Live));
+}
+
+#[test]
+fn a_forbidden_write_is_repeated_with_the_next_token_and_is_not_in_doubt() {
+    let mut rig = Rig::new();
+    write_at(&mut rig, now().wall);
+    let first = rig.forbid();
+    rig.connect();
+    let second = rig.forbid();
+    rig.act(|tab, out| tab.confirm_refusal(now(), first, out));
+    assert_eq!(rig.tab.replica().pending_count(), 1);
+    rig.act(|tab, out| tab.confirm_refusal(now(), second, out));
+    assert_eq!(rig.tab.replica().given_up()[0].failure, Failure::Refused(forbidden()));
 }

@@ -368,7 +368,6 @@ impl World {
             let view = self.server.object(&place).view(Conflict::Siblings, wall);
             for browser in &self.browsers {
                 assert_eq!(browser.replica.pending_count(), 0);
-                assert!(!browser.replica.read(&place).is_ok_and(|reading| reading.is_from_cache));
                 assert_eq!(browser.view(&place).unwrap_or(view.clone()), view, "{name}");
             }
             self.check_items(key, &items(&view));

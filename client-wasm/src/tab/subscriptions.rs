@@ -1,0 +1,195 @@
+//! Subscriptions: one watch for each held collection, and what the host is told about it.
+//!
+//! Shape: a subscription sends one request after the other (`shoal_client::watching`). It is *live* when it has
+//! listed the collection, or has received the changes since its stored cursor. Until then its requests have a short
+//! deadline, because a node reports only at the deadline that nothing has changed.
+//! Invariant: a cursor is never stored before the rows that came with it.
+
+use bytes::Bytes;
+use shoal_client::watching::{WatchEvent, Watching};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::RequestId;
+use shoal_protocol::object::Object;
+use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::time::{Day, Now};
+
+use super::{Action, DEADLINE_MS, QueryError, RequestPurpose, Tab};
+use crate::conversation::BrowserRequest;
+use crate::replica::{Collection, Input, Told};
+
+/// The state of a subscription. It ends with the connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SubscriptionState {
+    /// The node sends content that this replica lacks.
+    Behind,
+    /// Changes arrive as they are made.
+    Live,
+    /// No changes arrive. The tab tries again after a pause; after `Forbidden`, only on the next connection or
+    /// the next `Input::Hold`.
+    Failed(QueryError),
+}
+
+#[derive(Debug)]
+pub(super) struct Subscription {
+    collection: Collection,
+    watching: Watching,
+    /// The open request.
+    pub(super) request: Option<RequestId>,
+    is_live: bool,
+    /// Set while the whole collection is sent again: the held keys that have not come yet. Keys that are left
+    /// at the end no longer exist.
+    unnamed: Option<SortedSet<Bytes>>,
+}
+
+impl Tab {
+    pub(super) fn subscribe(&mut self, collection: Collection, cursor: Option<Bytes>, out: &mut Vec<Action>) {
+        let place = Place { keyspace: collection.keyspace, collection: collection.name.clone(), key: Bytes::new() };
+        let kept = cursor.and_then(|cursor| codec::decode::<Watching>(&cursor).ok());
+        // Only held keys can turn out to be gone. If none are held, the first transmission can be interrupted and
+        // continue from its cursor.
+        let held = || Some(self.replica.told_keys(&collection)).filter(|held| !held.is_empty());
+        let unnamed = if kept.is_none() { held() } else { None };
+        let watching = kept.unwrap_or_else(|| Watching::new(place, true));
+        self.unsubscribe(&collection);
+        self.subscriptions.push(Subscription {
+            collection: collection.clone(),
+            watching,
+            request: None,
+            is_live: false,
+            unnamed,
+        });
+        self.continue_subscription(collection, out);
+    }
+
+    pub(super) fn subscription(&mut self, collection: &Collection) -> Option<&mut Subscription> {
+        self.subscriptions.iter_mut().find(|open| open.collection == *collection)
+    }
+
+    pub(super) fn unsubscribe(&mut self, collection: &Collection) {
+        self.subscriptions.retain(|open| open.collection != *collection);
+    }
+
+    /// Returns the deadline for the next request of a subscription.
+    pub(super) fn subscription_deadline_ms(&mut self, collection: &Collection) -> u32 {
+        let is_patient = self.has_subscription_failed;
+        match self.subscription(collection) {
+            Some(open) if open.is_live => WAIT_MS,
+            Some(open) if open.watching.is_waiting() && !is_patient => CATCH_UP_MS,
+            Some(_) | None => DEADLINE_MS,
+        }
+    }
+
+    /// Sends the next request of a subscription.
+    fn continue_subscription(&mut self, collection: Collection, out: &mut Vec<Action>) {
+        let Some(subscription) = self.subscription(&collection) else { return };
+        let body = BrowserRequest::Data(subscription.watching.request());
+        let request = self.send_request(RequestPurpose::Subscription(collection.clone()), body, out);
+        if let Some(subscription) = self.subscription(&collection) {
+            subscription.request = request;
+        }
+    }
+
+    /// Handles the response to the open request of a subscription.
+    pub(super) fn on_subscription_response(
+        &mut self,
+        now: Now,
+        collection: &Collection,
+        response: Result<ClientResponse, RequestError>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(subscription) = self.subscription(collection) else { return };
+
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => return self.subscription_failed(now, collection, QueryError::Refused(error), out),
+        };
+        let horizon = response.horizon();
+        let has_caught_up = !subscription.is_live && subscription.watching.is_waiting() && ends_backlog(&response);
+        let Some(mut events) = subscription.watching.on_response(response) else {
+            return self.subscription_failed(now, collection, QueryError::Incomplete, out);
+        };
+        if has_caught_up {
+            events.push(WatchEvent::CaughtUp);
+        }
+        subscription.is_live &= subscription.watching.is_waiting();
+        if !subscription.is_live {
+            out.push(Action::Subscription(collection.clone(), SubscriptionState::Behind));
+        }
+
+        // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
+        // stored either.
+        let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
+        let last = events.len().saturating_sub(1);
+        for (at, event) in events.into_iter().enumerate() {
+            match event {
+                WatchEvent::Changed(row) => {
+                    if let Some(told) = self.read_row(collection, row, cursor.clone().filter(|_| at == last)) {
+                        self.handle(now, Input::Told(Told { horizon, ..told }), out);
+                    }
+                }
+                WatchEvent::CaughtUp => self.caught_up(now, collection, out),
+                WatchEvent::Restarted => {
+                    let unnamed = Some(self.replica.told_keys(collection));
+                    if let Some(subscription) = self.subscription(collection) {
+                        subscription.unnamed = unnamed;
+                    }
+                }
+            }
+        }
+
+        self.continue_subscription(collection.clone(), out);
+    }
+
+    fn subscription_failed(&mut self, now: Now, collection: &Collection, error: QueryError, out: &mut Vec<Action>) {
+        self.unsubscribe(collection);
+        if matches!(error, QueryError::Refused(RequestError::Forbidden { .. })) {
+            self.handle(now, Input::WatchForbidden(collection.clone()), out);
+        } else {
+            self.has_subscription_failed = true;
+            self.handle(now, Input::WatchEnded(collection.clone()), out);
+        }
+        // This node may only not have heard of the keyspace yet. The look-up of its name decides.
+        if !matches!(error, QueryError::Refused(RequestError::KeyspaceGone { .. })) {
+            out.push(Action::Subscription(collection.clone(), SubscriptionState::Failed(error)));
+        }
+    }
+
+    /// Notes that a row of a subscription has arrived, and decodes it.
+    fn read_row(&mut self, collection: &Collection, row: Row, cursor: Option<Bytes>) -> Option<Told> {
+        let unnamed = self.subscription(collection).and_then(|open| open.unnamed.as_mut());
+        unnamed.map(|unnamed| unnamed.remove(&row.key));
+        let place = Place { keyspace: collection.keyspace, collection: row.collection, key: row.key };
+        // An unreadable row is skipped. Otherwise it would end the subscription again and again.
+        let object = Object::decode_shared(&row.object).ok()?;
+        Some(Told { place, object, context: row.context?, horizon: Day::NONE, cursor })
+    }
+
+    fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {
+        let Some(subscription) = self.subscription(collection) else { return };
+        subscription.is_live = true;
+        let gone = subscription.unnamed.take().unwrap_or_default();
+        let cursor = codec::encode(&subscription.watching).freeze();
+        self.handle(now, Input::CaughtUp { collection: collection.clone(), cursor, gone }, out);
+        out.push(Action::Subscription(collection.clone(), SubscriptionState::Live));
+    }
+}
+
+/// Returns whether a response has changes so few that the node's limits cannot have cut it short. Waiting for an
+/// empty response would never end in a busy collection.
+fn ends_backlog(response: &ClientResponse) -> bool {
+    let ClientResponse::Changes(changes) = response else { return false };
+    let bytes: usize = changes.rows.iter().map(|row| row.key.len() + row.object.len()).sum();
+    changes.cursor.is_some() && changes.rows.len() < BACKLOG_ROWS_MIN && bytes < BACKLOG_BYTES_MIN
+}
+
+/// How long a node waits for a change before it responds that there was none.
+const WAIT_MS: u32 = 20_000;
+/// The same until a subscription is live. Guess: replicas need much less to report their changes.
+const CATCH_UP_MS: u32 = 1_000;
+/// Rows from which on more may follow a response: half of the keys in one report of a replica.
+const BACKLOG_ROWS_MIN: usize = 128;
+/// The same for bytes: half of the names in one report.
+const BACKLOG_BYTES_MIN: usize = 8 << 10;
