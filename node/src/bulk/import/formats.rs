@@ -139,28 +139,12 @@ fn json_lines(
     options: &FormatOptions,
 ) -> io::Result<(Box<dyn Read>, LineForm)> {
     let columns = options.columns.clone();
-    let first_row = |path: &[String]| JsonRows::new(head, path.to_vec()).next().ok()??.1.ok()?;
-    let may_be_typed = options.format.is_none_or(|format| format == InputFormat::Dynamodb);
-
-    let names = json_rows::first_names(head);
-    let is_plain = |path: &str| first_row(&path_steps(path)).is_some_and(|row| dynamodb::plain(&row).is_err());
-    let items = dynamodb::rows_member(&names).filter(|path| may_be_typed && !is_plain(path));
-    let path = path_steps(options.rows.as_deref().or(items).or(couchdb::rows_member(&names)).unwrap_or_default());
-    let first = first_row(&path).unwrap_or_default();
-    let is_typed = dynamodb::plain(&first).map_or(items.is_some() && first.is_empty(), |row| row != "{}");
-    // Even with `--format json`, a deleted document must not become a key.
-    let is_couchdb = couchdb::recognizes(&first) || (first.is_empty() && couchdb::rows_member(&names).is_some());
-    let format = if may_be_typed && is_typed {
-        InputFormat::Dynamodb
-    } else if is_couchdb {
-        InputFormat::Couchdb
-    } else {
-        format
-    };
+    let (dump, path) = recognize_dump(head, options);
+    let format = dump.unwrap_or(format);
 
     let is_by_line = format == InputFormat::Ndjson && path.is_empty();
     if is_by_line && columns.keys.is_empty() {
-        check_is_record(&first)?;
+        check_is_record(&first_row(head, &path).unwrap_or_default())?;
         return Ok((Box::new(text), LineForm::RECORDS));
     }
     let mut rows = if is_by_line { objects_by_line(text) } else { JsonRows::new(text, path).into_source() };
@@ -186,6 +170,33 @@ fn json_lines(
         other => Ok(other),
     });
     Ok((numbered(records), LineForm::converted(if is_by_line { "line" } else { "element" })))
+}
+
+/// Returns the database whose dump begins with `head`, if any, and the path to the rows. `--format ndjson` guesses nothing.
+fn recognize_dump(head: &[u8], options: &FormatOptions) -> (Option<InputFormat>, Vec<String>) {
+    if options.format == Some(InputFormat::Ndjson) {
+        return (None, path_steps(options.rows.as_deref().unwrap_or_default()));
+    }
+    let may_be_typed = options.format.is_none_or(|format| format == InputFormat::Dynamodb);
+    let names = json_rows::first_names(head);
+    let has_rows = |name: &&str| json_rows::is_nested(head, name);
+    let is_plain = |path: &str| first_row(head, &path_steps(path)).is_some_and(|row| dynamodb::plain(&row).is_err());
+    let items = dynamodb::rows_member(&names).filter(has_rows).filter(|path| may_be_typed && !is_plain(path));
+    let documents = couchdb::rows_member(&names).filter(has_rows);
+    let path = path_steps(options.rows.as_deref().or(items).or(documents).unwrap_or_default());
+
+    let (is_typed, is_couchdb) = match first_row(head, &path) {
+        Some(row) => (dynamodb::plain(&row).is_ok_and(|row| row != "{}"), couchdb::recognizes(&row)),
+        None => (items.is_some(), documents.is_some()),
+    };
+    // Even with `--format json`, a deleted document must not become a key.
+    let is_couchdb = is_couchdb && !options.columns.keys.iter().any(|key| key.starts_with("doc."));
+    let dump = (may_be_typed && is_typed).then_some(InputFormat::Dynamodb);
+    (dump.or(is_couchdb.then_some(InputFormat::Couchdb)), path)
+}
+
+fn first_row(head: &[u8], path: &[String]) -> Option<String> {
+    JsonRows::new(head, path.to_vec()).next().ok()??.1.ok()?
 }
 
 /// Refuses a first object that is a user's own, so that not every line is reported for the lack of `--key`.

@@ -118,7 +118,7 @@ impl ColumnType {
             Self::Json => literals::json(text).ok_or("JSON or a collection literal")?,
             Self::Counter => field("counter", text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into()),
             Self::Flag => field("flag", truth?.into()),
-            Self::Set if text.starts_with(['[', '{']) => {
+            Self::Set if text.starts_with(['[', '{', '(']) => {
                 field("set", literals::elements(text).ok_or("a set such as {'a', 'b'} or [1, 2]")?)
             }
             Self::Set => field("set", text.split([',', ';']).map(str::trim).filter(|one| !one.is_empty()).collect()),

@@ -19,7 +19,8 @@ pub(super) fn rows_member(names: &[String]) -> Option<&'static str> {
 pub(super) fn recognizes(row: &str) -> bool {
     let is_listed =
         member(row, "key").is_some_and(|key| member(row, "id") == Some(key)) && in_value(row, "rev").is_some();
-    is_listed || is_marker(row) || revision(row).or_else(|| revision(member(row, "doc")?)).is_some()
+    let document = member(row, "doc").filter(|document| member(document, "_id") == member(row, "id"));
+    is_listed || is_marker(row) || revision(row).or_else(|| revision(document?)).is_some()
 }
 
 /// Returns the documents of these rows.
@@ -33,8 +34,9 @@ pub(super) fn documents(mut rows: RowSource) -> RowSource {
         ahead = next_document(&mut rows)?;
         if let Some((_, Ok(Some(next)))) = &mut ahead
             && member(next, "_id") == member(&document, "_id")
+            && revision(next) != revision(&document)
         {
-            if (is_live(&document), revision(&document)) > (is_live(next), revision(next)) {
+            if rank(&document, next) > rank(next, &document) {
                 *next = document;
             }
             return Ok(Some((number, Ok(None))));
@@ -72,6 +74,13 @@ fn is_marker(row: &str) -> bool {
 
 fn in_value<'a>(row: &'a str, name: &str) -> Option<&'a str> {
     member(member(row, "value")?, name)
+}
+
+/// Returns how a revision compares with another one of its document. A descendant wins even if it is a deletion.
+fn rank<'a>(document: &'a str, other: &str) -> (bool, bool, Option<(u64, &'a str)>) {
+    let history = member(document, "_revisions").and_then(|revisions| member(revisions, "ids"));
+    let descends = history.zip(revision(other)).is_some_and(|(ids, (_, hash))| ids.contains(&format!("\"{hash}\"")));
+    (descends, is_live(document), revision(document))
 }
 
 fn is_live(document: &str) -> bool {

@@ -105,6 +105,12 @@ pub(super) fn first_names(head: &[u8]) -> Vec<String> {
     names
 }
 
+/// Returns whether a member of the object with which `head` begins is an array or an object.
+pub(super) fn is_nested(head: &[u8], member: &str) -> bool {
+    let mut members = TrackedText::new(head.trim_ascii().strip_prefix(b"{").unwrap_or_default());
+    members.find_member(|name| name == member).unwrap_or(false) && matches!(members.next_token(), Ok(Some(b'[' | b'{')))
+}
+
 /// A text that knows the position of its reader.
 struct TrackedText<R> {
     text: R,

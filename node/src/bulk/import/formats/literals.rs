@@ -73,8 +73,13 @@ fn collection(rest: &mut &str, close: char, depth: usize) -> Option<String> {
         if items.len() + members.len() > 0 && !take(rest, ',') {
             return None;
         }
+        let is_quoted = rest.trim_start().starts_with(['\'', '"']);
         let item = term(rest, depth)?;
         if close == '}' && take(rest, ':') {
+            // `{10:30}` can also be an array with a time.
+            if !is_quoted && !rest.starts_with(|c| " '\"{[(".contains(c)) {
+                return None;
+            }
             // Each map inside a name would double its escapes.
             let name = if item.starts_with('"') {
                 item

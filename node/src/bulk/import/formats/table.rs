@@ -64,7 +64,9 @@ pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &Forma
         None if options.format == Some(InputFormat::Tsv) => "\t".to_owned(),
         None => guess_delimiter(&unquoted, has_header)?.into(),
     };
-    let mut reader = TableReader { text, delimiter, quote, escape: table.escape, line: 0, row: Vec::new(), at: 0 };
+    let doubts_quotes = table.quote.is_none() && table.escape == Some(Escape::Backslash) && delimiter == "\t";
+    let mut reader =
+        TableReader { text, delimiter, quote, doubts_quotes, escape: table.escape, line: 0, row: Vec::new(), at: 0 };
 
     let Some((line, cells)) = reader.next()? else { return Ok(Box::new(|| Ok(None))) };
     let cells = cells.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
@@ -138,6 +140,8 @@ struct TableReader<R> {
     text: R,
     delimiter: String,
     quote: Option<u8>,
+    /// Whether the table looks like a dump of MySQL or PostgreSQL, in which a quote is an ordinary character.
+    doubts_quotes: bool,
     escape: Option<Escape>,
     /// The number of the last line that was read.
     line: u64,
@@ -200,6 +204,9 @@ impl<R: BufRead> TableReader<R> {
             return Ok(None);
         }
         let quote = self.quote.filter(|quote| self.row[self.at] == *quote);
+        if quote.is_some() && self.doubts_quotes {
+            return Err(invalid("the cell begins with a quote; choose --quote none or --quote double"));
+        }
         self.at += usize::from(quote.is_some());
 
         let mut cell = Vec::new();

@@ -110,9 +110,12 @@ fn escapes_and_collection_literals_are_read() {
     ] {
         assert_eq!(values(&format!("id|a\n1|{cell}"), options), format!(r#"{{"id":1,"a":{json}}}"#));
     }
-    for (cell, elements) in
-        [("{'a, b', ''}", r#"["a, b",""]"#), (r#"{"a",b,1,0.10}"#, r#"["a","b",1,"0.10"]"#), ("{}", "[]")]
-    {
+    for (cell, elements) in [
+        ("{'a, b', ''}", r#"["a, b",""]"#),
+        (r#"{"a",b,1,0.10}"#, r#"["a","b",1,"0.10"]"#),
+        ("{}", "[]"),
+        ("('a','b')", r#"["a","b"]"#),
+    ] {
         let record = values(&format!("id|a\n1|{cell}"), "--type a=set");
         assert!(record.contains(elements), "{record}");
     }
@@ -170,10 +173,32 @@ fn only_the_winning_revisions_of_live_documents_are_read_from_couchdb() {
 }
 
 #[test]
+fn a_deletion_wins_over_its_ancestor() {
+    let revisions =
+        r#"[{"_id":"a","_rev":"1-x"},{"_id":"a","_rev":"2-y","_deleted":true,"_revisions":{"ids":["y","x"]}}]"#;
+    assert_eq!(values(revisions, "--key _id"), "--");
+}
+
+#[test]
+fn rows_that_only_resemble_a_dump_stay_as_they_are() {
+    for (row, options) in [
+        (r#"{"id":1,"doc":{"_id":"a","_rev":"1-x","id":"z"}}"#, ""),
+        (r#"{"_id":"a","_rev":"1-x","id":1}"#, ""),
+        (r#"{"_id":"a","_rev":"1-x","_deleted":true,"id":1}"#, "--format ndjson"),
+        (r#"{"Item":"apple","Count":3}"#, "--key Item"),
+        (r#"{"offset":1,"rows":3}"#, "--key offset"),
+    ] {
+        assert_eq!(values(&format!("{row}\n{row}"), options), row.repeat(2));
+    }
+}
+
+#[test]
 fn a_refusal_names_the_option_that_reads_the_file() {
     for (text, options, remedy) in [
         ("id:a\n1:2", "", "--delimiter"),
         ("1;2,5", "--no-header --key 1", "--delimiter"),
+        ("id\ta\n1\t\"open\n2\t12\"", "--escape backslash", "--quote none"),
+        ("id|a\n1|{10:30,11:45}", "--type a=json", "collection literal"),
         ("1,2\n3,4", "", "--columns"),
         ("id,a\n1,\"a\\\"b\"", "", "--escape backslash"),
         ("id,a\n1,a\\\"b", "", "--escape backslash"),
