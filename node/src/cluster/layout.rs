@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
+use serde_json::json;
 use shoal_client::Client;
-use shoal_protocol::client::MemberStatus;
+use shoal_protocol::client::{MemberStatus, Status};
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
 use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::NodeId;
@@ -20,7 +21,7 @@ use shoal_server::json::reports::{self, Transfer};
 use super::transfer::{line, remark};
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, NOT_FOUND, NOT_SERVING};
-use crate::terminal::output::{Output, plural, plural_as};
+use crate::terminal::output::{Output, confirms, note, plural, plural_as};
 use crate::terminal::progress;
 
 /// Choose the nodes that hold data.
@@ -41,7 +42,11 @@ pub(crate) enum Command {
     ///
     /// Consistent keys become available again. Locks that were held can then be granted again, and sequences can repeat
     /// numbers, so stop their users first. If the disks still exist, start the nodes with them instead.
-    AcceptDataLoss,
+    AcceptDataLoss {
+        /// Do not ask.
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Print how the staged or running rebalancing changes each node's share, and how much data moves.
     Plan,
     /// Apply the staged changes.
@@ -112,7 +117,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             until_down(&client, node).await?;
             (LayoutChange::Remove { node, accept_data_loss: args.accept_data_loss }, args.wait.wait)
         }
-        Command::AcceptDataLoss => (LayoutChange::AcceptDataLoss, false),
+        Command::AcceptDataLoss { yes } => return accept_data_loss(&client, yes, out).await,
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
     };
 
@@ -126,6 +131,21 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         layouts = settled(&client).await?;
     }
     print(&client, &layouts, out).await
+}
+
+async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Result<(), Failure> {
+    let losses = unaccepted_losses(client.status().await?);
+    losses.iter().for_each(note);
+    if !losses.is_empty() && !yes && !confirms("Accept this loss? This cannot be undone.")? {
+        return Err(Failure::usage("nothing was accepted").hint("--yes accepts the loss without confirmation"));
+    }
+    client.change_layout(LayoutChange::AcceptDataLoss).await?;
+    if out.is_json() { out.document(&json!({ "accepted": losses })) } else { out.line("accepted the loss") }
+}
+
+/// Returns the warnings that `accept-data-loss` would end.
+fn unaccepted_losses(status: Status) -> Vec<String> {
+    status.warnings.into_iter().filter(|warning| warning.contains("`shoal cluster accept-data-loss`")).collect()
 }
 
 /// Takes a node out of the layout, and waits until the others have its data. A running node hands its data over; that of
@@ -203,6 +223,11 @@ async fn settled(client: &Client) -> Result<Layouts, Failure> {
         if layouts.active.len() <= 1 && layouts.parting.is_empty() && !lacks_partitions(&views) {
             bar.finish_and_clear();
             return Ok(layouts);
+        }
+        let status = client.status().await?;
+        if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0) {
+            let failure = Failure::new(NOT_SERVING, "the change was made, but cannot complete while votes are lost");
+            return Err(failure.hint("`shoal status` says what to do"));
         }
         let transfer = Transfer::of(&views);
         bar.set_length(transfer.left + transfer.done);

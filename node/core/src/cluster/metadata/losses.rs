@@ -1,6 +1,6 @@
 //! What is known about replacement stores when too many holders of a partition have lost their data at once.
 //!
-//! Shape: sets of incarnations that only grow. An ordinary replacement of a disk adds nothing to them.
+//! Shape: sets of incarnations that only grow. The replacement of one disk adds nothing, unless a keyspace has W = 1.
 //! Source: docs/design/layouts.md#when-most-holders-lose-their-data.
 
 use std::collections::BTreeSet;
