@@ -375,10 +375,7 @@ impl GivenValue<'_> {
     fn into_value(self) -> Result<Value, String> {
         let content_type = self.content_type.map(|name| ContentType::new(&name)).transpose();
         let content_type = content_type.map_err(|error| error.to_string())?;
-        if self.expires_at.is_some_and(|at| at < EXPIRES_AT_MIN) {
-            return Err("`expires_at` is in milliseconds since 1970; a value without it does not expire".into());
-        }
-        let expires_at = self.expires_at.map(WallTime);
+        let expires_at = expiry(self.expires_at)?;
         match (self.json, self.base64, content_type) {
             (Some(json), None, None | Some(ContentType::Json)) => {
                 let bytes = Bytes::from(json.get().to_owned());
@@ -444,6 +441,14 @@ fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>
         Ok((name, views))
     };
     given.into_iter().map(read).collect()
+}
+
+/// Checks an `expires_at` that a client has given.
+pub(crate) fn expiry(expires_at: Option<u64>) -> Result<Option<WallTime>, String> {
+    if expires_at.is_some_and(|at| at < EXPIRES_AT_MIN) {
+        return Err("`expires_at` is in milliseconds since 1970; a value without it does not expire".into());
+    }
+    Ok(expires_at.map(WallTime))
 }
 
 fn from_base64(text: &str) -> Result<Bytes, String> {

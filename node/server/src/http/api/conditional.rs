@@ -172,8 +172,10 @@ impl AddressedObject {
         change: RequestedChange,
         terms: Terms,
     ) -> Result<DoneDocument, Problem> {
-        if writing.w.is_some() || writing.quorum.is_some() || writing.expires_in.is_some() {
-            return Err(Problem::request("a consistent keyspace takes neither `w`, `quorum` nor `expires_in`"));
+        if writing.w.is_some() || writing.quorum.is_some() || writing.expiry(caller.now())?.is_some() {
+            return Err(Problem::request(
+                "a consistent keyspace takes neither `w`, `quorum`, `expires_in` nor `expires_at`",
+            ));
         }
 
         let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };

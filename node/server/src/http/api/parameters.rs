@@ -13,6 +13,7 @@ use shoal_protocol::client::QuorumMode;
 use shoal_protocol::time::WallTime;
 
 use super::Problem;
+use crate::json::record;
 
 /// For requests without parameters.
 #[derive(Deserialize)]
@@ -41,12 +42,18 @@ pub(super) struct WriteParameters {
     pub(super) timeout_ms: Option<u32>,
     /// Lifetime of register values, in seconds.
     pub(super) expires_in: Option<NonZeroU32>,
+    /// Expiry of register values, in milliseconds since 1970.
+    pub(super) expires_at: Option<u64>,
 }
 
 impl WriteParameters {
     /// Returns the time at which a value expires if it is written at `now`.
-    pub(super) fn expires_at(&self, now: WallTime) -> Option<WallTime> {
-        self.expires_in.map(|seconds| WallTime(now.0 + u64::from(seconds.get()) * 1_000))
+    pub(super) fn expiry(&self, now: WallTime) -> Result<Option<WallTime>, Problem> {
+        match (self.expires_in, self.expires_at) {
+            (Some(_), Some(_)) => Err(Problem::request("a write takes either `expires_in` or `expires_at`")),
+            (Some(seconds), None) => Ok(Some(WallTime(now.0 + u64::from(seconds.get()) * 1_000))),
+            (None, at) => record::expiry(at).map_err(Problem::request),
+        }
     }
 }
 
@@ -61,7 +68,7 @@ pub(super) struct DeleteParameters {
 
 impl From<DeleteParameters> for WriteParameters {
     fn from(DeleteParameters { w, quorum, timeout_ms }: DeleteParameters) -> Self {
-        Self { w, quorum, timeout_ms, expires_in: None }
+        Self { w, quorum, timeout_ms, expires_in: None, expires_at: None }
     }
 }
 

@@ -143,10 +143,11 @@ impl AddressedObject {
         writing: &WriteParameters,
         mut change: RequestedWrite,
     ) -> Result<client::Written, Problem> {
-        if writing.expires_in.is_some() && change.operation.value().is_none() {
-            return Err(Problem::request("expires_in: only the value of a register can expire"));
+        let expiry = writing.expiry(caller.now())?;
+        if expiry.is_some() && change.operation.value().is_none() {
+            return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
         }
-        change.operation.expire_by_default(writing.expires_at(caller.now()));
+        change.operation.expire_by_default(expiry);
 
         if let Some(numbered) = change.numbered {
             return self.write_numbered(&caller.in_session(numbered.session), writing, change, numbered).await;

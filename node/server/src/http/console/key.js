@@ -88,7 +88,7 @@ function changes(place, record, isConsistent) {
   }
 
   function put({ json, bytes, text, contentType, expiresAt }, path = []) {
-    const parameters = { expires_in: expiresAt && Math.max(1, Math.round((expiresAt - Date.now()) / 1000)) };
+    const parameters = { expires_at: expiresAt };
     const needsBody = path.length > 0 || (!isConsistent && context?.length > HEADER_BYTES_MAX);
     if (json && needsBody) return operate('put', json, path, parameters);
     if (path.length > 0) throw new Error('the console writes only JSON into a field of a map');
