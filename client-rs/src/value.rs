@@ -7,8 +7,16 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::object::{ContentType, Element, Value};
+use shoal_protocol::time::WallTime;
 
 use crate::error::Error;
+
+/// Returns when the last of a register's values expires; `None` if one of them never does, or if there is none. A
+/// value that is computed from them keeps this expiry.
+#[must_use]
+pub fn latest_expiry(values: &[Value]) -> Option<WallTime> {
+    values.iter().map(|value| value.expires_at).reduce(|one, other| Some(one?.max(other?)))?
+}
 
 /// Encodes `value` as JSON.
 ///

@@ -158,6 +158,12 @@ impl Entry {
         &self.values
     }
 
+    /// Returns when the last value expires; `None` if one of them never does, or if there is none.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<WallTime> {
+        value::latest_expiry(&self.values)
+    }
+
     /// Returns the whole read, with context and number of replies.
     #[must_use]
     pub const fn snapshot(&self) -> &Snapshot {
@@ -170,15 +176,17 @@ impl Entry {
         self.snapshot.context()
     }
 
-    /// Replaces the values that were read by `value` as JSON.
+    /// Replaces the values that were read by `value` as JSON. It keeps their `expires_at`, unless the handle has
+    /// `expires_in`.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        self.replace_value(value::json(value)?).await
+        let expires_at = self.expires_at().filter(|_| self.snapshot.key.options.expires_in.is_none());
+        self.replace_value(Value { expires_at, ..value::json(value)? }).await
     }
 
-    /// Replaces the values that were read by `value`.
+    /// Replaces the values that were read by `value`, which does not inherit their expiry.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.

@@ -5,7 +5,8 @@
 //! sibling.
 
 use futures_util::StreamExt;
-use shoal_client::{Change, Client, Cursor, Scan, nested};
+use shoal_client::value::latest_expiry;
+use shoal_client::{Change, Client, Cursor, Scan, Snapshot, nested};
 use shoal_protocol::address::{Address, decode_part, encode_part};
 use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
@@ -37,7 +38,7 @@ pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) value: ValueArgs,
     /// Do not read first; in a keyspace with siblings this adds a sibling.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "keep_expiry")]
     pub(crate) blind: bool,
     #[command(flatten)]
     pub(crate) acks: AckArgs,
@@ -144,18 +145,30 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
         // A write that has observed another one replaces it, whatever the clocks show.
         (Conflict::Lww, false) => {
             let snapshot = key.read().await?;
+            let value = replacement(args, &snapshot, value)?;
             return Ok(snapshot.operate(target.wrap(Operation::Put { value })).await?);
         }
         (Conflict::Siblings, true) => Operation::AddSibling { value },
         (Conflict::Siblings, false) => {
             let snapshot = key.read().await?;
             let there = nested::only(target.views(&snapshot)?, TypeTag::Register)?;
+            let value = replacement(args, &snapshot, value)?;
             let written = snapshot.operate(target.wrap(Operation::Replace { value })).await?;
             there.iter().for_each(|view| note_removed_content("replaces", view));
             return Ok(written);
         }
     };
     Ok(key.operate(target.wrap(operation)).await?)
+}
+
+/// Returns `value`, with the expiry of the values that were read if it is to be kept.
+fn replacement(args: &PutArgs, read: &Snapshot, mut value: Value) -> Result<Value, Failure> {
+    if args.value.keep_expiry
+        && let Some(View::Register { values }) = nested::only(args.target.views(read)?, TypeTag::Register)?
+    {
+        value.expires_at = latest_expiry(&values);
+    }
+    Ok(value)
 }
 
 pub(crate) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

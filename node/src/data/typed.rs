@@ -38,6 +38,9 @@ pub(crate) async fn register(command: RegisterCommand, connect: &Connect, out: &
         RegisterCommand::Get(args) => keys::get(args, connect, out).await,
         RegisterCommand::Put(args) => keys::put(args, connect, out).await,
         RegisterCommand::Del(args) => keys::del(args, connect, out).await,
+        RegisterCommand::AddSibling { value, .. } if value.keep_expiry => {
+            Err(Failure::usage("--keep-expiry: a sibling replaces no value"))
+        }
         RegisterCommand::AddSibling { change, value } => {
             let operation = Operation::AddSibling { value: value.read()? };
             change.operate_on(|key| value.expiring(key), vec![operation], connect, out).await

@@ -97,6 +97,29 @@ async fn a_value_expires_after_the_lifetime_of_its_handle() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_update_keeps_the_latest_expiry_unless_its_handle_has_a_lifetime() {
+    let cluster = FakeCluster::start(1);
+    let app = connect(&cluster).await.keyspace("app").await.unwrap();
+    let visits = app.collection("sessions").unwrap().register("ada").unwrap();
+    let for_hours = |hours: u64| visits.expires_in(Duration::from_secs(hours * 3_600));
+    let expiry = async || visits.read().await.unwrap().expires_at();
+    let sum = |counts: Vec<u32>| counts.iter().sum();
+
+    for_hours(2).add_sibling(&1).await.unwrap();
+    let latest = expiry().await.unwrap();
+    for_hours(1).add_sibling(&1).await.unwrap();
+    visits.update(sum).await.unwrap();
+    assert_eq!(expiry().await, Some(latest));
+
+    for_hours(3).update(sum).await.unwrap();
+    assert!(expiry().await > Some(latest));
+
+    visits.add_sibling(&1).await.unwrap();
+    visits.update(sum).await.unwrap();
+    assert_eq!(expiry().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_has_a_result_for_each_operation_and_orders_counter_operations() {
     let cluster = FakeCluster::start(2);
     let client = connect(&cluster).await;

@@ -68,7 +68,7 @@ impl Register {
     }
 
     /// Reads all values, passes them to `merge` (an empty list if the register is absent), and replaces
-    /// exactly those by the result.
+    /// exactly those by the result. It expires with the last of them, unless the handle has `expires_in`.
     ///
     /// # Errors
     /// `value` if a value cannot be read as `T`. For others see docs/errors.md; `unknown` contains the bound

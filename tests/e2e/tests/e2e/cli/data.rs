@@ -108,6 +108,8 @@ fn json_text_and_bytes_are_returned_unchanged() {
     dev.run(&["put", "app/v/expired", "1", "--expires-in", "86400"]).ok();
     let expires_at = &json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"];
     assert!(expires_at.as_u64().is_some_and(|at| at > 1_700_000_000_000), "{expires_at}");
+    dev.run(&["put", "app/v/expired", "2", "--keep-expiry"]).ok();
+    assert_eq!(&json_of(&dev.run(&["get", "app/v/expired", "--json"]).ok())["values"][0]["expires_at"], expires_at);
 }
 
 #[test]
