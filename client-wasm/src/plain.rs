@@ -3,11 +3,13 @@
 //! Shape of a view: `null`, or an object with one member named after the type: `register` (values), `flag`, `set`
 //! (elements), `counter`, `map` (views by field) or `conflict` (views of several types). A value is `{"json":
 //! text}`, or `{"bytes": index, "type": media type}`. An element is a string, `{"int": digits}` or `{"bytes":
-//! index}`. The index refers to the list of bytes next to the text.
+//! index}`. The index refers to the list of bytes next to the text. A register that expires has a second member, `expires`,
+//! in milliseconds since 1970.
 //! Whole numbers are strings, because JavaScript's numbers are exact only up to 2^53. JSON values stay text;
 //! JavaScript parses them.
 
 use bytes::Bytes;
+use shoal_client::value::latest_expiry;
 use shoal_protocol::codec;
 use shoal_protocol::object::{Conflict, ContentType, Element, Operation, Value, View};
 use shoal_protocol::time::WallTime;
@@ -152,7 +154,13 @@ fn find_end(view: &View, end: &mut Option<WallTime>) {
 fn view(view: &View, out: &mut Plain) {
     match view {
         View::Absent => out.push("null"),
-        View::Register { values } => named("register", out, |out| list(values, out, value)),
+        View::Register { values } => named("register", out, |out| {
+            list(values, out, value);
+            if let Some(at) = latest_expiry(values) {
+                out.push(",\"expires\":");
+                out.push(&at.0.to_string());
+            }
+        }),
         View::Flag(is_on) => named("flag", out, |out| out.push(truth(*is_on))),
         View::Set(elements) => named("set", out, |out| list(elements, out, element)),
         View::Counter(sum) => named("counter", out, |out| text(&sum.to_string(), &mut out.text)),
@@ -235,7 +243,9 @@ mod tests {
         let register = View::Register { values: vec![Value::json("\"a\""), Value::json(&b"\xff"[..])] };
         let elements = vec![Element::Text("a\n".into()), Element::Int(i64::MAX), Element::Bytes(vec![0, 255].into())];
         let map = View::Map([("f".to_owned(), vec![View::Flag(true), View::Counter(-1)])].into());
+        let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json("1") }];
         for (view, expected) in [
+            (View::Register { values }, r#"{"register":[{"json":"1"}],"expires":7}[]"#),
             (View::Absent, "null[]"),
             (register, r#"{"register":[{"json":"\"a\""},{"bytes":0,"type":"application/json"}]}[b"\xff"]"#),
             (View::Set(elements), r#"{"set":["a\u000a",{"int":"9223372036854775807"},{"bytes":0}]}[b"\0\xff"]"#),

@@ -152,7 +152,7 @@ impl Engine {
 
     /// Writes. `path` names the map fields that lead to the changed place. `change` is an array: the operation,
     /// the form of its argument, the argument, and, if the write is based on a reading, the context of that
-    /// reading.
+    /// reading, and the expiry that a value keeps.
     ///
     /// # Errors
     /// The operation is unknown, or the keyspace was never looked up.
@@ -162,6 +162,7 @@ impl Engine {
         let [what, form] = texts(&change);
         let operation = operation(&what, &form, change.get(2), is_lww);
         let mut operation = operation.ok_or_else(|| failed("bad_request", &format!("unknown operation `{what}`")))?;
+        operation.expire_by_default(change.get(4).as_f64().map(|at| WallTime(at as u64)));
         // `bind` refuses a path that is too deep by one field. More nesting could overflow the stack, so
         // further fields are left out.
         for at in (0..path.length().min(DEPTH_MAX as u32 + 1)).rev() {

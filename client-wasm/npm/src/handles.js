@@ -5,7 +5,7 @@
 
 import { ShoalError } from './errors.js';
 import { Observable } from './observable.js';
-import { NOTHING, Reading, pick } from './views.js';
+import { NOTHING, Reading, at, pick } from './views.js';
 
 export class Handle extends Observable {
   #parts;
@@ -56,6 +56,11 @@ export class Handle extends Observable {
     return this.#live() ?? NONE;
   }
 
+  // When the last of the siblings expires, in milliseconds since 1970.
+  get expiresAt() {
+    return at(this.#reading()?.view ?? [], this.#path).find(({ type }) => type === 'register')?.expiresAt;
+  }
+
   // Whether a write to the object has not reached enough nodes yet.
   get pending() {
     return this.#reading()?.pending ?? false;
@@ -85,14 +90,14 @@ export class Handle extends Observable {
 
   // Replaces the siblings that this tab shows by one value. Values that it does not show yet stay.
   resolve(merge) {
-    return this.#write(put(merge(this.siblings)));
+    return this.#write(put(merge(this.siblings)), this.expiresAt);
   }
 
   // Sends a write with the context of the reading that this tab shows. The leading tab may have newer content,
   // which the write must not replace.
-  #write([what, form = '', text = '']) {
+  #write([what, form = '', text = ''], expiresAt) {
     const { context } = this.#reading() ?? this.#rows.fetched.get(this.key) ?? {};
-    return this.#parts.write({ ...this.#place, path: this.#path, what, form, text, context });
+    return this.#parts.write({ ...this.#place, path: this.#path, what, form, text, context, expiresAt });
   }
 
   #reading() {

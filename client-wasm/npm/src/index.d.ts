@@ -347,9 +347,11 @@ export interface Handle<T> extends Observable<T | undefined> {
 export interface Register<T = Value> extends Handle<T | null> {
   /** All values that were written at the same time. The array is the same as long as nothing changes. */
   readonly siblings: readonly T[];
+  /** When the last of the siblings expires, in milliseconds since 1970; `undefined` if one never does, or if there is none. */
+  readonly expiresAt: number | undefined;
   /** Replaces the values that this tab shows. */
   put(value: T): Write;
-  /** Replaces these siblings by one value. */
+  /** Replaces these siblings by one value, which keeps their `expiresAt`. */
   resolve(merge: (siblings: readonly T[]) => T): Write;
 }
 

@@ -116,10 +116,10 @@ export class Leader {
     this.#write(write);
   }
 
-  #write({ id, keyspace, collection, key, path, what, form, text, context }) {
+  #write({ id, keyspace, collection, key, path, what, form, text, context, expiresAt }) {
     this.#connection.requested();
     try {
-      this.#perform(this.#engine.write(id, [keyspace, collection, key], path, [what, form, text, context]));
+      this.#perform(this.#engine.write(id, [keyspace, collection, key], path, [what, form, text, context, expiresAt]));
     } catch ([code, message]) {
       this.resolved(id, 'failed', code, message);
     }

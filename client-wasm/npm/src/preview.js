@@ -6,7 +6,7 @@ import { argument, at, number, pick } from './views.js';
 export function preview(view, [field, ...path], write) {
   if (field === undefined) {
     const { what, form, text } = write;
-    return CHANGES[what](view, ['json', 'int'].includes(form) ? argument({ [form]: text }) : text);
+    return CHANGES[what](view, ['json', 'int'].includes(form) ? argument({ [form]: text }) : text, write);
   }
   const fields = { ...pick(view, [], 'map'), [field]: preview(at(view, [field]), path, write) };
   const live = Object.entries(fields).filter(([, view]) => view.length > 0);
@@ -14,7 +14,7 @@ export function preview(view, [field, ...path], write) {
 }
 
 const CHANGES = {
-  put: (_, value) => [{ type: 'register', value: [value] }],
+  put: (_, value, { expiresAt }) => [{ type: 'register', value: [value], expiresAt }],
   delete: () => [],
   enable: (view) => changed(view, 'flag', true),
   disable: (view) => changed(view, 'flag'),

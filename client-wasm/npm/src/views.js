@@ -28,7 +28,7 @@ function decoded(view, bytes) {
   if (view === null) return [];
   if (view.conflict) return view.conflict.flatMap((view) => decoded(view, bytes));
   const [[type, value]] = Object.entries(view);
-  return [{ type, value: VALUES[type](value, bytes) }];
+  return [{ type, value: VALUES[type](value, bytes), expiresAt: view.expires }];
 }
 
 const VALUES = {

@@ -378,6 +378,18 @@ test('a value disappears when it expires, without a message from a node', async 
   NODES.forEach(plug);
 });
 
+test('a resolved value keeps its expiry', async () => {
+  const stored = async () => JSON.parse(await cluster.run(['get', 'app/list/visits', '--json'])).values;
+  await cluster.run(['put', 'app/list/visits', '1', '--expires-in', '86400']);
+  const [{ expires_at }] = await stored();
+  const page = await tab(await device(), cluster.url(0));
+  await until(page, () => list.register('visits').expiresAt, expires_at);
+  // The second write is based on the preview of the first.
+  await page.evaluate(() => Promise.all([1, 2].map((by) => list.register('visits').resolve(([count]) => count + by).acked)));
+  assert.deepEqual(await stored(), [{ json: 4, expires_at }]);
+  await cluster.run(['del', 'app/list/visits']);
+});
+
 test('an expiring keyspace takes puts and deletes that were made offline, and refuses other types at once', async () => {
   await cluster.run(['keyspace', 'create', 'visits', '--conflict', 'lww', '--ttl-max', '600']);
   await cluster.run(['put', 'visits/open/old', '1']);
