@@ -7,9 +7,13 @@ import signal
 import socket
 import subprocess
 import sys
+import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 WAIT_SECONDS = 60
+
+# All servers are on this machine, so no request and no token goes to a proxy of the environment.
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
 
 
 def fail(message):

@@ -16,6 +16,9 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 
+# All servers are on this machine, so no request and no token goes to a proxy of the environment.
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
+
 
 class Process:
     """A process that runs until the end of its `with` block."""

@@ -19,6 +19,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 DOCS = pathlib.Path(__file__).resolve().parents[5] / "docs"
 
+# All servers are on this machine, so no request and no token goes to a proxy of the environment.
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
+
 
 class Shoal:
     """Sends requests to one node. Each call returns (status, document, context)."""
