@@ -1,6 +1,8 @@
 """Tests the Python client against three real nodes. SHOAL_PROGRAM is the `shoal` to start."""
 
 import asyncio
+import gc
+import inspect
 import itertools
 import multiprocessing
 import os
@@ -8,17 +10,18 @@ import pathlib
 import pickle
 import re
 import signal
+import subprocess
 import sys
 import tempfile
 import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, suppress
 from typing import Any
 
 import httpx
-from shoal_client import Address, AsyncClient, Client, Entry, Operation, ShoalError, UnknownOutcome, Written
+from shoal_client import Address, AsyncClient, Client, Entry, Operation, PendingWrite, ShoalError, UnknownOutcome, Written
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "bench"))
@@ -45,6 +48,7 @@ def setUpModule() -> None:
     token, urls = created[0]["token"], [f"http://127.0.0.1:{port}" for port in servers.ports]
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings") is not None
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
+    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "brief", "--conflict", "lww", "--ttl-max", 86400) is not None
 
 
 def start_again(node: int) -> None:
@@ -140,6 +144,77 @@ class Blocking(unittest.TestCase):
             self.shoal.delete(key)
             while lease.is_held:
                 self.shoal.get(key)
+
+    def test_an_interrupt_at_any_point_releases_the_lock(self) -> None:
+        def interrupt(_frame: object, event: str, _argument: object) -> None:
+            # These are the points at which Python handles signals.
+            if event in ("call", "c_return") and next(points) == point:
+                raise KeyboardInterrupt
+
+        shoal = self.shoal
+        for point in itertools.count():
+            points = itertools.count()
+            # An interrupted `Thread.start` can raise the second one.
+            with suppress(KeyboardInterrupt, RuntimeError):
+                try:
+                    sys.setprofile(interrupt)
+                    with shoal.lock(f"core/interrupted/{point}", seconds=86400):
+                        pass
+                finally:
+                    sys.setprofile(None)
+            if next(points) <= point:
+                break
+        gc.collect()
+        shoal.close()
+        self.assertEqual([entry.key for entry in self.connect().scan("core/interrupted")], [])
+
+    def test_a_program_that_is_interrupted_while_it_acquires_releases_before_it_exits(self) -> None:
+        program = f"""if True:
+            import httpx, shoal_client, signal, threading
+            class Interrupting(httpx.HTTPTransport):
+                def handle_request(self, request):
+                    response = super().handle_request(request)
+                    if b"acquire" in request.content and response.is_success:
+                        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+                        threading.main_thread().join({TIMEOUT})
+                    return response
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            with shoal_client.Client({urls}, token={token!r}, timeout={TIMEOUT}, transport=Interrupting()).lock("core/exits/a", seconds=86400):
+                pass"""
+        self.assertIn("KeyboardInterrupt", subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stderr)
+        self.assertTrue(self.shoal.get("core/exits/a").is_absent)
+
+    def test_an_update_keeps_the_latest_expiry_unless_it_names_a_lifetime(self) -> None:
+        for key in (self.key, "brief/updated/key"):
+            for seconds in (3000, 6000, 4000):
+                self.shoal.apply(key, Operation.put(1), expires_in=seconds)
+            latest = max(value["expires_at"] for value in self.shoal.get(key).documents[0]["values"])
+            for merge in (sum, bytes):
+                self.shoal.update(key, merge)
+                self.assertEqual([value.get("expires_at") for value in self.shoal.get(key).documents[0]["values"]], [latest])
+            self.assertEqual(self.shoal.get(key).expires_at, latest / 1000)
+            self.shoal.update(key, len, expires_in=9000)
+            self.assertGreater(self.shoal.get(key).expires_at or 0, latest / 1000)
+
+        self.shoal.apply(self.key, Operation.put(1))
+        self.shoal.update(self.key, sum)
+        self.assertIsNone(self.shoal.get(self.key).expires_at)
+
+    def test_a_hanging_node_gets_no_write_that_cannot_be_repeated(self) -> None:
+        swallowed = []
+
+        class Hanging(httpx.HTTPTransport):
+            def handle_request(self, request: httpx.Request) -> httpx.Response:
+                if request.url.port != servers.ports[0]:
+                    return super().handle_request(request)
+                swallowed.append(request.method)
+                raise httpx.ReadTimeout("silence")
+
+        shoal = self.connect(transport=Hanging())
+        for value in (1, 2):
+            shoal._cluster.node = 0
+            shoal.put("brief/hanging/key", value)
+        self.assertEqual((shoal.get("brief/hanging/key").value, set(swallowed)), (2, {"GET"}))
 
     def test_values_come_back_as_they_were_written(self) -> None:
         for value in [None, 0, "ü\u2028", [1.5, {"a": False}], b"\xff\x00", b""]:
@@ -281,6 +356,14 @@ class Blocking(unittest.TestCase):
             ("config", lambda: Client("shoal://n1:7400")),
             ("config", lambda: Client(urls, token="secret\nnote")),
             ("config", lambda: self.shoal.put(self.key, b"", content_type="a\nb")),
+            ("config", lambda: self.shoal.put(self.key, b"", content_type="ü")),
+            ("config", lambda: self.shoal.get("app/\ud800/key")),
+            ("config", lambda: self.shoal.get(self.key * 2000)),
+            ("config", lambda: Client("http://n1:99999")),
+            ("config", lambda: Client(urls, ca="/nowhere")),
+            ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=60)),
+            ("bad_request", lambda: self.shoal.put(self.key, 1, expires_at=time.time(), expires_in=1)),
+            ("bad_request", lambda: self.shoal.put("core/a/b", 1, expires_at=time.time())),
             ("untrusted", lambda: Client(urls[0].replace("http", "https"), timeout=TIMEOUT).get(self.key)),
             ("unauthenticated", lambda: self.connect(token="wrong").get(self.key)),
             ("unknown_keyspace", lambda: next(self.shoal.watch("nowhere/a"))),
@@ -359,7 +442,13 @@ class Blocking(unittest.TestCase):
         self.assertEqual(next(change.entry.key for change in changes if change.kind == "deleted"), "key")
 
 
-class Awaiting(unittest.IsolatedAsyncioTestCase):
+class WithLoop(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        # The debug mode records a stack for each callback, which takes longer than the requests.
+        asyncio.get_running_loop().set_debug(False)
+
+
+class Awaiting(WithLoop):
     async def test_a_lock_has_one_holder(self) -> None:
         async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
             async with shoal.lock("core/tasks/lock", seconds=TIMEOUT) as first:
@@ -368,6 +457,56 @@ class Awaiting(unittest.IsolatedAsyncioTestCase):
                         pass
             async with shoal.lock("core/tasks/lock", wait=0) as second:
                 self.assertGreater(second.fence, first.fence)
+
+    async def test_the_holder_is_told_when_its_renewed_lease_is_lost(self) -> None:
+        key, lost = "core/told/key", asyncio.Event()
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
+            with self.assertRaisesRegex(ShoalError, "not_held"):
+                async with shoal.lock(key, seconds=3, on_lost=lost.set) as lease:
+                    while (await shoal.get(key)).version == lease.fence:
+                        pass
+                    await shoal.delete(key)
+                    await asyncio.wait_for(lost.wait(), TIMEOUT)
+                    self.assertFalse(lease.is_held)
+
+    async def test_a_cancellation_at_any_point_releases_the_lock(self) -> None:
+        async def cancel_at(point: int, cancels_all: bool) -> None:
+            points = itertools.count()
+
+            async def pass_point() -> None:
+                # Each later point cancels again.
+                if next(points) in range(point, 5):
+                    for task in asyncio.all_tasks() - before if cancels_all else [holder]:
+                        task.cancel()
+                await asyncio.sleep(0)
+
+            class Cancelling(httpx.AsyncHTTPTransport):
+                async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+                    await pass_point()
+                    response = await super().handle_async_request(request)
+                    await response.aread()
+                    await pass_point()
+                    return response
+
+            async def hold() -> None:
+                async with shoal.lock(f"core/cancelled/{point}-{cancels_all}", seconds=86400):
+                    await pass_point()
+
+            async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Cancelling()) as shoal:
+                before, holder = asyncio.all_tasks(), asyncio.create_task(hold())
+                await asyncio.wait([holder])
+                self.assertTrue(holder.cancelled())
+
+        for point, cancels_all in itertools.product(range(5), [False, True]):
+            await cancel_at(point, cancels_all)
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
+            self.assertEqual([entry.key async for entry in shoal.scan("core/cancelled")], [])
+
+    async def test_a_call_is_served_beside_a_hundred_watches(self) -> None:
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal, AsyncExitStack() as watches:
+            for number in range(101):
+                await anext(await watches.enter_async_context(aclosing(shoal.watch(f"app/room{number}"))))
+            self.assertTrue((await shoal.get("app/room0/key")).is_absent)
 
     async def test_tasks_count_in_one_session_and_a_watch_sees_the_sum(self) -> None:
         async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
@@ -406,3 +545,128 @@ class Awaiting(unittest.IsolatedAsyncioTestCase):
             await asyncio.wait([first])
             await shoal.apply("app/cancelled/key", Operation.counter_add(1))
             self.assertEqual((first.cancelled(), (await shoal.get("app/cancelled/key")).value), (True, 2))
+
+
+class EveryMethod(WithLoop):
+    """Calls each public method of both clients."""
+
+    CONDITIONAL = ("create", "replace", "add", "next", "lock")
+
+    async def failures(self, shoal: Client | AsyncClient, name: str, settings: dict[str, Any]) -> dict[str, str]:
+        """Calls all methods on a new keyspace. Returns the codes of those that fail."""
+        scope = name if settings.get("layout") == "key" else f"{name}/c"
+        key = f"{scope}/key"
+        arguments: dict[str, list[Any]] = {
+            "create_keyspace": [name],
+            "keyspaces": [],
+            "create": [key, 1],
+            "put": [key, b"1"],
+            "update": [key, len],
+            "replace": [key, 1, 2],
+            "add": [key, 1],
+            "next": [key],
+            "lock": [f"{scope}/lock"],
+            "apply": [f"{scope}/counter", Operation.counter_add(1)],
+            "apply_many": [[(f"{scope}/many", Operation.put(1)), (f"{scope}/none", Operation.delete())]],
+            "repeat": [PendingWrite("POST", f"data/{key}", {}, {"Shoal-Session": "none"}, b"{}")],
+            "get": [key],
+            "get_many": [[key, f"{scope}/none"]],
+            "scan": [scope],
+            "watch": [scope],
+            "collections": [name],
+            "delete": [key],
+            "clear": [scope],
+            "drop_keyspace": [name],
+            "close": [],
+        }
+        self.assertEqual(set(arguments), {method for method in dir(shoal) if not method.startswith("_")})
+
+        failures = {}
+        for method, given in arguments.items():
+            try:
+                result = await self.finish(getattr(shoal, method)(*given, **(settings if method == "create_keyspace" else {})))
+                for one in result if isinstance(result, list) else [result]:
+                    if isinstance(one, ShoalError):
+                        raise one
+                    if isinstance(one, Written):
+                        self.assertEqual((one.acks >= 2, one.version is None), (True, settings["conflict"] != "refuse"), method)
+                self.assertTrue(not result.is_absent if method == "get" else result != [], method)
+            except ShoalError as error:
+                failures[method] = error.code
+
+        with self.assertRaisesRegex(ShoalError, "closed"):
+            await self.finish(shoal.get(key))
+        return failures
+
+    async def finish(self, result: Any) -> Any:
+        """Awaits a call, takes the first item of a generator, or passes through a block."""
+        if inspect.isasyncgen(result):
+            async with aclosing(result):
+                return await anext(result)
+        if inspect.isgenerator(result):
+            return next(result)
+        if hasattr(result, "__aenter__"):
+            async with result:
+                return None
+        if hasattr(result, "__enter__"):
+            with result:
+                return None
+        return await result if inspect.isawaitable(result) else result
+
+    def refusals(self, settings: dict[str, Any]) -> dict[str, str]:
+        """Returns the codes of the calls that must fail in a kind of keyspace."""
+        codes = {"replace": "changed"} if settings["conflict"] == "refuse" else dict.fromkeys(self.CONDITIONAL, "bad_request")
+        if settings["conflict"] == "refuse" or "ttl_max" in settings:
+            codes["apply"] = "bad_request"
+        if settings.get("layout") == "key":
+            codes["collections"] = "bad_request"
+        return {**codes, "repeat": "unknown"}
+
+    async def test_each_works_or_is_refused_in_every_kind_of_keyspace(self) -> None:
+        kinds: list[dict[str, Any]] = [
+            {"conflict": "siblings"},
+            {"conflict": "lww", "quorum": "sloppy", "ttl": 86400},
+            {"conflict": "lww", "ttl_max": 86400},
+            {"conflict": "refuse"},
+        ]
+        clients: list[Any] = [Client, AsyncClient]
+        for number, (client, kind, layout) in enumerate(itertools.product(clients, kinds, ["collection", "key"])):
+            settings = {**kind, "layout": layout}
+            with self.subTest(client=client, **settings):
+                failures = await self.failures(client(urls, token=token, timeout=TIMEOUT), f"kind{number}", settings)
+                self.assertEqual(failures, self.refusals(settings))
+
+    async def test_none_takes_the_response_of_another_program_for_that_of_a_node(self) -> None:
+        foreign = [
+            (502, "text/html", b"<h1>Bad Gateway</h1>"),
+            (200, "text/html", b"<form>"),
+            (204, "text/plain", b""),
+            *[(200, "application/json", body) for body in (b"\xff", b"{}", b"null", b'{"name": "proxy"}', b"[{}, {}]")],
+            *[(403, "application/problem+json", body) for body in (b"<", b'{"title": "Forbidden"}', b'{"code": [], "detail": ""}')],
+        ]
+        counts: dict[object, Iterator[int]] = {}
+        unrepeated = itertools.count(3)
+        real = httpx.HTTPTransport()
+        self.addCleanup(real.close)
+
+        def respond(request: httpx.Request) -> httpx.Response:
+            """Gives a request all foreign responses before the real one."""
+            if request.url.path == "/healthz" or "Accept" in request.headers:
+                return real.handle_request(request)
+            is_batch_write = "batch" in request.url.path and b'"get"' not in request.content
+            if is_batch_write or request.method != "GET" and "keyspaces" in request.url.path:
+                real.handle_request(request).read()
+                number = next(unrepeated) % len(foreign)
+            elif (number := next(counts.setdefault((request.url.path, request.content), itertools.count()))) >= len(foreign):
+                return real.handle_request(request)
+            status, content_type, body = foreign[number]
+            return httpx.Response(status, headers={"Content-Type": content_type}, content=body)
+
+        unknown = dict.fromkeys(["create_keyspace", "apply_many", "clear", "drop_keyspace"], "unknown")
+        for conflict in ("siblings", "refuse"):
+            # With so many URLs the client does not pause.
+            shoal = Client([urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond))
+            failures = await self.failures(shoal, f"foreign-{conflict}", {"conflict": conflict})
+            # A refusal says nothing about the earlier attempts, unless it is that of a condition.
+            refused = {method: code.replace("bad_request", "unknown") for method, code in self.refusals({"conflict": conflict}).items()}
+            self.assertEqual(failures, {**refused, **unknown, **({"lock": "bad_request"} if "lock" in refused else {})})

@@ -14,11 +14,12 @@ import secrets
 import time
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
+from operator import index, itemgetter
 from typing import Any, Literal, TypeVar
 
 import httpx
 
-from ._data import Document, Written
+from ._data import Document, Keyspace, Written, decode_json
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 
 T = TypeVar("T")
@@ -29,11 +30,13 @@ RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
 UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced"}
+#: The errors of reading a document that does not have the expected shape.
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
 ATTEMPT_PART = 0.3
 #: The node gets this part of an attempt's time, so that its response still arrives.
 NODE_PART = 0.9
-#: Most requests in flight. The pool of httpx becomes very slow if hundreds wait in it.
+#: Most requests in flight, without those of watches and held locks. The pool of httpx becomes very slow with hundreds.
 REQUESTS_MAX = 20
 TIMEOUT_MAX_SECONDS = 24 * 3600
 PAUSE_FIRST_SECONDS = 0.025
@@ -56,6 +59,12 @@ class Request:
     body: bytes = b""
     #: The effect of sending it twice.
     repeat: Literal["reads", "counts_once", "counts_again"] = "reads"
+    #: Set by the holder of a lock. Such a request waits for no other call, and its attempts are timed by the lease.
+    lease_seconds: float | None = None
+
+    def again(self) -> Request:
+        """Returns the request for a new connection. If a NAT has dropped one idle connection, it has probably dropped all."""
+        return replace(self, headers={**self.headers, "Connection": "close"})
 
 
 @dataclass(frozen=True)
@@ -84,7 +93,15 @@ class Lock:
     count: int = 1
 
 
-Call = Generator[Send | Sleep | Lock, Any, T]
+@dataclass(frozen=True)
+class Start:
+    """A step: begin another call, and do not wait for it."""
+
+    call: Call[None]
+
+
+Step = Send | Sleep | Lock | Start
+Call = Generator[Step, Any, T]
 
 
 def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]:
@@ -127,9 +144,9 @@ class Cluster:
         self.restart()
 
     def restart(self) -> None:
-        """Drops the session and the sequence slot, which no other process may use."""
+        """Drops the session and the sequence slots, which no other process may use."""
         self.session: Session | None = None
-        self.slot, self.stamp = secrets.token_hex(8), 0
+        self.slot, self.holder_slot, self.stamp = secrets.token_hex(8), secrets.token_hex(8), 0
 
     def deadline(self) -> float:
         """Returns the end of a call that begins now, on the monotonic clock."""
@@ -137,14 +154,17 @@ class Cluster:
 
     def prepare(self, request: Request, node: int, seconds: float) -> httpx.Request:
         """Returns the request for one node."""
-        return httpx.Request(
-            request.method,
-            f"{self.urls[node]}/v1/{request.path}",
-            params={name: value for name, value in request.parameters.items() if value is not None},
-            headers={**self.headers, **request.headers},
-            content=request.body,
-            extensions={"timeout": httpx.Timeout(seconds).as_dict()},
-        )
+        try:
+            return httpx.Request(
+                request.method,
+                self.urls[node] + (request.path if request.path.startswith("/") else f"/v1/{request.path}"),
+                params={name: value for name, value in request.parameters.items() if value is not None},
+                headers={**self.headers, **request.headers},
+                content=request.body,
+                extensions={"timeout": httpx.Timeout(seconds).as_dict()},
+            )
+        except (httpx.InvalidURL, UnicodeError) as error:
+            raise ShoalError("config", f"invalid request: {error}") from error
 
     def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
         """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts."""
@@ -156,25 +176,24 @@ class Cluster:
         rounds = failures_count // len(self.urls)
         return random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS)) if rounds else 0
 
-    def request(self, request: Request, deadline: float, may_be_stored: bool = False) -> Call[httpx.Response]:
-        """Sends a request to one node after the other. Returns the response if it is a success, or says that a key is absent."""
+    def request(self, request: Request, deadline: float, read: Callable[[Any], T], may_be_stored: bool = False) -> Call[T]:
+        """Sends a request to one node after the other, until an `attempt` succeeds."""
         failures_count = 0
         error = ShoalError("timeout", "no response before the deadline")
-        while release := (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
+        while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
                 break
-            node, attempt = self.node, request
-            if request.repeat != "counts_again":
-                seconds = min(seconds, self.timeout * ATTEMPT_PART)
-            if request.path.startswith(("data/", "batch")):
-                attempt = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
-            response = yield Send(self.prepare(attempt, node, seconds))
+            node, seconds = self.node, min(seconds, ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout))
+            failure = None
+            if request.repeat == "counts_again":
+                failure = yield from self.probe(request, node, seconds)
+                seconds = max(deadline - time.monotonic(), PAUSE_FIRST_SECONDS)
+            result = failure or (yield from self.attempt(request, node, seconds, read))
             release()
-            failure = Failure.of(response)
-            if failure is None:
-                assert isinstance(response, httpx.Response)
-                return response
+            if not isinstance(result, Failure):
+                return result
 
+            failure, request = result, request if result.error.problem else request.again()
             error, failures_count = failure.error, failures_count + 1
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
             if error.code in UNMET:
@@ -187,14 +206,37 @@ class Cluster:
             yield Sleep(pause)
         raise UnknownOutcome(str(error)) if may_be_stored else error
 
+    def probe(self, request: Request, node: int, seconds: float) -> Call[Failure | None]:
+        """Checks that a node responds at all, before it gets a write that cannot be repeated at another one (docs/decisions/0062)."""
+        if len(self.urls) == 1:
+            return None
+        probe = Request("GET", "/healthz")
+        response = yield Send(self.prepare(probe.again() if "Connection" in request.headers else probe, node, seconds))
+        failure = Failure.of(response) if isinstance(response, httpx.RequestError) or response.is_server_error else None
+        return failure and Failure(failure.error)
+
+    def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
+        """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
+        if request.path.startswith(("data/", "batch")):
+            request = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
+        response = yield Send(self.prepare(request, node, seconds))
+        if failure := Failure.of(response):
+            return failure
+        try:
+            document = decode_json(response.content)
+            context = response.headers.get("Shoal-Context")
+            return read({**document, "context": context} if context else document)
+        except MALFORMED:
+            return Failure.foreign(response)
+
     def settings_of(self, path: str, deadline: float) -> Call[Document]:
         """Returns the settings of the keyspace that an address begins with."""
         name = path.split("/")[0]
         if self.settings.get(name, (0, {}))[0] <= time.monotonic():
             release = yield from hold(f"keyspaces/{name}", deadline)
             if self.settings.get(name, (0, {}))[0] <= time.monotonic():
-                response = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline)
-                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, response.json())
+                keyspace = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline, Keyspace.of)
+                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, keyspace.settings)
             release()
         return self.settings[name][1]
 
@@ -202,10 +244,10 @@ class Cluster:
         """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
         settings = yield from self.settings_of(request.path.removeprefix("data/"), deadline)
         if settings["conflict"] == "refuse":
-            return Written(settings["n"] // 2 + 1, 0, False, False, (yield from self.decide(request, deadline))["version"])
+            return Written.decided((yield from self.decide(request, deadline, itemgetter("version"))), settings["n"])
         if settings.get("ttl_max"):
             # An expiring keyspace takes no numbered writes.
-            return Written.of((yield from self.request(replace(request, repeat="counts_again"), deadline)).json())
+            return (yield from self.request(replace(request, repeat="counts_again"), deadline, Written.of))
         try:
             return (yield from self.write_in_session(request, deadline))
         except ShoalError as error:
@@ -215,16 +257,17 @@ class Cluster:
             self.session = None
             return (yield from self.write_in_session(request, deadline))
 
-    def decide(self, request: Request, deadline: float) -> Call[Document]:
+    def decide(self, request: Request, deadline: float, read: Callable[[Any], int]) -> Call[int]:
         """Sends a write to a consistent keyspace until there is a verdict. Its idempotency key makes it count once."""
-        release = yield from hold(f"slot/{request.path}", deadline)
+        # A slot takes one write to a key at a time. A lock has one holder, so holders need not wait for theirs.
+        release = _nothing if request.lease_seconds else (yield from hold(f"slot/{request.path}", deadline))
         self.stamp = max(self.stamp + 1, time.time_ns() // 1000)
-        idempotency_key = f"{self.slot}:{self.stamp}"
+        idempotency_key = f"{self.holder_slot if request.lease_seconds else self.slot}:{self.stamp}"
         try:
             while True:
                 attempt = replace(request, headers={**request.headers, "Shoal-Idempotency-Key": idempotency_key}, repeat="counts_once")
                 try:
-                    return dict((yield from self.request(attempt, deadline)).json())
+                    return (yield from self.request(attempt, deadline, lambda done: index(read(done))))
                 except ShoalError as error:
                     if error.code != "idempotency_key_refused":
                         raise
@@ -254,7 +297,7 @@ class Cluster:
         """Sends a numbered write until there is a verdict."""
         request = Request(write.method, write.path, write.parameters, write.headers, write.body, "counts_once")
         try:
-            return Written.of((yield from self.request(request, deadline, may_be_stored)).json())
+            return (yield from self.request(request, deadline, Written.of, may_be_stored))
         except UnknownOutcome as error:
             raise UnknownOutcome(error.detail, write) from None
 
@@ -264,8 +307,8 @@ class Cluster:
             # Concurrent calls must agree on one session, because a key remembers only 200.
             release = yield from hold("sessions", deadline)
             if (session := self.session) is None or not session.can_write(path):
-                response = yield from self.request(Request("POST", "sessions"), deadline)
-                session = self.session = Session(response.json()["session"], time.time())
+                name = yield from self.request(Request("POST", "sessions"), deadline, itemgetter("session"))
+                session = self.session = Session(name, time.time())
             release()
         return session
 
@@ -286,22 +329,37 @@ class Failure:
         if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(response):
             return Failure(ShoalError("untrusted", f"{response}; pass as `ca` the file that `shoal connect-info --ca` prints"))
         if isinstance(response, httpx.RequestError):
-            is_unsent = isinstance(response, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
+            is_unsent = isinstance(response, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
             code = "timeout" if isinstance(response, httpx.TimeoutException) and not is_unsent else "connect"
             return Failure(ShoalError(code, f"{response.request.url.netloc.decode()}: {response!r}"), not is_unsent)
         content_type = response.headers.get("Content-Type", "")
-        if response.is_success and (response.status_code == 204 or content_type.startswith("application/json")):
+        if response.is_success and content_type.startswith("application/json"):
             return None
         if not content_type.startswith("application/problem+json"):
-            return Failure(ShoalError("protocol", f"the response {response.status_code} is not from a node of Shoal"), True)
-        problem = response.json()
-        if problem["code"] == "not_found" and response.request.method == "GET":
-            return None
-        return Failure(error_of(problem), problem["code"] == "unknown", problem.get("retry_after_ms", 0) / 1000)
+            return Failure.foreign(response)
+        try:
+            error = error_of(response.json())
+            if error.code == "not_found" and response.request.method == "GET":
+                return None
+            return Failure(error, error.code == "unknown", error.problem.get("retry_after_ms", 0) / 1000)
+        except MALFORMED:
+            return Failure.foreign(response)
+
+    @staticmethod
+    def foreign(response: httpx.Response) -> Failure:
+        """Returns the failure for a response of another program. A proxy may have passed the request on."""
+        detail = f"{response.request.url.netloc.decode()}: the response {response.status_code} is not from a node of Shoal"
+        return Failure(ShoalError("protocol", detail), True)
 
 
 def error_of(problem: Document) -> ShoalError:
     """Returns the error for a problem of the API."""
+    if not re.fullmatch("[a-z_]+", problem["code"]):
+        raise ValueError("not an error code")
     error = UnknownOutcome(problem["detail"]) if problem["code"] == "unknown" else ShoalError(problem["code"], problem["detail"])
     error.problem = problem
     return error
+
+
+def _nothing() -> None:
+    """Stands for the release of a lock that was not taken."""

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-import ssl
+import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
-from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager, suppress
+from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, finalize
 
 import httpx
 
-from ._calls import Call, Cluster, Lock, Send, Sleep
+from ._calls import Call, Cluster, Send, Sleep, Start, Step
+from ._connections import AsyncConnections, Connections, pool_options
 from ._data import Address, Change, Entry
 from ._lease import Lease
 from ._methods import Methods
@@ -31,6 +33,8 @@ class Client(Methods):
     """A client of the nodes at `urls`, such as `"http://n1:7400,http://n2:7400"`. Threads can share it.
 
     `ca` is the file that `shoal connect-info --ca` prints. `timeout` is the longest duration of a call in seconds, retries included.
+    The proxies of the environment are used, except for loopback addresses and for `http://` with a token. A `transport` replaces the
+    client's own connections; it must not limit their number, because each watch keeps one.
     """
 
     def __init__(
@@ -43,7 +47,7 @@ class Client(Methods):
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self._cluster = Cluster(urls, token, timeout)
-        self._options: dict[str, Any] = {"verify": ssl.create_default_context(cafile=ca), "transport": transport}
+        self._options = pool_options(self._cluster, ca, transport)
         self._open()
 
     def __enter__(self) -> Client:
@@ -53,8 +57,9 @@ class Client(Methods):
         self.close()
 
     def close(self) -> None:
-        """Closes the connections."""
+        """Waits for the locks that are being released, and closes the connections."""
         self._follow_fork()
+        _join_releases(self._keepers)
         self._http.close()
 
     def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> Generator[Entry, None, None]:
@@ -85,37 +90,57 @@ class Client(Methods):
 
     @contextmanager
     def lock(
-        self, address: Address | str, *, seconds: float = 10, holder: Any = None, wait: float = math.inf
+        self,
+        address: Address | str,
+        *,
+        seconds: float = 10,
+        holder: Any = None,
+        wait: float = math.inf,
+        on_lost: Callable[[], object] | None = None,
     ) -> Generator[Lease, None, None]:
         """Holds a lock in a consistent keyspace during a `with` block. A thread renews its lease of `seconds`.
 
         Readers of the key see the JSON value `holder`. Raises `held` if the lock is still taken after `wait` seconds, and `not_held`
-        at the end of the block if the lease was lost.
+        at the end of the block if the lease was lost. Another thread then calls `on_lost`: at once if a node refuses a renewal, and
+        a tenth of the lease before its end if none succeeds. A `KeyboardInterrupt` at any point releases the lock.
         """
-        lease, give_up_at, has_ended = Lease(self._cluster, address, seconds), time.monotonic() + wait, threading.Event()
-        while not self._run(lease._acquire(holder, give_up_at)):
-            pass
+        self._follow_fork()
+        lease, pid = Lease(self._cluster, address, seconds, on_lost), os.getpid()
+        # A signal can leave a `threading.Event` locked, but not these queues.
+        acquired, left, released = (SimpleQueue[None]() for _ in range(3))
 
-        def renew() -> None:
-            while not has_ended.wait(lease._renewal_in()) and lease.is_held:
-                self._run(lease._renew())
+        def perform(step: Step, held: ExitStack) -> Any:
+            with suppress(Empty):
+                return left.get(timeout=step.seconds) if isinstance(step, Sleep) else self._perform(step, held)
 
-        renewal = threading.Thread(target=renew, daemon=True)
-        renewal.start()
-        pid = os.getpid()
+        def keep() -> None:
+            self._keepers[lease] = threading.current_thread()
+            try:
+                self._run(lease._keep(holder, wait, lambda: acquired.put(None)), perform)
+            finally:
+                del self._keepers[lease]
+                released.put(None)
+
         try:
+            threading.Thread(target=keep, daemon=True).start()
+            acquired.get()
+            lease._check()
             yield lease
         finally:
-            # A forked child leaves the block, too, and must not release the lock of its parent.
-            if os.getpid() == pid:
-                has_ended.set()
-                renewal.join()
-                was_held = self._run(lease._release())
-        if os.getpid() == pid and not was_held:
-            raise lease._lost()
+            # Python handles signals only around calls and in loops, so nothing may precede these two lines.
+            lease._is_left = True
+            left.put(None)
+            # The keeper does not run in a forked child, or while the interpreter ends.
+            if lease.fence and os.getpid() == pid and not sys.is_finalizing():
+                with suppress(Empty):
+                    released.get(timeout=self._cluster.timeout)
+        lease._check()
 
     def _open(self) -> None:
-        self._http = httpx.Client(**self._options)
+        self._http = Connections(self._options)
+        self._keepers: dict[Lease, threading.Thread] = {}
+        # This also runs when the program exits without `close`.
+        finalize(self, _join_releases, self._keepers)
         self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
         self._locks_lock = threading.Lock()
         self._pid = os.getpid()
@@ -126,20 +151,26 @@ class Client(Methods):
         if self._pid != os.getpid():
             self._open()
 
-    def _run(self, call: Call[T]) -> T:
+    def _run(self, call: Call[T], perform: Callable[[Step, ExitStack], Any] | None = None) -> T:
         self._follow_fork()
         with ExitStack() as held:
+            resume: Callable[[Any], Step] = call.send
             result = None
             while True:
                 try:
-                    step = call.send(result)
+                    step = resume(result)
                 except StopIteration as end:
                     return end.value  # type: ignore[no-any-return]
-                result = self._perform(step, held)
+                try:
+                    resume, result = call.send, (perform or self._perform)(step, held)
+                except Exception as error:
+                    resume, result = call.throw, error
 
-    def _perform(self, step: Send | Sleep | Lock, held: ExitStack) -> Any:
+    def _perform(self, step: Step, held: ExitStack) -> Any:
         if isinstance(step, Sleep):
             return time.sleep(step.seconds)
+        if isinstance(step, Start):
+            return threading.Thread(target=self._run, args=[step.call], daemon=True).start()
         if isinstance(step, Send):
             try:
                 return self._http.send(step.request)
@@ -165,7 +196,7 @@ class AsyncClient(Methods):
         transport: httpx.AsyncBaseTransport | None = None,
     ) -> None:
         self._cluster = Cluster(urls, token, timeout)
-        self._options: dict[str, Any] = {"verify": ssl.create_default_context(cafile=ca), "transport": transport}
+        self._options = pool_options(self._cluster, ca, transport)
         self._pid = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -176,8 +207,12 @@ class AsyncClient(Methods):
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections."""
+        """Waits for the locks that are being released, and closes the connections."""
         self._follow_loop()
+        if releases := [keeper for lease, keeper in self._keepers.items() if lease._is_left]:
+            await asyncio.wait(releases)
+        for task in self._started:
+            task.cancel()
         await self._http.aclose()
 
     async def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> AsyncGenerator[Entry, None]:
@@ -210,25 +245,54 @@ class AsyncClient(Methods):
 
     @asynccontextmanager
     async def lock(
-        self, address: Address | str, *, seconds: float = 10, holder: Any = None, wait: float = math.inf
+        self,
+        address: Address | str,
+        *,
+        seconds: float = 10,
+        holder: Any = None,
+        wait: float = math.inf,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncGenerator[Lease, None]:
-        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must not block the event loop."""
-        lease, give_up_at = Lease(self._cluster, address, seconds), time.monotonic() + wait
-        while not await self._run(lease._acquire(holder, give_up_at)):
-            pass
+        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must not block the event loop.
 
-        async def renew() -> None:
-            while await asyncio.sleep(lease._renewal_in(), True) and lease.is_held:
-                await self._run(lease._renew())
+        A cancellation at any point releases the lock. `on_lost` runs in the event loop; it can be the `cancel` of the holder's task.
+        """
+        self._follow_loop()
+        lease, task, keepers = Lease(self._cluster, address, seconds, on_lost), asyncio.current_task(), self._keepers
+        acquired, left = asyncio.Event(), asyncio.Event()
 
-        renewal = asyncio.create_task(renew())
+        def leave(_: object = None) -> None:
+            lease._is_left = True
+            left.set()
+
+        async def perform(step: Step, held: ExitStack) -> Any:
+            while True:
+                try:
+                    return await (_wait(left, step.seconds) if isinstance(step, Sleep) else self._perform(step, held))
+                except asyncio.CancelledError:
+                    # `asyncio.run` cancels all tasks at its end, and waits for them. The keeper must outlive the holder's task.
+                    if task:
+                        task.add_done_callback(leave)
+                    if isinstance(step, Sleep):
+                        return None
+
+        def end(_: object) -> None:
+            del keepers[lease]
+            acquired.set()
+
+        keeper = keepers[lease] = asyncio.create_task(self._run(lease._keep(holder, wait, acquired.set), perform))
         try:
+            keeper.add_done_callback(end)
+            await acquired.wait()
+            if keeper.cancelled():
+                raise asyncio.CancelledError
+            lease._check()
             yield lease
         finally:
-            renewal.cancel()
-            was_held = await self._run(lease._release())
-        if not was_held:
-            raise lease._lost()
+            leave()
+            if lease.fence:
+                await asyncio.wait([keeper])
+        lease._check()
 
     def _follow_loop(self) -> None:
         """Gives each event loop its own connections, and a child process also its own session."""
@@ -236,24 +300,33 @@ class AsyncClient(Methods):
             self._pid, self._loop = os.getpid(), None
             self._cluster.restart()
         if self._loop is not asyncio.get_running_loop():
+            self._http = AsyncConnections(self._options)
             self._loop = asyncio.get_running_loop()
-            self._http = httpx.AsyncClient(**self._options)
+            self._keepers: dict[Lease, asyncio.Task[None]] = {}
+            self._started: set[asyncio.Task[None]] = set()
             self._locks: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
-    async def _run(self, call: Call[T]) -> T:
+    async def _run(self, call: Call[T], perform: Callable[[Step, ExitStack], Any] | None = None) -> T:
         self._follow_loop()
         with ExitStack() as held:
+            resume: Callable[[Any], Step] = call.send
             result = None
             while True:
                 try:
-                    step = call.send(result)
+                    step = resume(result)
                 except StopIteration as end:
                     return end.value  # type: ignore[no-any-return]
-                result = await self._perform(step, held)
+                try:
+                    resume, result = call.send, await (perform or self._perform)(step, held)
+                except Exception as error:
+                    resume, result = call.throw, error
 
-    async def _perform(self, step: Send | Sleep | Lock, held: ExitStack) -> Any:
+    async def _perform(self, step: Step, held: ExitStack) -> Any:
         if isinstance(step, Sleep):
             return await asyncio.sleep(step.seconds)
+        if isinstance(step, Start):
+            self._started.add(task := asyncio.create_task(self._run(step.call)))
+            return task.add_done_callback(self._started.discard)
         if isinstance(step, Send):
             try:
                 return await self._http.send(step.request)
@@ -263,6 +336,22 @@ class AsyncClient(Methods):
         lock = self._locks.setdefault(step.name, asyncio.Semaphore(step.count))
         await lock.acquire()
         return _release(lock, held)
+
+
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    """Waits until the event is set or the time is up, and clears it."""
+    timer = asyncio.get_running_loop().call_later(seconds, event.set)
+    try:
+        await event.wait()
+        event.clear()
+    finally:
+        timer.cancel()
+
+
+def _join_releases(keepers: dict[Lease, threading.Thread]) -> None:
+    for lease, keeper in keepers.copy().items():
+        if lease._is_left:
+            keeper.join()
 
 
 def _release(lock: threading.Semaphore | asyncio.Semaphore, held: ExitStack) -> Callable[[], None]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Literal
 from urllib.parse import quote
@@ -28,8 +28,11 @@ class Address:
     def __init__(self, *parts: str | bytes) -> None:
         if not parts or not all(part and isinstance(part, (str, bytes)) for part in parts):
             raise ShoalError("config", f"invalid address {parts!r}: each part must be text or bytes, and not empty")
-        # A URL would lose the parts `.` and `..` if their dots were not encoded.
-        object.__setattr__(self, "_path", "/".join(quote(part, safe="").replace(".", "%2E") for part in parts))
+        try:
+            # A URL would lose the parts `.` and `..` if their dots were not encoded.
+            object.__setattr__(self, "_path", "/".join(quote(part, safe="").replace(".", "%2E") for part in parts))
+        except UnicodeError as error:
+            raise ShoalError("config", f"invalid address {parts!r}: {error}") from error
 
     @staticmethod
     def path_of(address: Address | str) -> str:
@@ -142,6 +145,12 @@ class Content:
             return {_decode_name(element) for element in value["json"]}
         return {name: self.at(name).value for name in value} if self.type == "map" else value
 
+    @property
+    def expires_at(self) -> float | None:
+        """When the last value of a register expires, in seconds since 1970; `None` if one never does, and for other content."""
+        ends = [value.get("expires_at") for document in self.documents for value in document.get("values", [{}])]
+        return max(ends) / 1000 if ends and all(ends) else None
+
     def at(self, *fields: str) -> Content:
         """Returns the content of a map field. Raises `wrong_type` if the path leads through another type."""
         if not fields:
@@ -176,9 +185,12 @@ class Entry(Content):
         names = [_decode_name(record.get(name)) for name in ("collection", "key")]
         return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False), record.get("version"))
 
-    def with_context(self, context: str | None) -> Entry:
-        """Returns the entry with the context of a header, if there is one."""
-        return replace(self, context=context or self.context)
+    @staticmethod
+    def of_response(document: Document) -> Entry:
+        """The same as `of`, but no other document passes for an absent key."""
+        if "key" not in document and document["code"] != "not_found":
+            raise ValueError("not a record")
+        return Entry.of(document)
 
 
 @dataclass(frozen=True)
@@ -200,6 +212,11 @@ class Written:
         """Reads an acknowledgement."""
         return Written(document["acks"], document["fallbacks"], document["weak"], document.get("at_least_once", False))
 
+    @staticmethod
+    def decided(version: int, replicas_count: int) -> Written:
+        """Returns the acknowledgement of a write to a consistent keyspace."""
+        return Written(replicas_count // 2 + 1, 0, False, False, version)
+
 
 @dataclass(frozen=True)
 class Change:
@@ -217,6 +234,13 @@ class Keyspace:
     name: str
     settings: Document
 
+    @staticmethod
+    def of(document: Document) -> Keyspace:
+        """Reads a keyspace."""
+        if not document.keys() >= {"conflict", "n"}:
+            raise ValueError("not a keyspace")
+        return Keyspace(document.pop("name"), document)
+
 
 @dataclass(frozen=True)
 class CollectionSize:
@@ -231,16 +255,16 @@ class CollectionSize:
     weak: bool
 
     @staticmethod
-    def of(document: Document, weak: bool) -> CollectionSize:
+    def of(document: Document) -> CollectionSize:
         """Reads a collection of a page."""
-        return CollectionSize(_decode_name(document["collection"]), document["keys"], document["bytes"], weak)
+        return CollectionSize(_decode_name(document["collection"]), document["keys"], document["bytes"], weak=False)
 
 
 def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, RecursionError) as error:
         raise ShoalError("value", f"the value is not JSON: {error}") from error
 
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import wraps
+from operator import itemgetter
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Cluster, Request, Sleep, error_of, hold
-from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, decode_json, encode_json
+from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, encode_json
 from ._errors import PendingWrite, ShoalError
 
 if TYPE_CHECKING:
@@ -68,10 +70,13 @@ class Methods:
         after: Entry | None = None,
         content_type: str = "application/octet-stream",
         expires_in: int | None = None,
+        expires_at: float | None = None,
         w: int | None = None,
         fence: int | None = None,
     ) -> Call[Written]:
         """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value.
+
+        The value gets a new lifetime: `expires_in`, `expires_at` as an entry shows it, or else the keyspace's `ttl`.
 
         In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
         lock's `fence`, it raises `fenced` if the key was written with a greater one.
@@ -81,12 +86,12 @@ class Methods:
         seen = Entry([])
         if conflict != "refuse":
             seen = after or ((yield from self._read(address, deadline)) if conflict == "siblings" else seen)
-        request = _put(address, value, seen, content_type, {"expires_in": expires_in, "w": w})
+        request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w})
         return (yield from self._cluster.write(_with_terms(request, after if conflict == "refuse" else None, fence), deadline))
 
     @method
     def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
-        """Reads the siblings of a register, and replaces them by the result of `merge`.
+        """Reads the siblings of a register, and replaces them by the result of `merge`. Without `expires_in` it keeps their `expires_at`.
 
         A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost. In a
         consistent keyspace, `merge` gets no value or one, and is called again.
@@ -96,7 +101,8 @@ class Methods:
         while True:
             seen = yield from self._read(address, deadline)
             replaced = Entry([]) if is_consistent else seen
-            request = _put(address, merge(seen.siblings), replaced, "application/octet-stream", {"expires_in": expires_in})
+            expiry = _expiry(expires_in, seen.expires_at if expires_in is None else None)
+            request = _put(address, merge(seen.siblings), replaced, "application/octet-stream", expiry)
             try:
                 return (yield from self._cluster.write(_with_terms(request, seen if is_consistent else None), deadline))
             except ShoalError as error:
@@ -162,8 +168,8 @@ class Methods:
     @method
     def get_many(self, addresses: Sequence[Address | str]) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
-        responses = yield from self._batch([{"at": Address.path_of(address), "get": True} for address in addresses], "reads")
-        return [Entry.of(one.get("record", one)) if one.get("code") in (None, "not_found") else error_of(one) for one in responses]
+        items = [{"at": Address.path_of(address), "get": True} for address in addresses]
+        return self._batch(items, "reads", lambda one: Entry.of_response(one.get("record", one)))
 
     @method
     def apply_many(self, operations: Sequence[tuple[Address | str, Operation]]) -> Call[list[Written | ShoalError]]:
@@ -172,27 +178,36 @@ class Methods:
         They have no session, so the request is not repeated once it may be stored.
         """
         items = [{"at": Address.path_of(address), **operation.document} for address, operation in operations]
-        responses = yield from self._batch(items, "counts_again")
-        return [error_of(response) if "code" in response else Written.of(response) for response in responses]
+        deadline = self._cluster.deadline()
+        results = yield from self._batch(items, "counts_again", _written)
+        for at, result in enumerate(results):
+            if isinstance(result, Written) and result.version is not None:
+                # The write is stored, also if the size of its majority cannot be fetched.
+                with suppress(ShoalError):
+                    results[at] = Written.decided(result.version, (yield from self._cluster.settings_of(items[at]["at"], deadline))["n"])
+        return results
 
     @method
     def keyspaces(self) -> Call[list[Keyspace]]:
         """Lists the keyspaces."""
-        response = yield from self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline())
-        return [Keyspace(settings.pop("name"), settings) for settings in response.json()]
+        return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: _each(listed, Keyspace.of))
 
     @method
     def collections(self, keyspace: str, *, prefix: str | None = None) -> Call[list[CollectionSize]]:
         """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content."""
         path = f"keyspaces/{Address.path_of(Address(keyspace))}/collections"
         parameters: Document = {"prefix": prefix, "limit": 1000}
-        documents, weak = [], False
+
+        def read(page: Document) -> tuple[list[CollectionSize], bool, str | None]:
+            return _each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")
+
+        sizes, weak = [], False
         while parameters.get("cursor", True):
-            page = (yield from self._cluster.request(Request("GET", path, parameters), self._cluster.deadline())).json()
-            documents += page["collections"]
-            weak |= not page["complete"]
-            parameters["cursor"] = page.get("cursor")
-        return [CollectionSize.of(document, weak) for document in documents]
+            request = Request("GET", path, parameters)
+            more, is_complete, parameters["cursor"] = yield from self._cluster.request(request, self._cluster.deadline(), read)
+            sizes += more
+            weak |= not is_complete
+        return [replace(size, weak=weak) for size in sizes]
 
     @method
     def clear(self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False) -> Call[int]:
@@ -216,13 +231,13 @@ class Methods:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            responses = yield from self._batch(items, "counts_again")
-            refused = [(item, response) for item, response in zip(items, responses) if "code" in response]
+            results = yield from self._batch(items, "counts_again", _written)
+            refused = [(item, result) for item, result in zip(items, results) if isinstance(result, ShoalError)]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
-            for _, response in refused:
-                if "retry_after_ms" not in response or time.monotonic() >= deadline:
-                    raise error_of(response)
+            for _, error in refused:
+                if "retry_after_ms" not in error.problem or time.monotonic() >= deadline:
+                    raise error
             if items := [item for item, _ in refused]:
                 # The node names the time for one item, and the next request has many.
                 yield Sleep(PAUSE_MAX_SECONDS)
@@ -252,31 +267,52 @@ class Methods:
     def _decide(self, address: Address | str, operation: Document, wanted: str, **optional: Any) -> Call[int]:
         """Applies an operation to a consistent key, and returns one member of the response."""
         operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
-        return int((yield from self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline()))[wanted])
+        return self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline(), itemgetter(wanted))
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
-        response = yield from self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
-        return Entry.of(decode_json(response.content)).with_context(response.headers.get("Shoal-Context"))
+        return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline, Entry.of_response)
 
     def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
         """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
         if isinstance(parameters["prefix"], bytes):
             raise ShoalError("config", "a prefix must be text")
-        request = Request("GET", f"data/{Address.path_of(address)}/", parameters)
-        page = decode_json((yield from self._cluster.request(request, self._cluster.deadline())).content)
-        # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
-        return [Entry.of({"weak": not page["complete"], **row}) for row in page["rows"]], page.get("cursor")
 
-    def _batch(self, items: list[Document], repeat: Literal["reads", "counts_again"]) -> Call[list[Document]]:
-        if not items:
-            return []
+        def read(page: Document) -> tuple[list[Entry], str | None]:
+            # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
+            weak = not page["complete"]
+            return _each(page["rows"], lambda row: Entry.of_response({"weak": weak, **row})), page.get("cursor")
+
+        return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}/", parameters), self._cluster.deadline(), read)
+
+    def _batch(
+        self, items: list[Document], repeat: Literal["reads", "counts_again"], read: Callable[[Document], T]
+    ) -> Call[list[T | ShoalError]]:
+        def read_all(responses: list[Document]) -> list[T | ShoalError]:
+            pairs = zip(items, responses, strict=True)
+            return [read(one) if one.get("code") in (None, "not_found") else error_of(one) for _, one in pairs]
+
         request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
-        return list(decode_json((yield from self._cluster.request(request, self._cluster.deadline())).content))
+        return (yield from self._cluster.request(request, self._cluster.deadline(), read_all)) if items else []
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
-        yield from self._cluster.request(request, self._cluster.deadline())
+        yield from self._cluster.request(request, self._cluster.deadline(), Keyspace.of)
         self._cluster.settings[name] = (0, {})
+
+
+def _each(documents: object, read: Callable[[Document], T]) -> list[T]:
+    if not isinstance(documents, list):
+        raise TypeError("not a list")
+    return [read(document) for document in documents]
+
+
+def _written(response: Document) -> Written:
+    """Reads the response to a write in a batch. That of a consistent keyspace does not count its acks, so this assumes the fewest."""
+    return Written.decided(response["version"], 1) if "version" in response else Written.of(response)
+
+
+def _expiry(expires_in: int | None, expires_at: float | None) -> Document:
+    return {"expires_in": expires_in, "expires_at": None if expires_at is None else f"{expires_at * 1000:.0f}"}
 
 
 def _post(address: Address | str, operation: Operation, parameters: Document) -> Request:
