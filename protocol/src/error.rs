@@ -54,7 +54,7 @@ pub enum RequestError {
     Limit {
         /// Name of the limit: `value`, `siblings`, `depth`, `object`, `actors`, `ranges`, `collection`,
         /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
-        /// `consistent_value`.
+        /// `consistent_value`, `watches`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -248,6 +248,12 @@ impl RequestError {
         matches!(self, Self::Limit { limit, .. } if limit == "frame")
     }
 
+    /// Returns whether a node has no capacity for another watch. Another node may have.
+    #[must_use]
+    pub fn is_watch_limit(&self) -> bool {
+        matches!(self, Self::Limit { limit, .. } if limit == "watches")
+    }
+
     /// Returns whether a write was refused because its key has many gaps of other sessions. A write without a session
     /// leaves no such gap, so a client that can fall back is told `Crowded` instead.
     #[must_use]
@@ -345,6 +351,7 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
         "key" | "collection" | "frame" => (" bytes", ""),
         "batch" => (" operations", ""),
         "scan" => (" rows", ""),
+        "watches" => (" at one event loop of the node", "; a watch of a keyspace counts as 256"),
         "ttl_max" => (" seconds", ""),
         _ => ("", ""),
     }

@@ -5,12 +5,13 @@
 //! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
 //! All pools that clients share use the rule `admits`: a single client can use the whole pool, and a further
 //! quarter is reserved for clients that hold little, so that no client is locked out. Units: bytes.
-//! `throttle` shares the time of the event loop.
+//! `throttle` shares the time of the event loop, and `watches` limits its watches.
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
 mod invariants;
 mod throttle;
+pub(crate) mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -21,6 +22,7 @@ use shoal_protocol::id::PrincipalId;
 pub(crate) use self::buckets::LeakyBuckets;
 pub(crate) use self::invariants::Audit;
 pub(crate) use self::throttle::{InputTime, LONG_INPUT, Throttles};
+pub use self::watches::WatchDemand;
 
 /// The memory limit for all clients. Clones share their counters.
 #[derive(Clone, Debug)]
@@ -49,7 +51,6 @@ struct Balance {
     budget: Arc<BudgetCounters>,
     held: AtomicUsize,
     requests_count: AtomicUsize,
-    watches_count: AtomicUsize,
 }
 
 /// Bytes counted for one account until this value is dropped.
@@ -67,14 +68,14 @@ pub(crate) struct CountedRequest(Account);
 
 impl CountedRequest {
     pub(crate) fn new(account: &Account) -> Self {
-        account.began(false);
+        account.began();
         Self(account.clone())
     }
 }
 
 impl Drop for CountedRequest {
     fn drop(&mut self) {
-        self.0.ended(false);
+        self.0.ended();
     }
 }
 
@@ -121,7 +122,6 @@ impl Budget {
             budget: Arc::clone(&self.0),
             held: AtomicUsize::new(0),
             requests_count: AtomicUsize::new(0),
-            watches_count: AtomicUsize::new(0),
         });
         accounts.insert(name, Arc::downgrade(&balance));
         Account(balance)
@@ -173,12 +173,6 @@ impl Account {
         self.0.requests_count.load(Relaxed)
     }
 
-    /// Returns the number of open watches.
-    #[must_use]
-    pub fn watches_count(&self) -> usize {
-        self.0.watches_count.load(Relaxed)
-    }
-
     /// Returns whether this principal may hold `more` bytes.
     #[must_use]
     pub fn has_capacity(&self, more: usize) -> bool {
@@ -215,14 +209,14 @@ impl Account {
         reservation.grow_to(bytes).then_some(reservation)
     }
 
-    /// Counts a new request or, with `watches`, a new watch.
-    pub(crate) fn began(&self, watches: bool) {
-        self.count(watches).fetch_add(1, Relaxed);
+    /// Counts a new request.
+    pub(crate) fn began(&self) {
+        self.0.requests_count.fetch_add(1, Relaxed);
     }
 
-    /// Ends the count of a request or watch.
-    pub(crate) fn ended(&self, watches: bool) {
-        self.count(watches).fetch_sub(1, Relaxed);
+    /// Ends the count of a request.
+    pub(crate) fn ended(&self) {
+        self.0.requests_count.fetch_sub(1, Relaxed);
     }
 
     /// Notes an overdraft of this account, unless it has one already or too many others have one.
@@ -234,10 +228,6 @@ impl Account {
 
     fn overdrawn(&self) -> MutexGuard<'_, BTreeSet<PrincipalId>> {
         self.0.budget.overdrawn.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn count(&self, watches: bool) -> &AtomicUsize {
-        if watches { &self.0.watches_count } else { &self.0.requests_count }
     }
 }
 

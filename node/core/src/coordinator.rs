@@ -68,6 +68,7 @@ use self::write::validators::FullReplicas;
 use shoal_storage::table::Table;
 
 use self::admission::waiting::Waiting;
+use crate::admission::watches::WatchCounts;
 use crate::admission::{Budget, Reservation};
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
@@ -84,7 +85,7 @@ pub struct Coordinator<T> {
     hot: HotCollections,
     /// Writes that have their response and still wait for acks of some replicas.
     lingering_count: usize,
-    watches_count: usize,
+    watches: WatchCounts,
     /// Responses that wait for the reads of their rows.
     confirming_count: usize,
     budget: Budget,
@@ -155,7 +156,7 @@ impl<T: Copy> Coordinator<T> {
             metrics: CoordinatorMetrics::default(),
             hot: HotCollections::default(),
             lingering_count: 0,
-            watches_count: 0,
+            watches: WatchCounts::default(),
             confirming_count: 0,
             budget,
             backlog: Backlog::new(),
@@ -176,7 +177,7 @@ impl<T: Copy> Coordinator<T> {
     /// watches do not count, and a response that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches_count - self.confirming_count
+        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches.total() - self.confirming_count
     }
 
     /// Returns whether requests wait for the next loop iteration.
@@ -275,6 +276,16 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
+    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let watches = self.ops.select(|_, entry| entry.op.is_watch());
+        for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.step(around, id, out, |op, cx| {
+                if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
+            });
+        }
+    }
+
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
@@ -327,9 +338,13 @@ impl<T: Copy> Coordinator<T> {
         self.next_id += 1;
         let id = OpId(self.next_id);
         self.timers.insert((deadline, id));
-        self.watches_count += usize::from(op.is_watch());
         self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
-        reservation.account().began(op.is_watch());
+        let account = reservation.account();
+        if op.is_watch() {
+            self.watches.add(account.id())
+        } else {
+            account.began()
+        }
 
         let entry = RunningOp {
             origin: Some(origin),
@@ -445,9 +460,13 @@ impl<T: Copy> Coordinator<T> {
                 self.timers.remove(&(wake, id));
             }
             self.lingering_count -= usize::from(entry.lingers);
-            self.watches_count -= usize::from(entry.op.is_watch());
             self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
-            entry.reservation.account().ended(entry.op.is_watch());
+            let account = entry.reservation.account();
+            if entry.op.is_watch() {
+                self.watches.remove(account.id())
+            } else {
+                account.ended()
+            }
             self.waiting.remove(entry.reservation.account(), id);
             self.abandon_requests(now, &entry);
         }

@@ -24,7 +24,6 @@ pub(crate) struct Audit {
 struct AuditedAccount {
     bytes: usize,
     requests_count: usize,
-    watches_count: usize,
 }
 
 impl Audit {
@@ -37,10 +36,6 @@ impl Audit {
 
     pub(crate) fn add_request(&mut self, account: &Account) {
         self.of(account).requests_count += 1;
-    }
-
-    pub(crate) fn add_watch(&mut self, account: &Account) {
-        self.of(account).watches_count += 1;
     }
 
     fn of(&mut self, account: &Account) -> &mut AuditedAccount {
@@ -57,7 +52,6 @@ impl Budget {
             let found = audit.of(&account);
             ensure_count("bytes of an account", account.held(), found.bytes)?;
             ensure_count("requests of an account", account.requests_count(), found.requests_count)?;
-            ensure_count("watches of an account", account.watches_count(), found.watches_count)?;
             bytes += found.bytes;
             excess += found.bytes.saturating_sub(self.0.bytes_max);
         }
@@ -95,8 +89,7 @@ mod tests {
     #[test]
     fn leaks_and_wrong_counters_are_reported() {
         assert_eq!(broken(|account| _ = ManuallyDrop::new(account.reserve(1))), "bytes of an account");
-        assert_eq!(broken(|account| account.began(false)), "requests of an account");
-        assert_eq!(broken(|account| account.began(true)), "watches of an account");
+        assert_eq!(broken(|account| account.began()), "requests of an account");
         assert_eq!(broken(|account| account.0.budget.held.store(0, Relaxed)), "bytes of the budget");
         assert_eq!(broken(|account| account.0.budget.excess.store(0, Relaxed)), "excess of the budget");
         assert_eq!(broken(|account| _ = account.begin_overdraft()), "an overdrawn account has one overdraft");

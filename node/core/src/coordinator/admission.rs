@@ -18,9 +18,8 @@ use shoal_protocol::time::Instant;
 use self::backlog::{PendingCall, SWEEP_EVERY, decoded_bytes};
 use super::batch::Batch;
 use super::op::Op;
-use super::watch::WATCHES_MAX;
 use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
-use crate::admission::admits;
+use crate::admission::WatchDemand;
 
 impl<T: Copy> Coordinator<T> {
     /// Starts no request of a client before `until`.
@@ -114,16 +113,14 @@ impl<T: Copy> Coordinator<T> {
         let Call { session, rights, account, deadline, request } = call;
         // Checking a request takes time, also if it is refused.
         self.heaviest.note(account.id(), decoded_bytes(&request));
-        let is_watch = matches!(request, DataRequest::Watch(_));
-        let op = if !is_watch || admits(WATCHES_MAX, self.watches_count, account.watches_count(), 1) {
-            validate::permit(around, &rights, &request).and_then(|()| {
-                let subject = request.subject();
-                self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
-                Op::new(around, session, request)
-            })
-        } else {
-            Err(OVERLOADED)
-        };
+        let op = validate::permit(around, &rights, &request).and_then(|()| {
+            if let DataRequest::Watch(watch) = &request {
+                self.watches.check(account.id(), WatchDemand::of(watch))?;
+            }
+            let subject = request.subject();
+            self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
+            Op::new(around, session, request)
+        });
 
         match op {
             Err(error) => self.deliver(around, reply, Err(error), out),

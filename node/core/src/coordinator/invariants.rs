@@ -6,6 +6,7 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use super::op::Op;
 use super::{Coordinator, RunningOp};
 use crate::admission::Audit;
+use crate::admission::watches::WatchCounts;
 
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
@@ -14,8 +15,13 @@ impl<T: Copy> Coordinator<T> {
 
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
-        ensure_count("open watches", self.watches_count, count(|entry| entry.op.is_watch()))?;
         ensure_count("confirmations", self.confirming_count, count(|entry| matches!(entry.op, Op::Confirming(_))))?;
+
+        let mut watches = WatchCounts::default();
+        for (_, entry) in self.ops.select(|_, entry| entry.op.is_watch()) {
+            watches.add(entry.reservation.account().id());
+        }
+        ensure("open watches", self.watches == watches)?;
 
         for (id, entry) in self.ops.select(|_, _| true) {
             ensure("an operation has a timer for its deadline", self.timers.contains(&(entry.deadline, *id)))?;
@@ -38,9 +44,7 @@ impl<T: Copy> Coordinator<T> {
     pub(crate) fn audit(&self, audit: &mut Audit) {
         for (_, entry) in self.ops.select(|_, _| true) {
             audit.add_reservation(&entry.reservation);
-            if entry.op.is_watch() {
-                audit.add_watch(entry.reservation.account());
-            } else {
+            if !entry.op.is_watch() {
                 audit.add_request(entry.reservation.account());
             }
         }

@@ -210,9 +210,6 @@ impl Watch {
             cx.exchange_metadata(from);
         }
         let is_overloaded = response == PeerResponse::Refused(Refusal::Overloaded);
-        if is_overloaded && self.would_miss_changes_without(cx, from) {
-            return self.respond(Err(OVERLOADED));
-        }
         let step = self.lost(cx, from);
         if is_overloaded && matches!(step, Step::Respond(Err(_))) { Step::Respond(Err(OVERLOADED)) } else { step }
     }
@@ -224,9 +221,12 @@ impl Watch {
         }
     }
 
-    /// Continues without `node`. Its mark stays where it is.
+    /// Continues without `node`. Its mark stays where it is. Fails if the others could miss a change.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
+        if let Err(error) = self.check_waiting(cx) {
+            return self.respond(Err(error));
+        }
         match self.stage {
             WatchStage::Behind | WatchStage::Responded => Step::Pending,
             WatchStage::Waiting | WatchStage::Gathering => {
@@ -269,13 +269,15 @@ impl Watch {
         }
     }
 
-    /// Responds at the deadline with the rows read so far, perhaps none.
+    /// Responds at the deadline with the rows read so far. Fails if keys have changed, and none could be read.
     pub(crate) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
         if self.stage == WatchStage::Responded {
             Step::Pending
         } else if self.seen.is_none() {
             let (replied, needed) = self.quorum(cx).reach(|node| self.told.contains_key(node));
             self.respond(Err(RequestError::Unavailable { replied, needed }))
+        } else if let Some(KeyRead { tally, .. }) = self.reading.values().next().filter(|_| self.rows.is_empty()) {
+            self.respond(Err(RequestError::Unavailable { replied: tally.responses_count(), needed: tally.needed() }))
         } else {
             self.finish()
         }
@@ -489,8 +491,6 @@ impl Watch {
     }
 }
 
-/// Watches that may wait at one node. A replica has capacity for the watches of ten nodes.
-pub(super) const WATCHES_MAX: usize = 2_000;
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their
 /// syncs.
 const GATHER: Duration = Duration::from_millis(5);

@@ -175,6 +175,8 @@ impl Node {
             self.prune_pending_handoffs();
         }
 
+        self.coordinate(now, out, |coordinator, view, effects| coordinator.keyspaces_changed(view, effects));
+
         // Tell the stores how to merge and hash objects, and which ones to remove.
         let keyspaces = self.cluster.metadata.keyspaces().values();
         let lww = keyspaces.filter(|info| info.spec.conflict == Conflict::Lww);

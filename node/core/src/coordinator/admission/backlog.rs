@@ -83,7 +83,7 @@ impl<T: Copy> Backlog<T> {
     }
 
     pub(crate) fn push(&mut self, late: PendingCall<T>) {
-        late.call.account.began(false);
+        late.call.account.began();
         let principal = late.call.account.id();
         if let Some((_, queue)) = self.throttled.get_mut(&principal) {
             queue.push_back(late);
@@ -112,7 +112,7 @@ impl<T: Copy> Backlog<T> {
         if late.call.deadline > now {
             self.started(&late.call);
         }
-        late.call.account.ended(false);
+        late.call.account.ended();
         Some(late)
     }
 
@@ -157,7 +157,7 @@ impl<T: Copy> Backlog<T> {
                 *queue = all.into();
             }
         }
-        taken.iter().for_each(|late| late.call.account.ended(false));
+        taken.iter().for_each(|late| late.call.account.ended());
         self.queues.retain(|_, queue| !queue.is_empty());
         self.count = self.queues.values().map(VecDeque::len).sum();
         taken

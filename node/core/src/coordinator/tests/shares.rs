@@ -5,7 +5,7 @@ use shoal_protocol::client::{Scan, ScanScope};
 use shoal_protocol::watch;
 
 use super::*;
-use crate::coordinator::watch::WATCHES_MAX;
+use crate::admission::watches::WATCHES_MAX;
 
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
@@ -201,19 +201,23 @@ fn a_batch_reads_no_more_than_a_response_carries() {
 }
 
 #[test]
-fn one_client_can_have_all_watches_without_locking_out_others() {
+fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on() {
     let mut scene = Scene::new();
-    let place = Place { key: Bytes::new(), ..place() };
-    let watch = || DataRequest::Watch(watch::Watch { place: place.clone(), cursor: None, partition: None });
-    (0..WATCHES_MAX).for_each(|_| scene.request_as("hog", watch()));
-    scene.start_all();
-    assert_eq!(scene.refusal(), "");
-    scene.request_as("hog", watch());
-    scene.start_all();
-    assert_eq!(scene.refusal(), "overloaded");
-    scene.request_as("bob", watch());
-    scene.start_all();
-    assert_eq!(scene.refusal(), "");
+    let cursor = scene.cursor();
+    let mut refusal = |principal, count, watch: &watch::Watch| {
+        (0..count).for_each(|_| scene.request_as(principal, DataRequest::Watch(watch.clone())));
+        scene.start_all();
+        scene.refusal()
+    };
+    let new = watch::Watch { place: Place { key: Bytes::new(), ..place() }, cursor: None, partition: None };
+    let old = watch::Watch { cursor, ..new.clone() };
+    let place = Place { collection: Bytes::new(), ..new.place.clone() };
+
+    assert_eq!(refusal("hog", WATCHES_MAX - 1, &old), "");
+    assert_eq!(refusal("hog", 1, &watch::Watch { place, cursor: None, partition: Some(0) }), "limit");
+    assert_eq!([refusal("hog", 1, &new), refusal("hog", 1, &new)], ["", "limit"]);
+    assert_eq!([refusal("hog", WATCHES_MAX, &old), refusal("hog", 1, &old)], ["", "limit"]);
+    assert_eq!([refusal("bob", 1, &new), refusal("bob", 1, &old)], ["", ""]);
 }
 
 #[test]

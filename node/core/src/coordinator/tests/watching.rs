@@ -16,7 +16,7 @@ impl Scene {
     }
 
     /// Returns a cursor with the mark 10 for every replica.
-    fn cursor(&mut self) -> Option<Bytes> {
+    pub(super) fn cursor(&mut self) -> Option<Bytes> {
         self.watch(None);
         (1..=3).for_each(|node| self.respond(node, changed(&[], 10, true)));
         let cursor = self.changes().cursor;
@@ -104,6 +104,39 @@ fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     assert_eq!(scene.response, None);
     scene.respond(3, PeerResponse::Refused(Refusal::Overloaded));
     assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
+}
+
+#[test]
+fn a_waiting_watch_fails_as_soon_as_its_node_is_cut_off() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    scene.down(2);
+    assert_eq!(scene.response, None);
+    scene.down(3);
+    assert_eq!(scene.response, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 })));
+}
+
+#[test]
+fn a_watch_that_cannot_read_a_changed_key_does_not_say_that_nothing_has_changed() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
+    scene.wait(1_000);
+    assert!(matches!(scene.response, Some(Err(RequestError::Unavailable { .. }))), "{:?}", scene.response);
+}
+
+#[test]
+fn a_waiting_watch_fails_as_soon_as_its_keyspace_is_dropped() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    scene.run(Coordinator::keyspaces_changed);
+    assert_eq!(scene.response, None);
+    scene.keyspaces.clear();
+    scene.run(Coordinator::keyspaces_changed);
+    assert_eq!(scene.response, Some(Err(RequestError::KeyspaceGone { id: place().keyspace })));
 }
 
 #[test]

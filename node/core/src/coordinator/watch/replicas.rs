@@ -1,13 +1,13 @@
 //! Which replicas a watch can ask, and how many of them it needs.
 
-use shoal_protocol::error::saturating_u8;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_storage::invariants::Violation;
 
 use super::cursor::Marks;
 use super::{Watch, WatchStage};
 use crate::coordinator::quorum::Tally;
-use crate::coordinator::{ClusterView, OpContext};
+use crate::coordinator::{ClusterView, OpContext, Step, validate};
 
 impl Watch {
     /// Returns a tally that needs enough replicas of each active layout to include one with every
@@ -33,10 +33,17 @@ impl Watch {
         })
     }
 
-    /// Returns whether the watch waits for changes, and an acknowledged write could be missing at all its replicas but `node`.
-    pub(super) fn would_miss_changes_without(&self, cx: &OpContext<'_>, node: NodeId) -> bool {
-        let (requested, needed) = self.quorum(cx).reach(|other| *other != node && self.waiting.contains(other));
-        self.stage == WatchStage::Waiting && self.seen.is_some() && requested < needed
+    /// Checks that a watch that waits for changes does so at enough replicas to hear of every acknowledged write.
+    pub(super) fn check_waiting(&self, cx: &OpContext<'_>) -> Result<(), RequestError> {
+        let (replied, needed) = self.quorum(cx).reach(|node| self.waiting.contains(node));
+        let is_deaf = self.stage == WatchStage::Waiting && self.seen.is_some() && replied < needed;
+        if is_deaf { Err(RequestError::Unavailable { replied, needed }) } else { Ok(()) }
+    }
+
+    /// Fails if the keyspace was dropped, because no replica reports that.
+    pub(crate) fn end_if_dropped(&mut self, cx: &OpContext<'_>) -> Step {
+        validate::keyspace(cx.around, self.place.keyspace)
+            .map_or_else(|gone| self.respond(Err(gone)), |_| Step::Pending)
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
