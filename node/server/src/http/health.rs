@@ -4,24 +4,45 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use shoal_protocol::access::Right;
+use shoal_protocol::client::MemberStatus;
 
 use super::caller::HttpCaller;
 use super::metrics::NodeCollector;
 use super::problem::Problem;
 use super::routes::{HttpConnection, Site};
 
-/// Returns 200 while the node accepts requests of clients, otherwise 503 and the reason.
-pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extension<HttpConnection>) -> Response {
-    match site.status(link.permit.unauthenticated()).await.map(|status| status.serving) {
-        Some(Ok(())) => "ready\n".into_response(),
-        Some(Err(reason)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n").into_response(),
+/// Returns 200 while the node accepts requests of clients and is not cut off, otherwise 503 and the reason. `?exclude=peers` leaves
+/// out the second condition, because such a node still serves requests that need one replica.
+pub(super) async fn ready(
+    State(site): State<Arc<Site>>,
+    Extension(link): Extension<HttpConnection>,
+    uri: Uri,
+) -> Response {
+    let verdict = match site.status(link.permit.unauthenticated()).await {
+        Some(status) if uri.query() == Some("exclude=peers") => status.serving,
+        Some(status) => status.serving.and_then(|()| check_peers(&status.members)),
+        None => Err("the node is stopping".into()),
+    };
+    match verdict {
+        Ok(()) => "ready\n".into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+    }
+}
+
+/// Checks that the node reaches at least half of the layout. Of two sides of a split, one thus stays ready.
+fn check_peers(members: &[MemberStatus]) -> Result<(), String> {
+    let holders = members.iter().filter(|member| member.in_layout);
+    let (count, reached_count) = (holders.clone().count(), holders.filter(|member| member.is_reachable()).count());
+    if 2 * reached_count >= count {
+        Ok(())
+    } else {
+        Err(format!("the node reaches only {reached_count} of {count} nodes"))
     }
 }
 
