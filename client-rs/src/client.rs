@@ -44,7 +44,9 @@ pub use lock::{Lease, Lock};
 pub use scan::{Count, Cursor, Page, Row, Rows, Scan};
 pub use typed::{Counter, Flag, Map, Register, Set};
 pub use versioned::{Current, Versioned};
-pub use watch::{Watch, WatchCursor, WatchFrom};
+pub use watch::Watch;
+
+pub use crate::watching::watcher::WatchFrom;
 
 use crate::error::Error;
 use crate::session::{BoundOperation, StoredSession};

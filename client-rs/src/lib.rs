@@ -53,8 +53,7 @@ pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
     Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor, Entry, Flag,
-    Key, Keyspace, Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchCursor,
-    WatchFrom,
+    Key, Keyspace, Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 /// Gives `Rows` and `Watch` their method `next`.
@@ -62,6 +61,8 @@ pub use futures_util::StreamExt;
 pub use listing::CollectionSize;
 pub use session::{BoundOperation, StoredSession};
 pub use watching::WatchEvent;
+#[cfg(feature = "quic")]
+pub use watching::position::WatchPosition;
 
 /// Makes the example of the README a test.
 #[cfg(all(doctest, feature = "quic"))]

@@ -6,7 +6,10 @@
 //! `Restarted`, all content, `CaughtUp`.
 //! Invariant: the watch may skip intermediate states of a key, but never the last one. Source: docs/decisions/0022.
 
-pub mod keyspace;
+#[cfg(feature = "quic")]
+pub mod position;
+#[cfg(feature = "quic")]
+pub mod watcher;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -435,12 +435,12 @@ impl FromStr for Cursor {
 }
 
 /// Writes a cursor as text.
-pub(super) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
 /// Reads a cursor from text.
-pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let wrong = || Error::Config { reason: format!("invalid cursor `{text:.64}`") };
     if !text.len().is_multiple_of(2) || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(wrong());

@@ -6,6 +6,7 @@ mod gathering;
 mod handles;
 mod nearest;
 mod queues;
+mod watching;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -192,7 +192,7 @@ impl Versioned {
     /// A lease that is not renewed ends only when the key is read or written, so read a lock now and then while you watch it.
     ///
     /// # Errors
-    /// `timeout`: no node returned a start position.
+    /// As for [`Key::watch`].
     pub async fn watch(&self) -> Result<impl Stream<Item = Result<Current, Error>> + Unpin + use<>, Error> {
         let changes = self.key.watch(WatchFrom::Now).await?;
         let first = self.read().await?;

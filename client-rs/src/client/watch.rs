@@ -6,70 +6,51 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::future::BoxFuture;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo};
-use shoal_protocol::codec;
+use shoal_protocol::client::{self, ClientRequest, ClientResponse, KeyspaceInfo};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::engine::Call;
 use super::operate::{decode, version_in};
-use super::scan::{self, Row};
+use super::scan::Row;
 use super::{Client, Collection, Key, Keyspace};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
-use crate::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionRequest};
-use crate::watching::{WatchEvent, Watching};
+use crate::watching::WatchEvent;
+use crate::watching::position::WatchPosition;
+use crate::watching::watcher::{PartRequest, WatchFrom, WatchSender, Watcher};
 
-/// Start of a watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchFrom {
-    /// Report only changes from now on.
-    Now,
-    /// First report the current content, then `CaughtUp`, then changes.
-    Current,
-    /// Continue from the position of an earlier watch.
-    Cursor(WatchCursor),
-}
-
-/// Position of a watch, from which it can continue later or in another process. As text, that of a keyspace is tens of
-/// kilobytes long.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchCursor(WatchPosition);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum WatchPosition {
-    Place(Watching),
-    Keyspace(KeyspacePosition),
-}
-
-/// A stream of changes of a key, a collection or a keyspace. It may skip intermediate states, but never the last one.
+/// A stream of changes of a key, a collection or a keyspace. It may skip or repeat states, but never misses the last one.
 ///
-/// The stream ends only after an error that a retry cannot solve, such as a dropped keyspace.
+/// While no node can serve the watch, it yields the reason (such as `unavailable` or `connect`) once in each period of the
+/// client's deadline, and goes on if it is read further. It ends after any other error, such as `keyspace_gone` or `limit`.
 pub struct Watch {
     client: Client,
     info: Arc<KeyspaceInfo>,
-    source: WatchSource,
+    watcher: Watcher<NativeSender>,
     ready: VecDeque<WatchEvent<Row>>,
     /// Position before the events in `ready`.
-    before: WatchCursor,
+    before: WatchPosition,
     has_ended: bool,
 }
 
-enum WatchSource {
-    Place { watching: Watching, in_flight: Option<EventsFuture> },
-    Keyspace(KeyspaceWatching<Error>),
+#[derive(Clone)]
+struct NativeSender {
+    client: Client,
+    info: Arc<KeyspaceInfo>,
+    /// The partition of the watched key or collection.
+    partition: Partition,
 }
-
-type EventsFuture = Pin<Box<dyn Future<Output = (Watching, Result<Vec<WatchEvent>, Error>)> + Send>>;
 
 impl Keyspace {
     /// Watches all keys of the keyspace, of either layout. The changes of different collections arrive in no particular
@@ -77,22 +58,11 @@ impl Keyspace {
     /// partitions.
     ///
     /// # Errors
-    /// `config`: the cursor belongs to another watch. `timeout`: no node returned a start position. `forbidden`: the
-    /// token may not read the whole keyspace.
+    /// As for [`Collection::watch`]. `forbidden`: the token may not read the whole keyspace.
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.parts();
-        let position = match from {
-            WatchFrom::Now => KeyspacePosition::new(info.id, false),
-            WatchFrom::Current => KeyspacePosition::new(info.id, true),
-            WatchFrom::Cursor(WatchCursor(WatchPosition::Keyspace(position))) if position.is_of(info.id) => position,
-            WatchFrom::Cursor(_) => return Err(another_watch()),
-        };
-        let (sender, keyspace) = (client.clone(), Arc::clone(info));
-        let mut watching = KeyspaceWatching::new(position, move |request| {
-            Box::pin(watch_partition(sender.clone(), Arc::clone(&keyspace), request))
-        });
-        timeout(client.engine.settings.deadline, watching.begin()).await.map_err(|_| Error::Timeout)??;
-        Ok(Watch::new(client.clone(), Arc::clone(info), WatchSource::Keyspace(watching)))
+        let place = Place { keyspace: info.id, collection: Bytes::new(), key: Bytes::new() };
+        Watch::begin(client.clone(), Arc::clone(info), place, from).await
     }
 }
 
@@ -100,10 +70,11 @@ impl Collection {
     /// Watches all keys of the collection.
     ///
     /// # Errors
-    /// `config`: the cursor belongs to another watch. `timeout`: no node returned a start position.
+    /// `config`: the position belongs to another watch. `limit`: no node has capacity for another watch. `unavailable`,
+    /// `connect` or `timeout`: no node returned a start position.
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.keyspace().parts();
-        let place = Place { keyspace: info.id, collection: self.name().clone(), key: bytes::Bytes::new() };
+        let place = Place { keyspace: info.id, collection: self.name().clone(), key: Bytes::new() };
         Watch::begin(client.clone(), Arc::clone(info), place, from).await
     }
 }
@@ -112,7 +83,7 @@ impl Key {
     /// Watches the key.
     ///
     /// # Errors
-    /// `config`: the cursor belongs to another watch. `timeout`: no node returned a start position.
+    /// As for [`Collection::watch`].
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), from).await
     }
@@ -122,52 +93,24 @@ impl Watch {
     /// Fetches the start position before returning. So the stream has all changes from then on, even if it is
     /// read later.
     async fn begin(client: Client, info: Arc<KeyspaceInfo>, place: Place, from: WatchFrom) -> Result<Self, Error> {
-        let wants_rows = match from {
-            WatchFrom::Now => false,
-            WatchFrom::Current => true,
-            WatchFrom::Cursor(WatchCursor(WatchPosition::Place(watching))) if *watching.place() == place => {
-                return Ok(Self::new(client, info, WatchSource::Place { watching, in_flight: None }));
-            }
-            WatchFrom::Cursor(_) => return Err(another_watch()),
-        };
-        let first = next_events(client.clone(), Arc::clone(&info), Watching::new(place, wants_rows));
-        let (watching, events) = timeout(client.engine.settings.deadline, first).await.map_err(|_| Error::Timeout)?;
-        events.map(|_| Self::new(client, info, WatchSource::Place { watching, in_flight: None }))
+        let partition = place.partition(info.spec.class);
+        let sender = NativeSender { client: client.clone(), info: Arc::clone(&info), partition };
+        let mut watcher = Watcher::new(sender, info.name.clone(), place, from)?;
+        watcher.begin().await?;
+        Ok(Self { client, info, before: watcher.position().clone(), watcher, ready: VecDeque::new(), has_ended: false })
     }
 
-    fn new(client: Client, info: Arc<KeyspaceInfo>, source: WatchSource) -> Self {
-        let before = source.cursor();
-        Self { client, info, source, ready: VecDeque::new(), before, has_ended: false }
-    }
-
-    /// Returns a position from which nothing is missed. The last few events may be repeated.
+    /// Returns the position after the events so far. Store it when their work is done, and continue with
+    /// [`WatchFrom::Position`]. The last few events may then be repeated.
     #[must_use]
-    pub fn cursor(&self) -> WatchCursor {
-        if self.ready.is_empty() && !self.has_ended { self.source.cursor() } else { self.before.clone() }
+    pub fn position(&self) -> WatchPosition {
+        if self.ready.is_empty() && !self.has_ended { self.watcher.position() } else { &self.before }.clone()
     }
 
-    /// Polls for the events of the next response; there may be none.
-    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, Error>> {
-        match &mut self.source {
-            WatchSource::Keyspace(watching) => watching.poll_events(cx),
-            WatchSource::Place { watching, in_flight } => {
-                let next = || -> EventsFuture {
-                    Box::pin(next_events(self.client.clone(), Arc::clone(&self.info), watching.clone()))
-                };
-                let (after, events) = ready!(in_flight.get_or_insert_with(next).as_mut().poll(cx));
-                (*watching, *in_flight) = (after, None);
-                Poll::Ready(events)
-            }
-        }
-    }
-}
-
-impl WatchSource {
-    fn cursor(&self) -> WatchCursor {
-        WatchCursor(match self {
-            Self::Place { watching, .. } => WatchPosition::Place(watching.clone()),
-            Self::Keyspace(watching) => WatchPosition::Keyspace(watching.position().clone()),
-        })
+    /// Returns whether the last error has ended the watch.
+    #[must_use]
+    pub const fn has_ended(&self) -> bool {
+        self.has_ended
     }
 }
 
@@ -190,13 +133,13 @@ impl Stream for Watch {
                 return Poll::Ready(None);
             }
 
-            this.before = this.source.cursor();
-            let events = ready!(this.poll_events(cx));
+            this.before = this.watcher.position().clone();
+            let events = ready!(this.watcher.poll_events(cx));
             let viewed = |event| with_view(&this.client, &this.info, event);
             match events.and_then(|events| events.into_iter().map(viewed).collect()) {
                 Ok(events) => this.ready = events,
                 Err(error) => {
-                    this.has_ended = true;
+                    this.has_ended = !is_passing(&error);
                     return Poll::Ready(Some(Err(error)));
                 }
             }
@@ -204,65 +147,34 @@ impl Stream for Watch {
     }
 }
 
-/// Sends requests until there is a usable response.
-async fn next_events(
-    client: Client,
-    info: Arc<KeyspaceInfo>,
-    mut watching: Watching,
-) -> (Watching, Result<Vec<WatchEvent>, Error>) {
-    let partition = watching.place().partition(info.spec.class);
-    let mut failures = 0;
-    loop {
-        let events = match send_request(&client, &info, partition, watching.request()).await {
-            Ok(response) => response.and_then(|response| watching.on_response(response)),
-            Err(error) => return (watching, Err(error)),
-        };
-        if let Some(events) = events {
-            return (watching, Ok(events));
-        }
-        failures += 1;
-        let pause = backoff(failures, &mut *locked(&client.engine.rng));
-        sleep(pause).await;
-    }
-}
+impl WatchSender for NativeSender {
+    type Error = Error;
 
-async fn watch_partition(
-    client: Client,
-    info: Arc<KeyspaceInfo>,
-    request: PartitionRequest,
-) -> Result<Option<ClientResponse>, Error> {
-    if let Some(pause) = request.pause {
-        sleep(pause).await;
+    fn send(&self, part: PartRequest) -> BoxFuture<'static, Result<ClientResponse, Error>> {
+        let Self { client, info, partition } = self.clone();
+        let partition = Some(Partition { index: part.partition.unwrap_or(partition.index), ..partition });
+        Box::pin(async move {
+            let engine = &client.engine;
+            if part.failures_count > 0 {
+                let pause = backoff(part.failures_count, &mut *locked(&engine.rng));
+                sleep(pause).await;
+            }
+            engine.refresh_routes(info.spec.class);
+            let (request, deadline) = (ClientRequest::Data(part.request), engine.deadline(part.wait));
+            let session = engine.session(deadline).await?;
+            let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
+            let response = engine.send_request(session.grant(), call).await;
+            response.map_err(|failure| engine.noticed(&info, &session, failure.into_error(None)))
+        })
     }
-    send_request(&client, &info, Partition { class: info.spec.class, index: request.index }, request.request).await
-}
 
-/// Sends a request. Returns `None` after an error that may pass.
-async fn send_request(
-    client: &Client,
-    info: &KeyspaceInfo,
-    partition: Partition,
-    request: DataRequest,
-) -> Result<Option<ClientResponse>, Error> {
-    let engine = &client.engine;
-    engine.refresh_routes(info.spec.class);
-    let is_waiting = matches!(&request, DataRequest::Watch(watch) if watch.cursor.is_some());
-    let deadline = engine.deadline(is_waiting.then_some(WAIT));
-    let response = async {
-        let session = engine.session(deadline).await?;
-        let request = ClientRequest::Data(request);
-        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
-        let response = engine.send_request(session.grant(), call).await;
-        response.map_err(|failure| engine.noticed(info, &session, failure.into_error(None)))
-    };
-    match response.await {
-        Err(error) if is_passing(&error) => Ok(None),
-        response => response.map(Some),
+    fn patience(&self, error: &Error) -> Duration {
+        if is_passing(error) { self.client.engine.settings.deadline } else { Duration::ZERO }
     }
-}
 
-fn another_watch() -> Error {
-    Error::Config { reason: "the cursor belongs to another watch".into() }
+    fn error_of(error: RequestError) -> Error {
+        Error::Request(error)
+    }
 }
 
 /// Returns whether the same request may succeed later.
@@ -300,32 +212,3 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
         }
     })
 }
-
-impl fmt::Display for WatchCursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            WatchPosition::Place(watching) => scan::write_hex(&codec::encode(watching), f),
-            WatchPosition::Keyspace(position) => {
-                f.write_str(OF_KEYSPACE)?;
-                scan::write_hex(&codec::encode(position), f)
-            }
-        }
-    }
-}
-
-impl FromStr for WatchCursor {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        Ok(Self(match text.strip_prefix(OF_KEYSPACE) {
-            Some(digits) => WatchPosition::Keyspace(scan::read_hex(digits)?),
-            None => WatchPosition::Place(scan::read_hex(text)?),
-        }))
-    }
-}
-
-/// The cursor of a keyspace begins with this.
-const OF_KEYSPACE: &str = "k";
-/// Longest time that a node waits for a change before it responds that there was none. It bounds the time
-/// until a failed node is noticed.
-const WAIT: Duration = Duration::from_secs(20);

@@ -74,6 +74,8 @@ pub struct Attempts {
     deadline: Instant,
     hedge_after: Duration,
     nodes_count: u32,
+    /// Number of unsuccessful attempts after which no further one starts.
+    failures_max: u32,
     started: u32,
     running: u32,
     /// Number of running attempts that were sent.
@@ -103,6 +105,7 @@ impl Attempts {
             deadline,
             hedge_after,
             nodes_count,
+            failures_max: u32::MAX,
             started: 0,
             running: 0,
             running_left: 0,
@@ -124,10 +127,11 @@ impl Attempts {
         Self { may_have_happened: true, ..self }
     }
 
-    /// Disables hedging, for a request that may be served late on purpose.
+    /// Tries each node once, without hedging. This is for a request that may be served late on purpose: its deadline is too far
+    /// away to report a failure only then.
     #[must_use]
     pub fn one_by_one(self) -> Self {
-        Self { hedge_after: Duration::MAX, ..self }
+        Self { hedge_after: Duration::MAX, failures_max: self.nodes_count, ..self }
     }
 
     /// Lets a silent attempt be hedged after this time at the latest.
@@ -192,7 +196,8 @@ impl Attempts {
                 self.sent = true;
                 // A node that reaches too few replicas, or does not serve now, has done no work. So trying
                 // the next node adds no load.
-                let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. });
+                let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. })
+                    || error.is_watch_limit();
                 // The limit is on this client, not on the node, so other nodes would refuse as well. It also bounds the load.
                 is_throttled = matches!(error, RequestError::RateLimited { .. });
                 self.costs_budget = !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
@@ -215,7 +220,7 @@ impl Attempts {
     fn note(&mut self, error: RequestError) {
         // The node already waited until its deadline before it reported a stale read, so do not retry.
         let comes_back = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
-        if !comes_back {
+        if !comes_back && !error.is_watch_limit() {
             self.final_response = true;
             self.response = Some(error);
         } else if !self.final_response {
@@ -225,7 +230,9 @@ impl Attempts {
 
     /// Returns whether no further attempt may start.
     fn is_settled(&self) -> bool {
-        self.final_response || (self.may_have_happened && self.repeat == Repeat::CountsAgain)
+        self.final_response
+            || self.failures >= self.failures_max
+            || (self.may_have_happened && self.repeat == Repeat::CountsAgain)
     }
 
     fn step_beside(&mut self, now: Instant, budget: &mut RetryBudget) -> Step {

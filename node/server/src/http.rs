@@ -66,7 +66,6 @@ use messages::Messages;
 pub(crate) use routes::WEBTRANSPORT_PATH;
 use routes::{HttpConnection, Site, routes};
 pub(crate) use secure::Secure;
-use shoal_core::admission::Budget;
 use shoal_core::node::WorkerId;
 
 /// The state that HTTP and WebTransport share.
@@ -111,7 +110,7 @@ pub(crate) struct HttpServer {
     access: Arc<AccessConfig>,
     /// The permits for connections that are not WebSockets.
     limit: ConnectionLimit,
-    /// Each loop gets a copy with its own `commands` and `short_work`.
+    /// Each loop gets a copy with its own `commands`, `short_work` and `keyspace_streams`.
     site: Site,
     data_dir: PathBuf,
 }
@@ -128,7 +127,7 @@ impl HttpServer {
             commands: CommandSender::new().0,
             long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
             short_work: FairSlots::new(1),
-            keyspace_streams: Budget::new(KEYSPACE_STREAMS_COUNT_MAX),
+            keyspace_streams: Arc::default(),
             limit: ConnectionLimit::new(connections_max.min(open_files / 2)),
             measured: Arc::new(measured),
             history: Arc::default(),
@@ -140,7 +139,12 @@ impl HttpServer {
     /// Serves HTTP connections on this thread until the node ends.
     pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
         let (commands, receiver) = CommandSender::new();
-        let site = Arc::new(Site { commands, short_work: FairSlots::new(1), ..self.site.clone() });
+        let site = Arc::new(Site {
+            commands,
+            short_work: FairSlots::new(1),
+            keyspace_streams: Arc::default(),
+            ..self.site.clone()
+        });
         if sender.worker == WorkerId::FIRST {
             spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
         }
@@ -256,8 +260,6 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
     }
 }
 
-/// Most streams of whole keyspaces. Each keeps asking for 256 watches, and the node has places for those of eight.
-const KEYSPACE_STREAMS_COUNT_MAX: usize = 64;
 /// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
 /// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,

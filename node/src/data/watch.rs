@@ -1,21 +1,24 @@
-//! `shoal watch`: prints a line for every change until it is stopped.
+//! `shoal watch`: prints a line for every change, or passes the lines to a command in batches, until it is stopped.
 //!
-//! Invariant: the position in the file of `--resume` never passes a change that was not written to standard output.
+//! Invariant: a position is stored only after the command has succeeded with all lines before it. Printing stores none, because a
+//! line in a pipe may never be handled.
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::io::{ErrorKind, Seek, Write};
+use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use serde_json::json;
-use shoal_client::{Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom};
+use shoal_client::{Client, KeyspaceLayout, Row, View, Watch, WatchEvent, WatchFrom, WatchPosition};
 use shoal_protocol::address::{decode_part, encode_part};
 use shoal_server::json::record;
 use shoal_server::os::private_files;
-use tokio::time::timeout;
+use tokio::process::Command;
+use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::keyspace;
 use crate::connection::Connect;
@@ -25,6 +28,9 @@ use crate::terminal::signals::stop_ordered;
 use crate::terminal::value::plain_view;
 
 /// Print the new content of each key that changes, one line each, until ctrl-C.
+///
+/// To miss nothing across restarts, give --position-file and a command. The command runs for each batch of changes, with their
+/// JSON lines on standard input. If it fails, the watch ends with its exit code, and the next one repeats the batch.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE, KEYSPACE/COLLECTION, KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
@@ -33,10 +39,16 @@ pub(crate) struct Args {
     /// Start with the next change, or with the current content.
     #[arg(long, value_enum, default_value = "now")]
     from: Begin,
-    /// Keep the position in this file. If the file exists, continue there instead of --from; the last changes may be
-    /// printed again.
-    #[arg(long, value_name = "FILE")]
-    resume: Option<PathBuf>,
+    /// Continue at this position, or start at --from if it is empty. Prints JSON, with a line {"position":...} after each batch:
+    /// store it when the work for the lines before it is done.
+    #[arg(long, conflicts_with = "command")]
+    position: Option<String>,
+    /// Store the position in this file whenever the command has succeeded. If the file exists, continue there instead of --from.
+    #[arg(long, value_name = "FILE", requires = "command", conflicts_with = "position")]
+    position_file: Option<PathBuf>,
+    /// The command with its arguments.
+    #[arg(last = true)]
+    command: Vec<OsString>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -57,31 +69,85 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let mut changes = args.watch(&client).await?;
     let mut stop = pin!(stop_ordered());
-    args.store_position(&changes)?;
-    let mut stored_at = Instant::now();
+    let (mut lines, mut passed) = (Vec::new(), None);
     loop {
-        if stored_at.elapsed() >= STORE_EVERY {
-            args.store_position(&changes)?;
-            stored_at = Instant::now();
-        }
-        let next = timeout(STORE_EVERY, select(changes.next(), stop.as_mut())).await;
-        let event = match next {
-            Ok(Either::Left((Some(event), _))) => event?,
-            Ok(Either::Left((None, _)) | Either::Right(_)) => return args.store_position(&changes),
-            Err(_) => continue,
-        };
-        match event {
-            WatchEvent::Changed(row) => print(&row, args.scope.first.is_none(), out)?,
-            WatchEvent::CaughtUp if out.is_json() => out.document(&json!({ "caught_up": true }))?,
-            WatchEvent::CaughtUp => note("note: end of the current content; changes follow"),
-            WatchEvent::Restarted if out.is_json() => out.document(&json!({ "restarted": true }))?,
-            WatchEvent::Restarted => note("note: changes may have been missed; the current content follows"),
+        args.deliver(std::mem::take(&mut lines), out).await?;
+        let position = changes.position();
+        if passed.as_ref() != Some(&position) {
+            args.pass(passed.insert(position), out)?;
         }
         out.flush()?;
+
+        let gathered = match select(stop.as_mut(), pin!(args.gather(&mut changes, out.is_json(), &mut lines))).await {
+            Either::Left(_) => return Ok(()),
+            Either::Right((gathered, _)) => gathered,
+        };
+        if gathered.is_err() {
+            return args.deliver(lines, out).await.and(gathered);
+        }
     }
 }
 
 impl Args {
+    /// Collects the lines of the next batch. There may be none, because a position also advances while nothing changes.
+    async fn gather(&self, changes: &mut Watch, is_json: bool, lines: &mut Vec<String>) -> Result<(), Failure> {
+        let is_batched = self.position.is_some() || !self.command.is_empty();
+        let (mut until, mut bytes) = (Instant::now() + QUIET_POSITION_EVERY, 0);
+        while let Ok(Some(event)) = timeout_at(until, changes.next()).await {
+            match event {
+                Ok(event) => {
+                    let more = lines_of(&event, self.scope.first.is_none(), is_json || is_batched)?;
+                    bytes += more.iter().map(String::len).sum::<usize>();
+                    lines.extend(more);
+                }
+                Err(error) if changes.has_ended() => return Err(error.into()),
+                Err(error) => note(format_args!("warning[{}]: {error}; the watch tries again", error.code())),
+            }
+            until = until.min(Instant::now() + GATHER);
+            if !is_batched || bytes >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints a batch, or runs the command with it.
+    async fn deliver(&self, lines: Vec<String>, out: &mut Output) -> Result<(), Failure> {
+        let Some((program, words)) = self.command.split_first().filter(|_| !lines.is_empty()) else {
+            return lines.iter().try_for_each(|line| out.line(line));
+        };
+        // Unlike a pipe, a file holds the whole batch even if this process dies.
+        let mut input = tempfile::tempfile()?;
+        writeln!(input, "{}", lines.join("\n"))?;
+        input.rewind()?;
+        let status = Command::new(program).args(words).stdin(input).status().await;
+        let status = status.map_err(|error| Failure::file(Path::new(program), &error))?;
+        if status.success() {
+            return Ok(());
+        }
+        note(format_args!("note: the command has failed ({status}); the position stays before its batch"));
+        Err(Failure::exit(status.code().and_then(|code| code.try_into().ok()).unwrap_or(1)))
+    }
+
+    /// Stores or prints the position after a batch.
+    fn pass(&self, position: &WatchPosition, out: &mut Output) -> Result<(), Failure> {
+        match &self.position_file {
+            Some(path) => private_files::replace(path, position.to_string().as_bytes())
+                .map_err(|error| Failure::file(path, &error)),
+            None if self.position.is_some() => out.document(&json!({ "position": position.to_string() })),
+            None => Ok(()),
+        }
+    }
+
+    fn stored_position(&self) -> Result<Option<WatchFrom>, Failure> {
+        let text = match self.position_file.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
+            Some((_, Err(error))) if error.kind() == ErrorKind::NotFound => None,
+            Some((path, text)) => Some(text.map_err(|error| Failure::file(path, &error))?),
+            None => self.position.clone().filter(|text| !text.is_empty()),
+        };
+        Ok(text.map(|text| text.parse()).transpose()?.map(WatchFrom::Position))
+    }
+
     async fn watch(&self, client: &Client) -> Result<Watch, Failure> {
         let WatchAddress { keyspace, first, key } = &self.scope;
         let from = self.stored_position()?.unwrap_or(match self.from {
@@ -99,41 +165,34 @@ impl Args {
             (KeyspaceLayout::Collection, None) => keyspace.collection(first.clone())?.watch(from).await?,
         })
     }
-
-    fn stored_position(&self) -> Result<Option<WatchFrom>, Failure> {
-        let Some(path) = &self.resume else { return Ok(None) };
-        let text = match std::fs::read_to_string(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|error| Failure::file(path, &error))?,
-        };
-        let cursor =
-            text.parse().map_err(|_| Failure::usage(format!("{} is not the position of a watch", path.display())))?;
-        Ok(Some(WatchFrom::Cursor(cursor)))
-    }
-
-    fn store_position(&self, changes: &Watch) -> Result<(), Failure> {
-        let Some(path) = &self.resume else { return Ok(()) };
-        private_files::replace(path, changes.cursor().to_string().as_bytes())
-            .map_err(|error| Failure::file(path, &error))
-    }
 }
 
-fn print(row: &Row, names_collection: bool, out: &mut Output) -> Result<(), Failure> {
-    let view = row.view.as_ref().unwrap_or(&View::Absent);
-    if out.is_json() {
-        if *view == View::Absent {
-            return out.line(record::deleted(&row.collection, &row.key)?);
-        }
-        return record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.line(line));
+/// Returns the lines for an event. Without JSON, an event that names no key is a note instead.
+fn lines_of(event: &WatchEvent<Row>, names_collection: bool, is_json: bool) -> Result<Vec<String>, Failure> {
+    let (name, remark) = match event {
+        WatchEvent::Changed(row) => return lines_of_row(row, names_collection, is_json),
+        WatchEvent::CaughtUp => ("caught_up", "note: end of the current content; changes follow"),
+        WatchEvent::Restarted => ("restarted", "note: changes may have been missed; the current content follows"),
+    };
+    if is_json {
+        return Ok(vec![json!({ name: true }).to_string()]);
     }
+    note(remark);
+    Ok(Vec::new())
+}
+
+fn lines_of_row(row: &Row, names_collection: bool, is_json: bool) -> Result<Vec<String>, Failure> {
+    let view = row.view.as_ref().filter(|view| **view != View::Absent);
     let mut name = encode_part(&row.key);
     if names_collection && !row.collection.is_empty() {
         name = format!("{}/{name}", encode_part(&row.collection));
     }
-    if *view == View::Absent {
-        return out.line(format_args!("{name}\t(deleted)"));
-    }
-    out.line(format_args!("{name}\t{}", plain_view(view).replace('\n', "\t")))
+    Ok(match view {
+        Some(view) if is_json => record::lines(&row.collection, &row.key, view)?,
+        None if is_json => vec![record::deleted(&row.collection, &row.key)?],
+        Some(view) => vec![format!("{name}\t{}", plain_view(view).replace('\n', "\t"))],
+        None => vec![format!("{name}\t(deleted)")],
+    })
 }
 
 fn scope(text: &str) -> Result<WatchAddress, String> {
@@ -149,8 +208,12 @@ fn scope(text: &str) -> Result<WatchAddress, String> {
     }
 }
 
-/// How often the position is stored.
-const STORE_EVERY: Duration = Duration::from_secs(1);
+/// Longest time that a change waits for others to join its batch.
+const GATHER: Duration = Duration::from_millis(200);
+/// Bytes of lines after which a batch ends.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Time between positions while nothing changes.
+const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests {

@@ -103,9 +103,9 @@ impl Problem {
         Self::damaged("the node's response does not fit the request")
     }
 
-    /// Whether the client lacks a valid token, or a right.
-    pub(super) fn is_refusal(&self) -> bool {
-        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    /// Whether the request was refused for its load, and can be repeated after a given time.
+    pub(super) const fn asks_to_wait(&self) -> bool {
+        self.retry_after_ms.is_some()
     }
 
     /// Whether the key has no capacity for the session of a write.
@@ -155,6 +155,7 @@ impl From<RequestError> for Problem {
                 StatusCode::CONFLICT
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
+            "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "rate_limited" => StatusCode::TOO_MANY_REQUESTS,
             "overloaded" | "unavailable" | "not_serving" | "hints_full" => StatusCode::SERVICE_UNAVAILABLE,

@@ -16,7 +16,6 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus_client::registry::Registry;
-use shoal_core::admission::Budget;
 use shoal_core::node::NodeMetrics;
 use shoal_protocol::client::Status;
 use shoal_protocol::error::RequestError;
@@ -56,8 +55,8 @@ pub(super) struct Site {
     pub(super) long_work: FairSlots,
     /// The slot for short work, which runs on the node's own thread.
     pub(super) short_work: FairSlots,
-    /// The places of streams that watch a whole keyspace. Each takes 1.
-    pub(super) keyspace_streams: Budget,
+    /// Counts the streams that watch a whole keyspace: each holds a clone.
+    pub(super) keyspace_streams: Arc<()>,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
     /// Metrics that the server itself measures.

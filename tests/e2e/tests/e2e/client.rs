@@ -286,7 +286,7 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
     let values =
         |values: &[(&str, Option<i64>)]| values.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
     watch_until(&mut all, &values(&[("a", Some(1)), ("b", Some(1)), ("gone", Some(1))])).await;
-    let cursor = all.cursor().to_string();
+    let position = all.position().to_string();
 
     for round in 0..3 {
         cluster.kill(round).await;
@@ -301,10 +301,10 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
     let changed = [("b", Some(16)), ("gone", None), ("new-0", Some(1)), ("new-1", Some(1)), ("new-2", Some(1))];
     watch_until(&mut one, &values(&changed[..1])).await;
 
-    // Another client continues with the cursor from before these changes.
+    // Another client continues at the position from before these changes.
     let other = cluster.client_of(1).await.unwrap();
     let same = app(&other).await.collection("scores").unwrap();
-    let mut later = same.watch(WatchFrom::Cursor(cursor.parse().unwrap())).await.unwrap();
+    let mut later = same.watch(WatchFrom::Position(position.parse().unwrap())).await.unwrap();
     watch_until(&mut later, &values(&changed)).await;
     watch_until(&mut all, &values(&changed)).await;
 }

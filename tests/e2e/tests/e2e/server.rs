@@ -3,6 +3,7 @@
 mod api;
 mod caller;
 mod cluster;
+mod events;
 mod frozen;
 mod https;
 mod limits;

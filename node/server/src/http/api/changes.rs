@@ -1,155 +1,239 @@
-//! Reports the changes of a whole keyspace as server-sent events.
+//! Reports the changes of a collection or a keyspace as server-sent events.
 //!
-//! Shape: the events are those of a collection (`listing`). The position has marks for every partition, so it is
-//! compressed, and sent as an event with only an id: after `caught_up` and after large events, at most once in
-//! `CHECKPOINT_AFTER` while keys change, and otherwise every `WAIT_MS`, which also shows that the stream is alive.
-//! Invariant: an id follows all events that its position has passed.
+//! Shape: `changed` and `deleted` have a record; `caught_up` follows the existing rows; after `restarted` all rows follow again.
+//! `error` has a problem, and ends the stream. An id is the position of the watch. That of a keyspace is long, so it is sent at
+//! most once in `POSITION_EVERY` while small keys change. Source: docs/formats/http.md.
+//! Invariants: an id follows all events that its position has passed. A stream is never silent for longer than `HEARTBEAT`.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::read::{ZlibDecoder, ZlibEncoder};
+use futures_util::future::BoxFuture;
 use futures_util::stream::unfold;
-use shoal_client::watching::WatchEvent;
-use shoal_client::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionRequest, PartitionResult};
-use shoal_core::admission::Reservation;
+use futures_util::{Stream, StreamExt};
+use serde_json::json;
+use shoal_client::watching::watcher::{PartRequest, WatchSender, Watcher};
+use shoal_client::{WatchEvent, WatchFrom};
+use shoal_core::admission::{Reservation, WatchDemand};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientRequest, DataRequest, KeyspaceInfo};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo};
 use shoal_protocol::codec;
-use shoal_protocol::object::Conflict;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::PARTITIONS_COUNT;
+use shoal_protocol::object::{Conflict, View};
+use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::listing::{EVENTS, WAIT_MS, write_events};
+use super::listing::{pieces, record_of, row_bytes, view};
+use super::parameters::WatchParameters;
 use super::{HttpCaller, Problem};
-use crate::http::memory::NO_CAPACITY;
+use crate::json::record;
+use crate::limits::time_shares::step;
 
 /// The events for one client.
 struct ChangeStream {
     caller: Arc<HttpCaller>,
     conflict: Conflict,
-    watching: KeyspaceWatching<Problem>,
-    /// When the client gets the next id.
-    checkpoint_at: Instant,
-    /// The stream's place among all streams, and the memory of its position and its open requests.
-    _reservations: [Reservation; 2],
+    watcher: Watcher<LocalSender>,
+    /// The least time between two ids.
+    position_every: Duration,
+    /// When the client got the last id; `None` before the first one.
+    position_sent_at: Option<Instant>,
+    /// Whether events have followed that id.
+    is_ahead: bool,
+    /// See `Site::keyspace_streams`.
+    _counted: Option<Arc<()>>,
+    /// The memory of the position and of the requests in flight.
+    _memory: Reservation,
+}
+
+/// Sends the requests of a stream to this node.
+struct LocalSender(Arc<HttpCaller>);
+
+/// Returns where a watch begins. A browser that reconnects sends its first URL again, so the header overrides the parameter.
+pub(super) fn start(parameters: WatchParameters, headers: &HeaderMap) -> Result<WatchFrom, Problem> {
+    let id = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()));
+    match id.as_deref().unwrap_or(&parameters.position) {
+        "" => Ok(WatchFrom::Current),
+        text => text.parse().map(WatchFrom::Position).map_err(Problem::request),
+    }
 }
 
 pub(super) async fn watch(
     caller: HttpCaller,
     info: KeyspaceInfo,
-    last_event_id: Option<&[u8]>,
+    collection: Option<Bytes>,
+    from: WatchFrom,
 ) -> Result<Response, Problem> {
-    // This first request is served at once. If it can never succeed, the client gets an error instead of a stream.
-    let place = Place { keyspace: info.id, collection: Bytes::new(), key: Bytes::new() };
-    let request = DataRequest::Watch(Watch { place, cursor: None, partition: Some(0) });
-    let caller = Arc::new(caller);
-    send_request(Arc::clone(&caller), PartitionRequest { index: 0, request, pause: None }).await?;
-
-    let position = match last_event_id {
-        Some(id) => position_of(id).filter(|position| position.is_of(info.id)),
-        None => Some(KeyspacePosition::new(info.id, true)),
-    };
-    let position = position.ok_or_else(|| Problem::request("last-event-id: it is damaged, or of another watch"))?;
+    let (is_whole, is_new) = (collection.is_none(), from == WatchFrom::Current);
+    let place = Place { keyspace: info.id, collection: collection.unwrap_or_default(), key: Bytes::new() };
+    check(&caller, Watch { place: place.clone(), cursor: None, partition: is_whole.then_some(0) }, is_new).await?;
     let account = caller.authorize(None).await?;
-    let place = caller.site.keyspace_streams.account(account.name()).reserve(1).ok_or(NO_CAPACITY)?;
-    // The places limit this memory. A refusal would hit a client whose other streams just list their content.
+    let caller = Arc::new(caller);
+    let watcher = Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, from).map_err(Problem::request)?;
+
+    // The node counts the partitions of a keyspace only when they are listed, which can take long.
+    let (streams, count) = (&caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
+    if is_whole {
+        WatchDemand { count, is_new }.check((Arc::strong_count(streams) - 1) * count)?;
+    }
+    // The limit of watches bounds this memory. A refusal would hit a client whose other streams just list their content.
     let mut memory = account.reservation();
-    memory.set(STREAM_BYTES + POSITION_COPIES_COUNT * codec::encode(&position).len());
+    memory.set(count * REQUEST_BYTES + POSITION_COPIES_COUNT * codec::encode(watcher.position()).len());
 
-    let sender = Arc::clone(&caller);
-    let watching = KeyspaceWatching::new(position, move |request| Box::pin(send_request(Arc::clone(&sender), request)));
-
-    let checkpoint_at = Instant::now() + CHECKPOINT_AFTER;
-    let stream =
-        ChangeStream { caller, conflict: info.spec.conflict, watching, checkpoint_at, _reservations: [place, memory] };
-    let events = unfold(stream, async |mut stream| {
-        // After an error the stream ends, and the client continues from its last id.
-        let text = stream.next_text().await.ok()?;
-        Some((stream.caller.held.keep(text.into()), stream))
+    let stream = ChangeStream {
+        _counted: is_whole.then(|| Arc::clone(streams)),
+        caller,
+        conflict: info.spec.conflict,
+        watcher,
+        position_every: if is_whole { POSITION_EVERY } else { Duration::ZERO },
+        position_sent_at: None,
+        is_ahead: false,
+        _memory: memory,
+    };
+    let texts = unfold(Some(stream), async |stream| {
+        let mut stream = stream?;
+        Some(match stream.next_text().await.and_then(|text| Ok(stream.caller.held.keep(text.into())?)) {
+            Ok(text) => (text, Some(stream)),
+            Err(problem) => (format!("event: error\ndata: {}\n\n", json!(problem.document())).into(), None),
+        })
     });
-    Ok(([(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store")], Body::from_stream(events)).into_response())
+    Ok((HEADERS, Body::from_stream(with_heartbeats(texts).map(Ok::<_, Infallible>))).into_response())
+}
+
+/// Refuses a watch that cannot succeed. Errors that may pass are left to the stream, because a browser reconnects only after that.
+async fn check(caller: &HttpCaller, watch: Watch, is_new: bool) -> Result<(), Problem> {
+    let error = caller.request_raw(Some(CHECK_MS), ClientRequest::Data(DataRequest::Watch(watch))).await?.err();
+    let problem = error.filter(|error| is_new || !error.is_watch_limit()).map(Problem::from);
+    problem.filter(Problem::is_final).map_or(Ok(()), Err)
+}
+
+/// Fills each silence with comments. They keep proxies from closing the stream, and let a client notice a node that hangs.
+fn with_heartbeats(texts: impl Stream<Item = Bytes> + Send + 'static) -> impl Stream<Item = Bytes> + Send {
+    unfold(texts.boxed(), |mut texts| async move {
+        let text = timeout(HEARTBEAT, texts.next()).await.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
+        Some((text, texts))
+    })
 }
 
 impl ChangeStream {
     /// Waits for events or for the time of the next id, and returns the text for them.
     async fn next_text(&mut self) -> Result<String, Problem> {
-        while Instant::now() < self.checkpoint_at {
-            let response = timeout_at(self.checkpoint_at, poll_fn(|cx| self.watching.poll_events(cx))).await;
-            let events = response.unwrap_or(Ok(Vec::new()))?;
-            if let Some(last) = events.last() {
-                let is_caught_up = *last == WatchEvent::CaughtUp;
-                let text = write_events(&self.caller, self.conflict, None, events).await?;
-                let within =
-                    if is_caught_up || text.len() >= LARGE_TEXT_BYTES { Duration::ZERO } else { CHECKPOINT_AFTER };
-                self.checkpoint_at = self.checkpoint_at.min(Instant::now() + within);
-                return Ok(text);
+        let Some(sent_at) = self.position_sent_at else {
+            self.watcher.begin().await?;
+            return self.with_id(String::new()).await;
+        };
+        let id_at = sent_at + if self.is_ahead { self.position_every } else { QUIET_POSITION_EVERY };
+        let mut events = Vec::new();
+        while events.is_empty() {
+            // Releases the memory of the responses without events.
+            self.caller.held.keep(Bytes::new())?;
+            match timeout_at(id_at, poll_fn(|cx| self.watcher.poll_events(cx))).await {
+                Ok(result) => events = result?,
+                Err(_) => return self.with_id(String::new()).await,
             }
         }
 
-        self.checkpoint_at = Instant::now() + Duration::from_millis(WAIT_MS.into());
-        let position = codec::encode(self.watching.position());
-        let id = self.caller.beside(position.len(), move || id_of(&position)).await?;
-        Ok(format!("id: {}\n\n", id.map_err(Problem::damaged)?))
+        let ends_stage = !matches!(events.last(), Some(WatchEvent::Changed(_)));
+        let mut text = self.write_events(events).await?;
+        self.is_ahead = true;
+        if ends_stage || text.len() >= LARGE_TEXT_BYTES || sent_at.elapsed() >= self.position_every {
+            // The id joins the last event.
+            text.pop();
+            return self.with_id(text).await;
+        }
+        Ok(text)
+    }
+
+    /// Appends the position as an id, and ends the event.
+    async fn with_id(&mut self, text: String) -> Result<String, Problem> {
+        let position = self.watcher.position().clone();
+        let id = self.caller.beside(codec::encode(&position).len(), move || format!("id: {position}\n\n")).await?;
+        (self.position_sent_at, self.is_ahead) = (Some(Instant::now()), false);
+        Ok(text + &id)
+    }
+
+    /// Writes events as text, piece by piece.
+    async fn write_events(&mut self, events: Vec<WatchEvent>) -> Result<String, Problem> {
+        let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
+        let mut text = String::new();
+        for events in pieces(events, bytes_of) {
+            let (bytes, conflict, now) = (events.iter().map(bytes_of).sum(), self.conflict, self.caller.now());
+            let write = move || events.iter().map(|event| text_of(conflict, now, event)).collect::<Result<String, _>>();
+            let piece = self.caller.beside(bytes, write).await??;
+            self.caller.held.count_text(text.len() + piece.len())?;
+            step().await;
+            text += &piece;
+        }
+        Ok(text)
     }
 }
 
-async fn send_request(caller: Arc<HttpCaller>, request: PartitionRequest) -> PartitionResult<Problem> {
-    if let Some(pause) = request.pause {
-        sleep(pause).await;
+fn text_of(conflict: Conflict, now: WallTime, event: &WatchEvent) -> Result<String, Problem> {
+    let (name, data) = match event {
+        WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
+        WatchEvent::Restarted => ("restarted", "{}".to_owned()),
+        WatchEvent::Changed(row) => match Some(view(conflict, now, row)?).filter(|view| *view != View::Absent) {
+            Some(view) => ("changed", record_of(conflict, row, &view)?),
+            None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
+        },
+    };
+    Ok(format!("event: {name}\ndata: {data}\n\n"))
+}
+
+impl WatchSender for LocalSender {
+    type Error = Problem;
+
+    fn send(&self, part: PartRequest) -> BoxFuture<'static, Result<ClientResponse, Problem>> {
+        let caller = Arc::clone(&self.0);
+        Box::pin(async move {
+            if part.failures_count > 0 {
+                sleep(AGAIN_AFTER).await;
+            }
+            let deadline_ms = part.wait.and_then(|wait| wait.as_millis().try_into().ok());
+            caller.request(deadline_ms, ClientRequest::Data(part.request)).await
+        })
     }
-    match caller.request(Some(WAIT_MS), ClientRequest::Data(request.request)).await {
-        Err(problem) if !problem.is_final() => Ok(None),
-        response => response.map(Some),
+
+    fn patience(&self, problem: &Problem) -> Duration {
+        match (problem.is_final(), problem.asks_to_wait()) {
+            (true, _) => Duration::ZERO,
+            (false, true) => LOAD_PATIENCE,
+            (false, false) => AGAIN_AFTER,
+        }
+    }
+
+    fn error_of(error: RequestError) -> Problem {
+        error.into()
     }
 }
 
-fn id_of(position: &[u8]) -> std::io::Result<String> {
-    let mut compressed = Vec::new();
-    ZlibEncoder::new(position, Compression::default()).read_to_end(&mut compressed)?;
-    Ok(URL_SAFE_NO_PAD.encode(compressed))
-}
-
-fn position_of(id: &[u8]) -> Option<KeyspacePosition> {
-    let mut position = Vec::new();
-    let compressed = URL_SAFE_NO_PAD.decode(id).ok()?;
-    ZlibDecoder::new(&compressed[..]).take(POSITION_BYTES_MAX).read_to_end(&mut position).ok()?;
-    codec::decode(&position).ok()
-}
-
-/// Longest time from an event to an id. A client that continues gets the events of this time again.
-const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
+/// The last header turns off the buffering of nginx.
+const HEADERS: [(&str, &str); 3] =
+    [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
+/// Longest silence. Clients give a node up after three of these, as on QUIC connections.
+const HEARTBEAT: Duration = Duration::from_secs(3);
+/// Deadline of the request that precedes the stream, in ms. The client hears nothing meanwhile.
+const CHECK_MS: u32 = 1_000;
+/// Pause before a request is repeated. If it fails again, the stream ends, so that the client turns to another node.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long requests may be refused for their load. A new stream would only add to it.
+const LOAD_PATIENCE: Duration = Duration::from_secs(15);
+/// Longest time from an event of a keyspace to an id. A client that continues gets the events of this time again.
+const POSITION_EVERY: Duration = Duration::from_secs(1);
+/// Time between ids while nothing changes. A position grows old through the writes to other keys.
+const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
 /// An id follows events of this length at once. The next ones may find no capacity and end the stream, which must not
 /// repeat these.
 const LARGE_TEXT_BYTES: usize = 1 << 20;
-/// Memory of the open requests of a stream, one for each partition. Guess.
-const STREAM_BYTES: usize = 384 << 10;
+/// Memory of a stream's request in flight. Guess.
+const REQUEST_BYTES: usize = 1_536;
 /// A position is in the stream, in its requests, and in its next id.
 const POSITION_COPIES_COUNT: usize = 3;
-/// Space for the marks of 16 replicas in each partition.
-const POSITION_BYTES_MAX: u64 = 128 << 10;
-
-#[cfg(test)]
-mod tests {
-    use shoal_protocol::id::KeyspaceId;
-
-    use super::*;
-
-    #[test]
-    fn an_id_holds_its_position_and_one_that_is_cut_or_swells_is_refused() {
-        let position = KeyspacePosition::new(KeyspaceId(7), true);
-        let id = id_of(&codec::encode(&position)).unwrap();
-        assert_eq!(position_of(id.as_bytes()), Some(position));
-        assert_eq!(position_of(&id.as_bytes()[..id.len() / 8 * 4]), None);
-        assert_eq!(position_of(id_of(&vec![0xdc; 8 << 20]).unwrap().as_bytes()), None);
-    }
-}

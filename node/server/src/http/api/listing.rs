@@ -1,44 +1,30 @@
-//! Lists a collection or a whole keyspace page by page, and reports changes of a collection as they happen.
+//! Lists a collection or a whole keyspace page by page.
 //!
-//! Shape: a page is `{"rows": [records], "cursor"?, "complete"}`. A client that prefers `text/event-stream` gets
-//! server-sent events instead: `changed` and `deleted`, each with a record; `caught_up` when all existing rows
-//! were sent; and `restarted` if changes may have been missed, followed by all rows again.
-//! The id of an event says where to continue. Browsers send it back by themselves when the stream has ended,
-//! which happens after a minute or two, and as soon as the node refuses the client's token.
+//! Shape: a page is `{"rows": [records], "cursor"?, "complete"}`. A client that prefers `text/event-stream` gets `changes` instead.
 
-use std::time::Duration;
-
-use axum::body::{Body, Bytes};
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderName, Uri};
+use axum::body::Bytes;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use futures_util::stream::unfold;
-use shoal_client::watching::{WatchEvent, Watching};
-use shoal_protocol::address::{KeyspaceName, Place, decode_part};
+use shoal_protocol::address::{KeyspaceName, decode_part};
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, Page, Row, Scan, ScanScope};
-use shoal_protocol::codec;
 use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::object::{Conflict, Object, View};
 use shoal_protocol::time::{Day, WallTime};
-use shoal_protocol::watch::Watch;
-use tokio::time::sleep;
 
 use super::accept::prefers_events;
-use super::parameters::{self, ListParameters, NoParameters};
+use super::parameters::{self, ListParameters, WatchParameters};
 use super::{CONTEXT, HttpCaller, JSON, Problem, changes, keyspaces, path};
-use crate::json::record::{self, Whole};
+use crate::json::record::Whole;
 use crate::json::reports::{Versioning, is_weak};
 use crate::limits::time_shares::step;
 
 /// Responds to a request whose path ends with `/`: the path names a collection or a keyspace.
 pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
-    let wants_events = prefers_events(headers);
-    if wants_events {
-        let NoParameters {} = parameters::read(uri)?;
-    }
-    let listing: ListParameters = parameters::read(uri)?;
+    let watch: Option<WatchParameters> = prefers_events(headers).then(|| parameters::read(uri)).transpose()?;
+    let listing = if watch.is_some() { ListParameters::default() } else { parameters::read(uri)? };
     if headers.contains_key(CONTEXT) {
         return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
     }
@@ -49,19 +35,15 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         return Err(Problem::request("KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed"));
     };
     let info = keyspaces::find(&caller, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
-    let Some(collection) = collection else {
-        if wants_events {
-            return changes::watch(caller, info, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
-        }
-        return list_all(&caller, &info, &listing).await;
-    };
-
-    keyspaces::check_layout(&info, true)?;
-    let collection = Bytes::from(decode_part(collection));
-    if wants_events {
-        return watch(caller, info, collection, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
+    let collection = collection.map(|collection| Bytes::from(decode_part(collection)));
+    if collection.is_some() {
+        keyspaces::check_layout(&info, true)?;
     }
-    list(&caller, &info, collection, &listing).await
+    match (watch, collection) {
+        (Some(watch), collection) => changes::watch(caller, info, collection, changes::start(watch, headers)?).await,
+        (None, Some(collection)) => list(&caller, &info, collection, &listing).await,
+        (None, None) => list_all(&caller, &info, &listing).await,
+    }
 }
 
 async fn list(
@@ -167,13 +149,13 @@ async fn respond(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<
 }
 
 /// Returns the bytes of a row. Names count, because a listing of keys has no objects.
-fn row_bytes(row: &Row) -> usize {
+pub(super) fn row_bytes(row: &Row) -> usize {
     row.collection.len() + row.key.len() + row.object.len()
 }
 
 /// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their quantum between
 /// two pieces; a whole page of nested maps takes seconds.
-fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut pieces: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
     for item in items {
@@ -190,7 +172,7 @@ fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     pieces
 }
 
-fn record_of(conflict: Conflict, row: &Row, view: &View) -> Result<String, Problem> {
+pub(super) fn record_of(conflict: Conflict, row: &Row, view: &View) -> Result<String, Problem> {
     let object = (conflict == Conflict::Refuse).then(|| Object::decode_shared(&row.object).ok()).flatten();
     let whole = Whole::new(&row.collection, &row.key, view, row.context.as_ref().map(ToString::to_string));
     serde_json::to_string(&whole.versioned(object.as_ref().map(Versioning::of).unwrap_or_default()))
@@ -198,7 +180,7 @@ fn record_of(conflict: Conflict, row: &Row, view: &View) -> Result<String, Probl
 }
 
 /// Returns the visible content of a row; `Absent` for a row that came without its object.
-fn view(conflict: Conflict, now: WallTime, row: &Row) -> Result<View, Problem> {
+pub(super) fn view(conflict: Conflict, now: WallTime, row: &Row) -> Result<View, Problem> {
     if row.object.is_empty() {
         return Ok(View::Absent);
     }
@@ -206,120 +188,12 @@ fn view(conflict: Conflict, now: WallTime, row: &Row) -> Result<View, Problem> {
     Ok(object.view(conflict, now))
 }
 
-async fn watch(
-    caller: HttpCaller,
-    info: KeyspaceInfo,
-    collection: Bytes,
-    last_event_id: Option<&[u8]>,
-) -> Result<Response, Problem> {
-    let place = Place { keyspace: info.id, collection, key: Bytes::new() };
-    let watching = match last_event_id {
-        Some(id) => {
-            let bytes =
-                URL_SAFE_NO_PAD.decode(id).map_err(|error| Problem::request(format!("last-event-id: {error}")))?;
-            codec::decode::<Watching>(&bytes).map_err(Problem::request)?
-        }
-        None => Watching::new(place.clone(), true),
-    };
-    if *watching.place() != place {
-        return Err(Problem::request("last-event-id: it is of another collection"));
-    }
-
-    // This first request is served at once. If it can never succeed, the client gets an error instead of a
-    // stream. After any other error the stream begins, and tries again by itself.
-    let request = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None, partition: None }));
-    if let Err(problem) = caller.request(None, request).await
-        && problem.is_final()
-    {
-        return Err(problem);
-    }
-
-    let events = unfold((caller, info, watching), async |(caller, info, mut watching)| {
-        let response = caller.request(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
-        if response.as_ref().is_err_and(Problem::is_refusal) {
-            return None;
-        }
-        let told = match response.ok().and_then(|response| watching.on_response(response)) {
-            Some(events) => {
-                let id = URL_SAFE_NO_PAD.encode(codec::encode(&watching));
-                // If the events cannot be written, the stream ends, and the client asks for them again.
-                write_events(&caller, info.spec.conflict, Some(id), events).await.ok()?
-            }
-            None => {
-                // No response can be given now, so ask again a little later.
-                sleep(AGAIN_AFTER).await;
-                String::new()
-            }
-        };
-
-        // Without events, a comment shows the client that the stream is alive.
-        let text = if told.is_empty() { ":\n\n".to_owned() } else { told };
-        // If the client's share of memory has no capacity for the events, the connection ends. The client can then
-        // continue after the last event that it has received.
-        let text = caller.held.keep(text.into());
-        Some((text, (caller, info, watching)))
-    });
-
-    let headers = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store")];
-    Ok((headers, Body::from_stream(events)).into_response())
-}
-
-/// Writes events as text, piece by piece. `id` says where to continue after them.
-pub(super) async fn write_events(
-    caller: &HttpCaller,
-    conflict: Conflict,
-    id: Option<String>,
-    events: Vec<WatchEvent>,
-) -> Result<String, Problem> {
-    let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
-    let mut pieces = pieces(events, bytes_of).into_iter().peekable();
-    let mut text = String::new();
-    while let Some(events) = pieces.next() {
-        let bytes = events.iter().map(bytes_of).sum();
-        let id = id.clone().filter(|_| pieces.peek().is_none());
-        let now = caller.now();
-        let piece = caller.beside(bytes, move || format_events(conflict, now, id.as_deref(), events)).await?;
-        caller.held.count_text(text.len() + piece.len())?;
-        step().await;
-        text += &piece;
-    }
-    Ok(text)
-}
-
-fn format_events(conflict: Conflict, now: WallTime, id: Option<&str>, events: Vec<WatchEvent>) -> String {
-    let last = events.len().saturating_sub(1);
-    let mut told = String::new();
-    for (at, event) in events.into_iter().enumerate() {
-        let (name, data) = match event {
-            WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
-            WatchEvent::Restarted => ("restarted", "{}".to_owned()),
-            WatchEvent::Changed(row) => match view(conflict, now, &row) {
-                Ok(View::Absent) => ("deleted", record::deleted(&row.collection, &row.key).unwrap_or_default()),
-                Ok(view) => ("changed", record_of(conflict, &row, &view).unwrap_or_default()),
-                // A row that cannot be decoded is skipped, so that it does not end the stream.
-                Err(_) => continue,
-            },
-        };
-
-        // Only the last event has the id: a client that has missed some of these events gets all of them again.
-        let id = id.filter(|_| at == last).map(|id| format!("id: {id}\n")).unwrap_or_default();
-        told += &format!("event: {name}\n{id}data: {data}\n\n");
-    }
-    told
-}
-
-pub(super) const EVENTS: &str = "text/event-stream";
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Rows of a page, if the request sets no limit.
 const ROWS_COUNT: u32 = 100;
 /// Bytes of rows after which a page of a whole keyspace ends. Pages of a collection have the same limit.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of rows after which a piece of a page ends. Nested maps of this size take about 20 ms.
 const PIECE_BYTES: usize = 32 << 10;
-/// How long to wait for a change before a comment is sent, in ms.
-pub(super) const WAIT_MS: u32 = 15_000;
-/// Delay after an error, before the next request.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -88,6 +88,15 @@ pub(super) struct ListParameters {
     pub(super) keys: bool,
 }
 
+/// Parameters for watching a collection or a keyspace.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct WatchParameters {
+    /// Where to continue; empty for a new watch.
+    pub(super) position: String,
+}
+
 /// Parameters for listing the collections of a keyspace.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
@@ -140,7 +149,8 @@ mod tests {
             "delete" => json!(DeleteParameters::default()),
             _ => json!(WriteParameters::default()),
         };
-        defaults.as_object().unwrap().keys().cloned().collect()
+        let of_events = path.ends_with('/').then(|| json!(WatchParameters::default()));
+        of_events.iter().chain([&defaults]).flat_map(|names| names.as_object().unwrap().keys().cloned()).collect()
     }
 
     #[test]

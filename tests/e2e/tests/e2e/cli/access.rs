@@ -89,7 +89,7 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     servers.run(0, &["put", "app/user:ada/name", "6"]).ok();
     let mut rest = String::new();
     events.read_to_string(&mut rest).unwrap();
-    assert!(!rest.contains("\n:\n"), "the stream of a revoked token continues: {rest}");
+    assert!(rest.contains("event: error") && rest.contains("unauthenticated"), "{rest}");
 }
 
 /// Opens a stream of events and reads all of the current content.

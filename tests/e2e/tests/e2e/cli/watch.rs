@@ -25,6 +25,12 @@ impl Watching {
         self.lines.next().expect("the watch does not end").unwrap()
     }
 
+    /// Reads up to a JSON line that has this member, and returns the line.
+    fn until_member(&mut self, name: &str) -> Value {
+        let mut lines = std::iter::repeat_with(|| serde_json::from_str::<Value>(&self.next()).unwrap());
+        lines.find(|line| line.get(name).is_some()).unwrap()
+    }
+
     /// Reads up to this line. Earlier states may be skipped or repeated.
     fn until(&mut self, line: &str) {
         while self.next() != line {}
@@ -70,29 +76,33 @@ fn a_watch_continues_at_another_node_and_shows_later_writes() {
 }
 
 #[test]
-fn a_watch_of_a_keyspace_of_either_layout_continues_from_its_file_after_a_node_was_killed() {
+fn a_watch_of_a_keyspace_of_either_layout_continues_after_the_last_batch_that_was_handled() {
     let dev = Dev::start();
-    let keyspaces = [("app", "users/"), ("cache", "")];
-    let watch = |keyspace| Watching::start(&dev, &["watch", keyspace, "--from", "current", "--resume", keyspace]);
-    let put = |keyspace, key: &str| dev.run(&["--via", dev.address(1), "put", &format!("{keyspace}/{key}"), "1"]).ok();
-    for (keyspace, within) in keyspaces {
-        put(keyspace, &format!("{within}old"));
-        let mut first = watch(keyspace);
-        assert_eq!(first.next(), format!("{within}old\t1"));
-        put(keyspace, &format!("{within}gone"));
-        first.until(&format!("{within}gone\t1"));
-        signal("-INT", first.process.id());
-        assert_eq!(first.process.wait().unwrap().code(), Some(0));
-    }
+    dev.run(&["put", "cache/gone", "1"]).ok();
+    let mut printing = Watching::start(&dev, &["watch", "cache", "--from", "current", "--position", ""]);
+    printing.until_member("caught_up");
+    let position = printing.until_member("position")["position"].as_str().unwrap().to_owned();
 
+    // The command fails at the first batch that has the word.
+    let fail_at = |word: &str| {
+        let script = format!("! grep {word} || exit 9");
+        let done = dev.run(&["watch", "app", "--from", "current", "--position-file", "at", "--", "sh", "-c", &script]);
+        assert!(done.code == Some(9) && done.out.contains("gone"), "{done:?}");
+    };
+    dev.run(&["put", "app/users/gone", "1"]).ok();
+    fail_at("gone");
+    fail_at("gone");
+
+    // Only a watch that continues can report these deletions.
     signal("-KILL", dev.pids()[0]);
-    for (keyspace, within) in keyspaces {
-        // Only a watch that continues can report this deletion.
-        dev.run(&["--via", dev.address(1), "del", &format!("{keyspace}/{within}gone")]).ok();
-        let mut second = watch(keyspace);
-        second.until(&format!("{within}gone\t(deleted)"));
-        put(keyspace, &format!("{within}new"));
-        second.until(&format!("{within}new\t1"));
+    for key in ["app/users/gone", "cache/gone"] {
+        dev.run(&["--via", dev.address(1), "del", key]).ok();
     }
-    dev.run(&["watch", "app", "--resume", "cache"]).fails("config", 2);
+    fail_at("deleted");
+    assert_eq!(
+        Watching::start(&dev, &["watch", "cache", "--position", &position]).until_member("deleted")["key"],
+        "gone"
+    );
+    dev.run(&["watch", "app", "--position", &position]).fails("config", 2);
+    assert_eq!(dev.run(&["watch", "app", "--position-file", "at"]).code, Some(2), "a pipe cannot confirm its lines");
 }

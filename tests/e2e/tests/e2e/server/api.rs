@@ -35,7 +35,12 @@ impl Api {
     }
 }
 
-async fn send_to(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Response {
+pub(super) async fn send_to(
+    address: SocketAddr,
+    line: &str,
+    headers: &[(&str, &str)],
+    body: impl AsRef<[u8]>,
+) -> Response {
     let host = address.to_string();
     let headers = [&[("host", &*host)], headers].concat();
     send_over(TcpStream::connect(address).await.unwrap(), line, &headers, body.as_ref()).await
@@ -289,27 +294,6 @@ async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_
         }
         assert_eq!(count, 40, "{path}");
     }
-}
-
-#[tokio::test]
-async fn the_streams_of_a_whole_keyspace_are_limited() {
-    let cluster = Cluster::start(1).await.unwrap();
-    let address = cluster.address(0);
-    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "siblings"}"#).await.status, 201);
-
-    let mut streams = Vec::new();
-    while streams.len() <= 64 {
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        let request = "GET /v1/data/app/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut head = [0; 12];
-        stream.read_exact(&mut head).await.unwrap();
-        if head != *b"HTTP/1.1 200" {
-            return assert!(head == *b"HTTP/1.1 503" && streams.len() == 64, "{head:?} after {}", streams.len());
-        }
-        streams.push(stream);
-    }
-    panic!("no stream was refused");
 }
 
 /// The next number of a session would be refused until the fallback has delivered the write.

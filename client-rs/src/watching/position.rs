@@ -1,0 +1,101 @@
+//! The position of a watch, which all clients write as the same text.
+//!
+//! Shape: a watch consists of *parts*, each at a stage of `Watching`: one for a key or a collection, and one for each partition
+//! of a keyspace. The text is MessagePack in base64url. A long one is compressed with zlib first, and marked by `COMPRESSED`.
+
+use std::fmt;
+use std::io::Read;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flate2::Compression;
+use flate2::read::{ZlibDecoder, ZlibEncoder};
+use serde::{Deserialize, Serialize};
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::codec;
+use shoal_protocol::id::PARTITIONS_COUNT;
+
+use super::Stage;
+use crate::error::Error;
+
+/// The position of a watch, from which any client can continue it at any node.
+///
+/// `to_string` and `parse` convert it to and from one word that is safe in URLs. That of a keyspace is some kilobytes long.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchPosition {
+    name: KeyspaceName,
+    /// Has neither collection nor key if the whole keyspace is watched.
+    pub(super) place: Place,
+    /// One for each part.
+    pub(super) stages: Vec<Stage>,
+}
+
+impl WatchPosition {
+    /// Returns the position before the first request. With `wants_rows`, the watch reports the current content first.
+    pub(super) fn new(name: KeyspaceName, place: Place, wants_rows: bool) -> Self {
+        let parts_count = if place.collection.is_empty() && place.key.is_empty() { PARTITIONS_COUNT } else { 1 };
+        Self { name, place, stages: vec![Stage::Beginning { wants_rows }; parts_count.into()] }
+    }
+
+    /// Returns whether both watches have the same address. They can still be of two keyspaces with one name.
+    pub(super) fn has_address_of(&self, other: &Self) -> bool {
+        self.name == other.name
+            && self.place == Place { keyspace: self.place.keyspace, ..other.place.clone() }
+            && self.stages.len() == other.stages.len()
+    }
+}
+
+impl fmt::Display for WatchPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&text_of(&codec::encode(self)))
+    }
+}
+
+impl FromStr for WatchPosition {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let position = bytes_of(text.trim()).and_then(|bytes| codec::decode(&bytes).ok());
+        position.ok_or_else(|| Error::Config { reason: "the position is damaged".into() })
+    }
+}
+
+fn text_of(bytes: &[u8]) -> String {
+    if bytes.len() <= PLAIN_BYTES_MAX {
+        return URL_SAFE_NO_PAD.encode(bytes);
+    }
+    let mut compressed = Vec::new();
+    ZlibEncoder::new(bytes, Compression::default()).read_to_end(&mut compressed).expect("a slice can be read");
+    format!("{COMPRESSED}{}", URL_SAFE_NO_PAD.encode(compressed))
+}
+
+fn bytes_of(text: &str) -> Option<Vec<u8>> {
+    let Some(text) = text.strip_prefix(COMPRESSED) else { return URL_SAFE_NO_PAD.decode(text).ok() };
+    let (compressed, mut bytes) = (URL_SAFE_NO_PAD.decode(text).ok()?, Vec::new());
+    ZlibDecoder::new(&compressed[..]).take(POSITION_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+const COMPRESSED: &str = "z.";
+/// The position of a collection is written for each change, and is too short to pay for setting up a compressor.
+const PLAIN_BYTES_MAX: usize = 1 << 10;
+/// Space for the marks of 16 replicas in each partition.
+const POSITION_BYTES_MAX: u64 = 128 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn a_text_holds_its_position_and_one_that_is_cut_or_swells_is_refused() {
+        let place = Place { keyspace: KeyspaceId(7), collection: "".into(), key: "".into() };
+        let position = WatchPosition::new(KeyspaceName::new("app").unwrap(), place, true);
+        let text = position.to_string();
+        assert_eq!(text.parse().ok(), Some(position));
+        assert!(text[..text.len() / 8 * 4 + 2].parse::<WatchPosition>().is_err());
+        assert!(text_of(&vec![0xdc; 8 << 20]).parse::<WatchPosition>().is_err());
+    }
+}

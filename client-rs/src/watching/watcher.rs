@@ -1,0 +1,347 @@
+//! Runs a watch of a key, a collection or a keyspace, for the native client and for HTTP. A `WatchSender` performs the requests.
+//!
+//! Shape: each part of the position has at most one request in flight. First all parts take their cursors. Then `LISTING_MAX` at a
+//! time list their content, and follow their changes afterwards; `CaughtUp` comes after the last listing. Parts that are not
+//! listed yet fetch their changes now and then, so that their cursors do not grow old. If one part has lost changes, all start again,
+//! because the reader of `Restarted` cannot know which keys belong to that part.
+//! A failed request is repeated, and its error is reported once it has lasted for the sender's patience.
+//! Invariants: a position never passes an event that was not returned. No row is returned before all parts have cursors: a reader
+//! can be ahead of its stored position, and must still hear that such a row was deleted. Source: docs/design/requests.md#watches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::{ClientResponse, DataRequest, ScanScope};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::KeyspaceId;
+use tokio::time::Instant;
+
+use super::position::WatchPosition;
+use super::{Stage, WatchEvent, Watching};
+use crate::error::Error;
+
+/// Start of a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchFrom {
+    /// Report only changes from now on.
+    Now,
+    /// First report the current content, then `CaughtUp`, then changes.
+    Current,
+    /// Continue an earlier watch. It begins with `Restarted` if the position is too old, or of a former keyspace with this name.
+    Position(WatchPosition),
+}
+
+/// A watch with its requests in flight.
+pub struct Watcher<S: WatchSender> {
+    sender: S,
+    /// The watched keyspace. The position can be of a former one.
+    keyspace: KeyspaceId,
+    position: WatchPosition,
+    must_restart: bool,
+    in_flight: FuturesUnordered<BoxFuture<'static, PartResponse<S::Error>>>,
+    /// The parts without a request in flight. Each has the time from which it fetches its changes if it cannot be listed.
+    idle: BTreeMap<u16, Instant>,
+    /// The parts whose request in flight is for a cursor or a page.
+    preparing: BTreeSet<u16>,
+    /// The parts whose last request has failed.
+    failing: BTreeMap<u16, FailedRequests>,
+}
+
+/// Performs the requests of a `Watcher`.
+pub trait WatchSender {
+    /// The error of a request.
+    type Error: Send + 'static;
+
+    /// Sends a request to any node; after a pause if it has failed before.
+    fn send(&self, request: PartRequest) -> BoxFuture<'static, Result<ClientResponse, Self::Error>>;
+
+    /// Returns how long requests may fail before this error is reported.
+    fn patience(&self, error: &Self::Error) -> Duration;
+
+    /// Converts the error for a response that cannot be used.
+    fn error_of(error: RequestError) -> Self::Error;
+}
+
+/// The next request of one part.
+#[derive(Debug)]
+pub struct PartRequest {
+    /// The partition, if a whole keyspace is watched.
+    pub partition: Option<u16>,
+    /// The request.
+    pub request: DataRequest,
+    /// Its deadline, if it waits for changes.
+    pub wait: Option<Duration>,
+    /// How often it has failed in a row.
+    pub failures_count: u32,
+}
+
+struct PartResponse<E> {
+    part: u16,
+    /// The state that has made the request.
+    watching: Watching,
+    result: Result<ClientResponse, E>,
+}
+
+struct FailedRequests {
+    count: u32,
+    /// The first failure, or the last report of one.
+    since: Instant,
+}
+
+impl<S: WatchSender> Watcher<S> {
+    /// Watches `place` in the keyspace `name`; the whole keyspace if the place has neither collection nor key.
+    ///
+    /// # Errors
+    /// `config`: the position belongs to another watch.
+    pub fn new(sender: S, name: KeyspaceName, place: Place, from: WatchFrom) -> Result<Self, Error> {
+        let keyspace = place.keyspace;
+        let (mut position, mut must_restart) = (WatchPosition::new(name, place, from != WatchFrom::Now), false);
+        if let WatchFrom::Position(stored) = from {
+            if !stored.has_address_of(&position) {
+                return Err(Error::Config { reason: "the position belongs to another watch".into() });
+            }
+            must_restart = stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
+            position = stored;
+        }
+        let (in_flight, preparing, failing) = Default::default();
+        Ok(Self { sender, keyspace, idle: all_idle(&position), position, must_restart, in_flight, preparing, failing })
+    }
+
+    /// Returns the position after the events that were returned.
+    #[must_use]
+    pub const fn position(&self) -> &WatchPosition {
+        &self.position
+    }
+
+    /// Takes the cursors of a new watch, so that it has every later change.
+    ///
+    /// # Errors
+    /// As for `poll_events`.
+    pub async fn begin(&mut self) -> Result<(), S::Error> {
+        while !self.must_restart && self.position.stages.iter().any(lacks_cursor) {
+            // The response to a request for a cursor has no events.
+            poll_fn(|cx| self.poll_events(cx)).await?;
+        }
+        Ok(())
+    }
+
+    /// Polls for the events of the next response; there may be none. The watch can be polled again after an error.
+    pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, S::Error>> {
+        if std::mem::take(&mut self.must_restart) {
+            return Poll::Ready(Ok(self.restart()));
+        }
+        self.send_due();
+        let response = ready!(self.in_flight.poll_next_unpin(cx)).expect("at least one request stays in flight");
+        Poll::Ready(self.on_response(response))
+    }
+
+    fn send_due(&mut self) {
+        let (now, is_beginning) = (Instant::now(), self.position.stages.iter().any(lacks_cursor));
+        let preparing_max = if is_beginning { BEGINNING_MAX } else { LISTING_MAX };
+        for (part, refresh_at) in std::mem::take(&mut self.idle) {
+            let stage = self.position.stages[usize::from(part)].clone();
+            let is_due = lacks_cursor(&stage) == is_beginning;
+            if is_due && is_listed(&stage) {
+                self.send(part, stage, Some(WAIT));
+            } else if is_due && self.preparing.len() < preparing_max {
+                self.preparing.insert(part);
+                self.send(part, stage, None);
+            } else if let (true, Stage::Listing { cursor, .. }) = (is_due && refresh_at <= now, stage) {
+                self.send(part, Stage::Following { cursor }, Some(REFRESH_WAIT));
+            } else {
+                self.idle.insert(part, refresh_at);
+            }
+        }
+    }
+
+    fn send(&mut self, part: u16, stage: Stage, wait: Option<Duration>) {
+        let watching = Watching { place: self.position.place.clone(), stage };
+        let (mut request, partition) = (watching.request(), (self.position.stages.len() > 1).then_some(part));
+        if let DataRequest::Watch(watch) = &mut request {
+            watch.partition = partition;
+        } else if let (DataRequest::Scan(scan), Some(index)) = (&mut request, partition) {
+            scan.scope = ScanScope::Partition(index);
+        }
+        let failures_count = self.failing.get(&part).map_or(0, |failed| failed.count);
+        let result = self.sender.send(PartRequest { partition, request, wait, failures_count });
+        self.in_flight.push(Box::pin(async move { PartResponse { part, watching, result: result.await } }));
+    }
+
+    fn on_response(&mut self, response: PartResponse<S::Error>) -> Result<Vec<WatchEvent>, S::Error> {
+        let PartResponse { part, mut watching, result } = response;
+        let was_preparing = self.preparing.remove(&part);
+        self.idle.insert(part, Instant::now());
+        let reason = "a page of the content is incomplete: too few replicas have responded, or a row is too large";
+        let incomplete = || S::error_of(RequestError::NotServing { reason: reason.into() });
+        let mut events = match result.and_then(|response| watching.on_response(response).ok_or_else(incomplete)) {
+            Ok(events) if events.last() == Some(&WatchEvent::Restarted) => return Ok(self.restart()),
+            Ok(events) => events,
+            Err(error) => return self.on_error(part, error).map(|()| Vec::new()),
+        };
+
+        self.failing.remove(&part);
+        if events.is_empty() {
+            self.idle.insert(part, Instant::now() + REFRESH_EVERY);
+        }
+        match (&mut self.position.stages[usize::from(part)], watching.stage) {
+            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer }) if !was_preparing => *cursor = newer,
+            (stage, next) => *stage = next,
+        }
+        events.pop_if(|event| *event == WatchEvent::CaughtUp && !self.position.stages.iter().all(is_listed));
+        Ok(events)
+    }
+
+    /// Returns the error if it has lasted too long. One report stands for all parts that fail.
+    fn on_error(&mut self, part: u16, error: S::Error) -> Result<(), S::Error> {
+        let now = Instant::now();
+        let failed = self.failing.entry(part).or_insert(FailedRequests { count: 0, since: now });
+        failed.count = failed.count.saturating_add(1);
+        if now - failed.since < self.sender.patience(&error) {
+            return Ok(());
+        }
+        self.failing.values_mut().for_each(|failed| failed.since = now);
+        Err(error)
+    }
+
+    fn restart(&mut self) -> Vec<WatchEvent> {
+        self.position.place.keyspace = self.keyspace;
+        self.position.stages.fill(Stage::Beginning { wants_rows: true });
+        (self.in_flight, self.preparing, self.failing) = Default::default();
+        self.idle = all_idle(&self.position);
+        vec![WatchEvent::Restarted]
+    }
+}
+
+fn all_idle(position: &WatchPosition) -> BTreeMap<u16, Instant> {
+    (0..).zip(std::iter::repeat_n(Instant::now() + REFRESH_EVERY, position.stages.len())).collect()
+}
+
+const fn lacks_cursor(stage: &Stage) -> bool {
+    matches!(stage, Stage::Beginning { .. })
+}
+
+const fn is_listed(stage: &Stage) -> bool {
+    !matches!(stage, Stage::Beginning { .. } | Stage::Listing { .. })
+}
+
+/// Parts that take their cursors at the same time.
+const BEGINNING_MAX: usize = 32;
+/// Parts that list their content at the same time. Each page reserves memory at a node.
+const LISTING_MAX: usize = 4;
+/// Longest time that a node waits for a change before it responds that there was none.
+const WAIT: Duration = Duration::from_secs(15);
+/// How often a quiet part that is not listed yet fetches its changes. A cursor of an expiring keyspace lasts half a minute.
+const REFRESH_EVERY: Duration = Duration::from_secs(10);
+/// The deadline of such a request. The part cannot be listed meanwhile.
+const REFRESH_WAIT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::task::Waker;
+
+    use bytes::Bytes;
+    use shoal_protocol::client::{Page, Row};
+    use shoal_protocol::time::Day;
+    use shoal_protocol::watch::Changes;
+
+    use super::*;
+    use crate::transport::locked;
+
+    /// A keyspace with one row in each partition. Its first requests for changes get these responses; later ones wait.
+    struct Scripted(std::sync::Mutex<Vec<ClientResponse>>);
+
+    impl WatchSender for Scripted {
+        type Error = RequestError;
+
+        fn send(&self, request: PartRequest) -> BoxFuture<'static, Result<ClientResponse, RequestError>> {
+            let response = if let DataRequest::Watch(watch) = request.request {
+                assert_eq!(watch.partition, request.partition);
+                if watch.cursor.is_none() { Some(changes(Some("first"))) } else { locked(&self.0).pop() }
+            } else {
+                let key = request.partition.unwrap().to_string().into();
+                let rows = vec![Row { collection: Bytes::new(), key, object: Bytes::new(), context: None }];
+                Some(ClientResponse::Page(Page {
+                    rows,
+                    cursor: None,
+                    complete: true,
+                    left_out: None,
+                    horizon: Day::NONE,
+                }))
+            };
+            match response {
+                Some(response) => Box::pin(ready(Ok(response))),
+                None => Box::pin(pending()),
+            }
+        }
+
+        fn patience(&self, _: &RequestError) -> Duration {
+            Duration::ZERO
+        }
+
+        fn error_of(error: RequestError) -> RequestError {
+            error
+        }
+    }
+
+    fn changes(cursor: Option<&'static str>) -> ClientResponse {
+        ClientResponse::Changes(Changes { rows: Vec::new(), cursor: cursor.map(Into::into), horizon: Day::NONE })
+    }
+
+    fn watcher(from: WatchFrom, responses: Vec<ClientResponse>) -> Watcher<Scripted> {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+        Watcher::new(Scripted(responses.into()), KeyspaceName::new("app").unwrap(), place, from).unwrap()
+    }
+
+    /// Returns the events of at most `polls_max` responses.
+    fn events(watcher: &mut Watcher<Scripted>, polls_max: usize) -> Vec<WatchEvent> {
+        let mut cx = Context::from_waker(Waker::noop());
+        let polls = (0..polls_max).map(|_| watcher.poll_events(&mut cx));
+        polls.flat_map(|poll| if let Poll::Ready(events) = poll { events.unwrap() } else { Vec::new() }).collect()
+    }
+
+    #[track_caller]
+    fn assert_all_rows_then_caught_up(events: &[WatchEvent]) {
+        let key = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { Some(row.key.clone()) } else { None };
+        assert_eq!(events.iter().filter_map(key).collect::<BTreeSet<_>>().len(), 256);
+        assert_eq!((events.len(), events.last()), (257, Some(&WatchEvent::CaughtUp)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_continues_in_the_middle_of_its_listing_has_every_row_before_it_has_caught_up() {
+        let mut first = watcher(WatchFrom::Current, Vec::new());
+        let mut all = events(&mut first, 356);
+        assert!(!all.is_empty() && all.len() <= 100 && first.preparing.len() <= LISTING_MAX);
+        all.extend(events(&mut watcher(WatchFrom::Position(first.position), Vec::new()), 2_000));
+        assert_all_rows_then_caught_up(&all);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_partitions_have_cursors_before_the_first_row_and_renew_them_until_they_are_listed() {
+        let mut watcher = watcher(WatchFrom::Current, vec![changes(Some("newer")); 256]);
+        assert_eq!(events(&mut watcher, 256), []);
+        assert!(!watcher.position.stages.iter().any(lacks_cursor));
+
+        tokio::time::advance(REFRESH_EVERY).await;
+        let mut all = events(&mut watcher, 256);
+        assert_eq!(watcher.position.stages[255], Stage::Listing { cursor: "newer".into(), page: None });
+        all.extend(events(&mut watcher, 2_000));
+        assert_all_rows_then_caught_up(&all);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_changes_of_one_partition_restart_all_partitions() {
+        let mut watcher = watcher(WatchFrom::Now, vec![changes(None)]);
+        watcher.begin().await.unwrap();
+        assert!(watcher.position.stages.iter().all(is_listed));
+        let all = events(&mut watcher, 2_000);
+        assert_eq!(all[0], WatchEvent::Restarted);
+        assert_all_rows_then_caught_up(&all[1..]);
+    }
+}
