@@ -69,12 +69,14 @@ class Client(Methods):
             entries, parameters["cursor"] = self._run(self._page(address, parameters))
             yield from entries
 
-    def watch(self, address: Address | str) -> Generator[Change, None, None]:
+    def watch(self, address: Address | str, *, position: str | None = None) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
 
-        It continues at another node when its own stops, and after about two minutes if its own stands still.
+        Store `change.position` after the work for a change, and pass it as `position` to continue there; the last changes may come again.
+        The watch leaves a node that stops, hangs or is cut off. It raises the reason if no node has served it for `timeout` seconds,
+        `keyspace_gone` if the keyspace is dropped, and `limit` if no node has capacity for another watch.
         """
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/")
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
         while True:
             self._follow_fork()
             try:
@@ -84,7 +86,7 @@ class Client(Methods):
                             yield from watch.read(chunk)
                     else:
                         response.read()
-                        time.sleep(watch.pause_after(response))
+                    time.sleep(watch.pause_after(response))
             except httpx.RequestError as error:
                 time.sleep(watch.pause_after(error))
 
@@ -223,12 +225,9 @@ class AsyncClient(Methods):
             for entry in entries:
                 yield entry
 
-    async def watch(self, address: Address | str) -> AsyncGenerator[Change, None]:
-        """Yields the content of a collection or a keyspace, and then every change.
-
-        It continues at another node when its own stops, and after about two minutes if its own stands still.
-        """
-        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/")
+    async def watch(self, address: Address | str, *, position: str | None = None) -> AsyncGenerator[Change, None]:
+        """The same as `Client.watch`, for `async for`."""
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/", position)
         while True:
             self._follow_loop()
             try:
@@ -239,7 +238,7 @@ class AsyncClient(Methods):
                                 yield change
                     else:
                         await response.aread()
-                        await asyncio.sleep(watch.pause_after(response))
+                    await asyncio.sleep(watch.pause_after(response))
             except httpx.RequestError as error:
                 await asyncio.sleep(watch.pause_after(error))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Literal
 from urllib.parse import quote
@@ -225,6 +225,8 @@ class Change:
     kind: Literal["changed", "deleted", "caught_up", "restarted"]
     #: Absent, except after `changed`. It names the key after `deleted`, too.
     entry: Entry
+    #: Where `watch` can continue once the work for this event and all earlier ones is done. That of a keyspace is some kilobytes long.
+    position: str = field(repr=False)
 
 
 @dataclass(frozen=True)

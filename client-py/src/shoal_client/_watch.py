@@ -1,24 +1,32 @@
 """The state of a watch across its connections. This module does no I/O."""
 
+import re
 import time
 from typing import Any
 
 import httpx
 
-from ._calls import Cluster, Failure, Request
+from ._calls import Cluster, Failure, Request, error_of
 from ._data import Change, Entry, decode_json
 from ._errors import ShoalError
 
-#: A node ends each stream within two minutes, so a longer silence means that the node is lost.
-SILENCE_SECONDS = 130
+#: A node sends something every three seconds, so a longer silence means that the node is lost.
+SILENCE_SECONDS = 10
+#: A node that cannot serve a stream says so within this time. So an older stream has worked.
+PROVEN_SECONDS = 40
 
 
 class Watch:
     """Reads server-sent events, and continues after the last one at any node."""
 
-    def __init__(self, cluster: Cluster, path: str) -> None:
+    def __init__(self, cluster: Cluster, path: str, position: str | None) -> None:
+        if position is not None and not (isinstance(position, str) and re.fullmatch(r"[!-~]*", position.strip())):
+            raise ShoalError("config", "invalid position: it must be the `position` of a change")
         self.cluster, self.path, self.node = cluster, path, cluster.node
-        self.headers = {"Accept": "text/event-stream"}
+        self.position = (position or "").strip()
+        #: When the first bytes of the current stream arrived, and the error that it has reported.
+        self.opened_at: float | None = None
+        self.reported: Failure | None = None
         self.event: dict[str, Any] = {}
         self.rest = bytearray()
         self.failures_count = 0
@@ -27,13 +35,15 @@ class Watch:
     def request(self) -> httpx.Request:
         """Returns the request for the next stream."""
         self.node, self.event, self.rest = self.cluster.node, {}, bytearray()
-        request = self.cluster.prepare(Request("GET", self.path, headers=self.headers), self.node, self.cluster.timeout)
+        self.opened_at = self.reported = None
+        headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
+        request = self.cluster.prepare(Request("GET", self.path, headers=headers), self.node, self.cluster.timeout)
         request.extensions["timeout"]["read"] = SILENCE_SECONDS
         return request
 
     def read(self, chunk: bytes) -> list[Change]:
         """Returns the changes that end in these bytes. Only a line feed ends a line; other line breaks can be in values."""
-        self.failures_count = 0
+        self.opened_at = self.opened_at or time.monotonic()
         self.rest += chunk
         if b"\n" not in chunk:
             return []
@@ -44,19 +54,36 @@ class Watch:
             self.event[name] = value
             if not line:
                 event, self.event = self.event, {}
-                if "id" in event:
-                    self.headers["Last-Event-ID"] = event["id"]
-                if "event" in event:
-                    changes.append(Change(event["event"], Entry.of(decode_json(event["data"]))))
+                self.position = event.get("id", self.position)
+                if event.get("event") == "error":
+                    problem = decode_json(event["data"])
+                    self.reported = Failure(error_of(problem), pause_seconds=problem.get("retry_after_ms", 0) / 1000)
+                elif "event" in event:
+                    changes.append(Change(event["event"], Entry.of(decode_json(event["data"])), self.position))
         return changes
 
     def pause_after(self, response: httpx.Response | httpx.RequestError) -> float:
-        """Returns how long to wait before the next stream. Raises the error if it is final, or has lasted for the client's timeout."""
-        failure = Failure.of(response) or Failure(ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace"))
-        if self.failures_count == 0:
-            self.failing_since = time.monotonic()
+        """Returns how long to wait before the next stream.
+
+        Raises the error if it is final, or if every node has failed and the client's timeout has passed.
+        """
+        if self.opened_at and not self.reported:
+            # Every stream ends after a while, so this is no failure yet.
+            self.failures_count = 0
+            return self.cluster.pause_after(self.node, 1)
+        now = time.monotonic()
+        if self.failures_count == 0 or now - (self.opened_at or now) > PROVEN_SECONDS:
+            self.failures_count, self.failing_since = 0, now
         self.failures_count += 1
-        if not self.cluster.may_go_on(failure.error, self.failures_count) or time.monotonic() - self.failing_since > self.cluster.timeout:
+
+        if isinstance(response, httpx.Response) and is_stream(response):
+            ended = Failure(ShoalError("connect", "the stream has ended"))
+        else:
+            ended = Failure.of(response) or Failure(ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace"))
+        failure, nodes_count = self.reported or ended, len(self.cluster.urls)
+        may_fit_elsewhere = failure.error.code == "limit" and self.failures_count < nodes_count
+        has_lasted = self.failures_count > nodes_count and now - self.failing_since > self.cluster.timeout
+        if has_lasted or not (may_fit_elsewhere or self.cluster.may_go_on(failure.error, self.failures_count)):
             raise failure.error
         return max(self.cluster.pause_after(self.node, self.failures_count), failure.pause_seconds)
 

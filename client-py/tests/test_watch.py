@@ -1,0 +1,43 @@
+"""Tests of watches against scripted streams."""
+
+import unittest
+from collections.abc import Iterator
+
+import httpx
+
+from shoal_client import Change, Client, ShoalError
+
+CHANGE = 'event: deleted\ndata: {"collection":"c","key":"k","deleted":true}\n'
+
+
+def error(code: str) -> str:
+    return f'event: error\ndata: {{"code":"{code}","detail":""}}\n\n'
+
+
+class Watching(unittest.TestCase):
+    def watch(self, *streams: str, **options: str) -> Iterator[Change]:
+        """Watches at two nodes, which send these streams in turn."""
+        self.requests: list[httpx.Request] = []
+
+        def respond(request: httpx.Request) -> httpx.Response:
+            self.requests.append(request)
+            return httpx.Response(200, headers={"Content-Type": "text/event-stream"}, text=streams[len(self.requests) - 1])
+
+        return Client("http://a,http://b", timeout=1e-9, transport=httpx.MockTransport(respond)).watch("app/c", **options)
+
+    def test_the_position_of_a_change_does_not_pass_later_changes_that_arrived_with_it(self) -> None:
+        changes = self.watch(f"{CHANGE}\n:\n\n{CHANGE}id: 2\n\nid: 3\n\n", position="1")
+        self.assertEqual([next(changes).position, next(changes).position], ["1", "2"])
+        self.assertEqual(self.requests[0].headers["Last-Event-ID"], "1")
+
+    def test_a_watch_leaves_a_node_that_reports_an_error_or_is_silent_for_seconds(self) -> None:
+        self.assertEqual(next(self.watch("id: 1\n\n" + error("unavailable"), f"{CHANGE}\n")).kind, "deleted")
+        first, second = self.requests
+        self.assertNotEqual(first.url.host, second.url.host)
+        self.assertEqual((second.headers["Last-Event-ID"], second.extensions["timeout"]["read"]), ("1", 10))
+
+    def test_an_error_is_raised_if_it_is_final_or_every_node_has_it(self) -> None:
+        for code, attempts_count in ("keyspace_gone", 1), ("limit", 2), ("unavailable", 3):
+            with self.assertRaisesRegex(ShoalError, code):
+                next(self.watch(":\n\n", *["id: 1\n\n" + error(code)] * 9))
+            self.assertEqual(len(self.requests), 1 + attempts_count)
