@@ -189,8 +189,6 @@ impl Versioned {
 
     /// Returns a stream of the current state and of later ones, in order. It may skip states, but never the last one.
     ///
-    /// A lease that is not renewed ends only when the key is read or written, so read a lock now and then while you watch it.
-    ///
     /// # Errors
     /// As for [`Key::watch`].
     pub async fn watch(&self) -> Result<impl Stream<Item = Result<Current, Error>> + Unpin + use<>, Error> {

@@ -3,6 +3,7 @@
 //! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`ledger`),
 //! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
 //! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
+//! `lease_timers` starts a round for a lock that is not renewed.
 //! Any node may propose for any key at any time. Coordinators choose the same one only because that is faster.
 //! Source: docs/design/conditional-writes.md.
 //! Invariants: every request gets one response, by its deadline. A write that was part of an `Accept` completes with
@@ -12,6 +13,7 @@ mod fair_cache;
 mod in_flight;
 mod invariants;
 mod lease_ages;
+mod lease_timers;
 mod ledger;
 mod poll;
 mod queue;
@@ -32,6 +34,7 @@ use shoal_protocol::time::Instant;
 use self::in_flight::OpenVotes;
 pub use self::ledger::StoredResultLimits;
 use shoal_storage::table::Table;
+use shoal_storage::{LockLease, RowKey};
 
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
@@ -61,6 +64,8 @@ pub enum ProposerInput<T> {
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
     Tick,
+    /// A store of this node has these locks. They may have been renewed or released since.
+    Found(Vec<(RowKey, LockLease)>),
 }
 
 /// A request of a coordinator.
@@ -161,6 +166,9 @@ impl<T> Proposer<T> {
                 }
             }
             ProposerInput::Tick => self.tick(&mut at),
+            ProposerInput::Found(locks) => {
+                locks.into_iter().for_each(|(key, lease)| self.remembered.timers.found(around, key, lease));
+            }
         }
 
         while let Some((principal, place)) = self.shares.next_permit() {
@@ -171,7 +179,8 @@ impl<T> Proposer<T> {
     /// Returns when `ProposerInput::Tick` must be sent next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.votes.next_deadline()).min()
+        let of_queues = self.timers.first().map(|(at, _)| *at);
+        [of_queues, self.votes.next_deadline(), self.remembered.timers.next_deadline()].into_iter().flatten().min()
     }
 
     #[must_use]
@@ -194,10 +203,39 @@ impl<T> Proposer<T> {
 
         let Proposal { place, write, .. } = proposal;
         let may_only_remove = may_only_remove && write.is_some();
-        let waiter =
-            Waiter { from, deadline, principal, bytes, write, may_only_remove, was_proposed: false, outcome: None };
+        let waiter = Waiter {
+            from: Some(from),
+            deadline,
+            principal,
+            bytes,
+            write,
+            may_only_remove,
+            was_proposed: false,
+            outcome: None,
+        };
+        self.push(place, partition, waiter);
+    }
+
+    /// Reads a lock on behalf of no client. Like every read, that ends a lease which was not renewed.
+    fn read_lock(&mut self, now: Instant, key: &RowKey) {
+        if self.shares.admit(LEASE_READER, REQUEST_BYTES) {
+            let waiter = Waiter {
+                from: None,
+                deadline: now + lease_timers::READ_TIMEOUT,
+                principal: LEASE_READER,
+                bytes: REQUEST_BYTES,
+                write: None,
+                may_only_remove: false,
+                was_proposed: false,
+                outcome: None,
+            };
+            self.push(key.place(), key.partition(), waiter);
+        }
+    }
+
+    fn push(&mut self, place: Place, partition: Partition, waiter: Waiter<T>) {
         let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
-        if queue.must_yield_to(principal) {
+        if queue.must_yield_to(waiter.principal) {
             queue.release_permit(&mut self.shares);
         }
         queue.push(waiter);
@@ -225,6 +263,10 @@ impl<T> Proposer<T> {
                 queue.take_expired(now).into_iter().for_each(|waiter| this.give_up(at, waiter, queue.unavailable()));
                 this.wake(at, queue);
             });
+        }
+
+        for key in self.remembered.timers.take_due(at.around) {
+            self.read_lock(now, &key);
         }
     }
 
@@ -257,7 +299,7 @@ impl<T> Proposer<T> {
 
     fn respond(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
         self.shares.release(waiter.principal, waiter.bytes);
-        at.out.push(ProposerEffect::Respond { to: waiter.from, response });
+        at.out.extend(waiter.from.map(|to| ProposerEffect::Respond { to, response }));
     }
 
     /// Ends a request without an outcome.
@@ -272,6 +314,8 @@ const fn refused(error: RequestError) -> PeerResponse {
     PeerResponse::Refused(Refusal::Request(error))
 }
 
+/// The principal whose shares the proposer's own reads count for.
+const LEASE_READER: PrincipalId = PrincipalId(u64::from_be_bytes(*b"leaseend"));
 /// Memory of a waiting request without its value, in bytes: its places in the queues.
 const REQUEST_BYTES: usize = 1 << 10;
 /// Delay suggested to a client that has too many requests waiting. Guess: some dozen rounds.

@@ -18,7 +18,7 @@ use crate::lease::StoreLeases;
 use crate::lww::LwwKeyspaces;
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::repair::{KeysId, KeysRequest};
-use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
 use crate::rowset::{
@@ -341,6 +341,8 @@ pub enum RepairEvent {
     Purged { partitions: BTreeSet<Partition> },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
+    /// A sweep has found these locks held.
+    Locks(Vec<(RowKey, LockLease)>),
 }
 
 /// A page of a change feed.

@@ -77,7 +77,7 @@ pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::repair::{KeysId, KeysRequest};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
-pub use maintenance::sweeping::{FLUSH_DELAY, Sweep, Swept};
+pub use maintenance::sweeping::{FLUSH_DELAY, LockLease, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
 pub use progress::RowsAt;

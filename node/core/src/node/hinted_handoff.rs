@@ -212,6 +212,7 @@ impl Node {
             | RepairEvent::Flushed
             | RepairEvent::Ingested { .. }
             | RepairEvent::Purged { .. }
+            | RepairEvent::Locks(_)
             | RepairEvent::Verified { .. } => {}
         }
         self.perform_handoff(cx, effects);

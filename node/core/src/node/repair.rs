@@ -282,6 +282,7 @@ impl Node {
                 }
                 self.notify_repair(cx, RepairInput::Verified { partition, report });
             }
+            RepairEvent::Locks(locks) => self.found_locks(cx, cell, locks),
             RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
         }
         cx.work.extend(effects.into_iter().map(Work::Serve));

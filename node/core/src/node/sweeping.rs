@@ -1,13 +1,14 @@
-//! Connects the sweeps of this node's stores with the clocks, the cluster metadata, repair and handoff.
+//! Connects the sweeps of this node's stores with the clocks, the cluster metadata, repair, handoff and the proposers.
 
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::Partition;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, is_hint_partition};
+use shoal_storage::{CellId, LockLease, RowKey, is_hint_partition};
 
 use super::work::StepContext;
 use super::{Effect, Node};
+use crate::paxos::ProposerInput;
 
 impl Node {
     /// Lets the stores begin the sweeps that are due.
@@ -21,6 +22,11 @@ impl Node {
             replica.store_mut().sweep(now, passed, compacting == Some(cell), &mut effects);
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
         }
+    }
+
+    /// Lets the proposer of a cell measure the leases that a sweep has found.
+    pub(super) fn found_locks(&mut self, cx: &mut StepContext<'_>, cell: CellId, locks: Vec<(RowKey, LockLease)>) {
+        self.in_worker(self.cells.worker_of(cell), |worker| worker.run_proposer(cx, ProposerInput::Found(locks)));
     }
 
     /// Lets handoff count the hints of a store again, if a sweep has removed some.

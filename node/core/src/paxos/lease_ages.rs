@@ -2,7 +2,7 @@
 //!
 //! Shape: the first principal that asks for a version owns the entry that all use. Each further one gets a copy, because the owner
 //! can push its entry out of the cache.
-//! Source: docs/design/conditional-writes.md#proposers.
+//! Source: docs/design/conditional-writes.md#leases.
 //! Invariant: a lost entry only makes a lease last longer.
 
 use std::time::Duration;
@@ -33,8 +33,7 @@ impl LeaseAges {
         Self(FairCache::new(BYTES_MAX))
     }
 
-    /// Returns whether the state has a lease that was not renewed for its length. The holder counts from before it asked for
-    /// this version, so its lease ends first, even if its clock is a hundredth slower.
+    /// Returns whether the state has a lease that was not renewed for its length.
     pub(super) fn has_ended(
         &mut self,
         now: Instant,
@@ -60,12 +59,18 @@ impl LeaseAges {
             };
             self.0.insert(owner, key(copy_of), KnownLease { version, since, owner }, ENTRY_BYTES);
         }
-        now.since(since) > Duration::from_micros(u64::from(lease.lease_ms) * 1_010)
+        now.since(since) >= ending_age(lease.lease_ms)
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
         self.0.check_invariants()
     }
+}
+
+/// Returns the age of a version at which its lease has ended. The holder counts from before it asked for this version, so its
+/// lease ends first, even if its clock is a hundredth slower.
+pub(super) fn ending_age(lease_ms: u32) -> Duration {
+    Duration::from_micros(u64::from(lease_ms) * 1_010 + 1)
 }
 
 /// Memory for 32,000 ages.

@@ -62,7 +62,8 @@ pub(super) enum RoundPermit {
 
 #[derive(Debug)]
 pub(super) struct Waiter<T> {
-    pub(super) from: T,
+    /// `None` for the proposer's own read of a lock.
+    pub(super) from: Option<T>,
     pub(super) deadline: Instant,
     pub(super) principal: PrincipalId,
     /// The request's part of the principal's share.
@@ -387,7 +388,7 @@ mod tests {
             let (deadline, principal) = (Instant(0), PrincipalId(*principal));
             let (write, may_only_remove, was_proposed, outcome) = Default::default();
             queue.push(Waiter {
-                from: (),
+                from: Some(()),
                 deadline,
                 principal,
                 bytes: 0,

@@ -17,10 +17,12 @@ use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
+use shoal_storage::{LockLease, RowKey};
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::in_flight::VoterShare;
 use super::lease_ages::LeaseAges;
+use super::lease_timers::LeaseTimers;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
@@ -33,20 +35,23 @@ pub(super) struct Remembered {
     /// The last state that this proposer has written, in an epoch that it may still have.
     epochs: FairCache<Place, (ViewId, Versioned)>,
     leases: LeaseAges,
+    pub(super) timers: LeaseTimers,
 }
 
 impl Remembered {
     pub(super) fn new() -> Self {
-        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: LeaseAges::new() }
+        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: LeaseAges::new(), timers: LeaseTimers::default() }
     }
 
     fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
         let requesters = queue.batch.iter().map(|waiter| waiter.principal);
-        self.leases.has_ended(now, &queue.place, state, requesters)
+        let is_over = |lease| self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease);
+        self.leases.has_ended(now, &queue.place, state, requesters) || LockLease::of(state).is_some_and(is_over)
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
         self.epochs.check_invariants()?;
+        self.timers.check_invariants()?;
         self.leases.check_invariants()
     }
 }
@@ -275,6 +280,7 @@ impl<T> Proposer<T> {
             self.respond(at, waiter, response);
         }
 
+        self.remembered.timers.decided(at.around, RowKey::new(queue.partition, &queue.place), LockLease::of(state));
         self.metrics.rounds += 1;
         (queue.failures_count, queue.failed_sponsor) = (0, None);
         queue.release_permit(&mut self.shares);

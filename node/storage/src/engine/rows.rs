@@ -65,6 +65,8 @@ pub(super) struct RowsWriter {
     recounted: BTreeSet<Partition>,
     /// The lap through the expiries that the next sweep continues.
     lap: Option<sweep::ExpiryLap>,
+    /// The held lock at which the next sweep continues.
+    next_lock: Option<Vec<u8>>,
     /// The partitions whose scrub has chunks left.
     scrubs: BTreeMap<Partition, verify::VerifiedObjects>,
 }
@@ -119,7 +121,7 @@ impl RowsWriter {
         let current = Arc::new(Mutex::new(Arc::new(snapshot)));
         let bounds = Bounds::within(cache_bytes);
         let (recounted, scrubs) = Default::default();
-        Ok(Self { current, database, bounds, compactor: None, recounted, lap: None, scrubs })
+        Ok(Self { current, database, bounds, compactor: None, recounted, lap: None, next_lock: None, scrubs })
     }
 
     /// Returns a reader that works in parallel to this writer.

@@ -14,6 +14,8 @@ pub struct RowStats {
     pub keyspaces: BTreeMap<KeyspaceId, RowCounts>,
     /// When the next row is due to lose expired values, or to be removed.
     pub next_expiry: Option<WallTime>,
+    /// Whether a row is a lock that is held.
+    pub has_locks: bool,
     /// Number of stored row counts, which a sweep has to read.
     pub entries_count: usize,
     /// By how many bytes the rows have shrunk since their peak in this file. A compaction gives that space back.

@@ -1,9 +1,9 @@
 //! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is purged
-//! (`gc`). They also count what is left.
+//! (`gc`). They also count what is left, and list the locks that are held.
 //!
-//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed
-//! or a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
-//! the rows, so removals and expiring values stay in a memtable for a few seconds at most.
+//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed,
+//! a value has expired or a lock is held, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
+//! the rows, so removals, locks and expiring values stay in a memtable for a few seconds at most.
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a crash, a replay of
 //! the WAL, or a late transfer only causes another sweep.
@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_protocol::conditional::Version;
 use shoal_protocol::id::{KeyspaceId, Partition};
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::time::{Instant, WallTime};
 
 use super::gc::{Pass, Passed, Purger};
@@ -57,6 +58,27 @@ pub struct Swept {
     /// Whether the sweep has left work for another one.
     pub is_unfinished: bool,
     pub written: WriteVolume,
+    /// Some of the locks that are held. Successive sweeps list all of them, again and again.
+    pub locks: Vec<(RowKey, LockLease)>,
+}
+
+/// The lease of a lock, as one acquisition or renewal has written it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockLease {
+    pub version: Version,
+    pub lease_ms: u32,
+}
+
+impl LockLease {
+    /// Returns the lease of a key; `None` unless it is a lock that is held.
+    #[must_use]
+    pub fn of(state: &Versioned) -> Option<Self> {
+        state.ledger.lease.map(|terms| Self { version: state.ledger.version, lease_ms: terms.lease_ms })
+    }
+
+    pub(crate) fn in_object(object: &Object) -> Option<Self> {
+        Self::of(&Versioned::of(object)?)
+    }
 }
 
 /// Decides when a store sweeps.
@@ -88,7 +110,11 @@ impl Sweeper {
 
     /// Notes a new delta. If the disk `is_tight`, every delta is flushed soon, because only that shows the space of its row.
     pub(crate) fn joined(&mut self, delta: &Object, is_tight: bool) {
-        self.is_flush_wanted = self.is_flush_wanted || is_tight || delta.is_vacant() || !delta.expiring().is_empty();
+        self.is_flush_wanted = self.is_flush_wanted
+            || is_tight
+            || delta.is_vacant()
+            || !delta.expiring().is_empty()
+            || LockLease::in_object(delta).is_some();
     }
 
     /// Lets the next sweep begin at once.
@@ -173,7 +199,8 @@ impl Store {
         let is_expiry_due = sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
         let may_compact =
             is_scheduled && sweeper.row_stats.compaction != Compaction::Needless && self.free_space < DiskSpace::Low;
-        if sweeper.running.is_none() && (sweeper.is_outdated || is_expiry_due || may_compact || pass.is_some()) {
+        let has_work = sweeper.is_outdated || is_expiry_due || sweeper.row_stats.has_locks;
+        if sweeper.running.is_none() && (has_work || may_compact || pass.is_some()) {
             sweeper.is_outdated = false;
             sweeper.running = Some(self.drops_count);
             if may_compact {
@@ -186,7 +213,7 @@ impl Store {
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Swept { purged, ended, passed, expired, row_stats, is_unfinished, written } = swept;
+        let Swept { purged, ended, passed, expired, row_stats, is_unfinished, written, locks } = swept;
         passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
         if !ended.is_empty() {
             self.progress.dropped();
@@ -204,6 +231,11 @@ impl Store {
         // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
         if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
             self.ingest(expired, out);
+        }
+        if !locks.is_empty() {
+            // Their releases may be in a memtable.
+            self.sweeper.is_flush_wanted = true;
+            events.push(StoreEvent::Repair(RepairEvent::Locks(locks)));
         }
         if !purged.is_empty() {
             events.push(StoreEvent::Repair(RepairEvent::Purged { partitions: purged }));

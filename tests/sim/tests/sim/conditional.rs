@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use shoal_protocol::conditional::{Ballot, Change, VoteRequest};
-use shoal_protocol::id::RefillCount;
+use shoal_protocol::id::{KeyspaceId, RefillCount};
+use shoal_protocol::object::{Object, Value, Versioned};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
@@ -94,4 +95,67 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     stage.rest();
     stage.act(Act::Lose(2));
     assert!(stage.decide(0, core, 0, INCREMENT).is_err(), "also after a restart of node 0");
+}
+
+fn acquire(seconds: u32) -> Change {
+    Change::Acquire { value: Value::json("1"), lease_ms: 1_000 * seconds }
+}
+
+/// Returns whether node 0 stores a lease for a key. This takes a second, and no proposer learns of it.
+fn stores_lease(stage: &mut Stage, core: KeyspaceId, key: u32) -> bool {
+    let read = ReplicaRequest::Vote { place: Stage::place(core, key), request: VoteRequest::Read { have: Ballot(0) } };
+    let PeerResponse::Voted(voted) = stage.request_as(1, 0, PeerRequest::Replica(read)) else { panic!("no vote") };
+    Versioned::of(&Object::decode(&voted.vote.object.unwrap()).unwrap()).unwrap().ledger.lease.is_some()
+}
+
+#[test]
+fn a_lease_ends_on_time_and_a_watch_is_told_although_no_client_asks() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    let began = stage.now();
+    stage.decide(0, core, 0, acquire(2)).unwrap().unwrap();
+
+    let mut cursor = None;
+    loop {
+        let changes = stage.watch(core, 0, cursor);
+        assert!(stage.now().since(began) < Duration::from_millis(2_500));
+        if changes.rows.iter().any(|row| Object::decode(&row.object).unwrap().has_only_ledger()) {
+            break;
+        }
+        cursor = changes.cursor;
+    }
+    assert!(stage.now().since(began) > Duration::from_secs(2));
+}
+
+#[test]
+fn leases_end_unasked_and_not_early_after_their_proposers_have_lost_power() {
+    let power_cut = [Act::Crash, Act::Boot].into_iter().flat_map(|act| (0..3).map(act)).collect::<Vec<_>>();
+    // The locks are still in the WAL after no pause, and in the rows after ten seconds.
+    for (pause, acts) in [(0, vec![Act::Lose(2)]), (0, power_cut.clone()), (10, power_cut)] {
+        let mut stage = Stage::new(3);
+        let core = stage.create_as("core", CONSISTENT);
+        (0..8).for_each(|key| _ = stage.decide(0, core, key, acquire(30)).unwrap().unwrap());
+        stage.pause(pause);
+        acts.into_iter().for_each(|act| stage.act(act));
+
+        stage.pause(21 - pause);
+        assert!((0..8).all(|key| stores_lease(&mut stage, core, key)));
+        stage.pause(10 + pause);
+        assert!(!(0..8).any(|key| stores_lease(&mut stage, core, key)));
+        stage.decide(1, core, 0, acquire(30)).unwrap().unwrap();
+    }
+}
+
+#[test]
+fn a_short_lease_that_is_renewed_outlasts_the_timers_of_all_replicas_and_a_hang_of_each() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    let fence = stage.decide(0, core, 0, acquire(2)).unwrap().unwrap().version;
+    for hanging in 0..3 {
+        stage.act(Act::Freeze(hanging, Duration::from_secs(5)));
+        for _ in 0..12 {
+            stage.pause(1);
+            stage.decide((hanging + 1) % 3, core, 0, Change::Renew { fence }).unwrap().unwrap();
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Expiries: the rows that have expiring values or an end, in the order in which they are due.
 //!
 //! Shape: time (8, big-endian, ms since 1970), row key -> nothing. An entry needs no checksum, because it only
-//! says where to look: the row itself says what has expired.
+//! says where to look: the row itself says what has expired. Locks that are held come last, under the time `HELD`.
 //! Invariant: every readable row that is due at some time has an entry for that time. Other entries are stale, and
 //! are removed when they are due.
 
@@ -11,12 +11,14 @@ use shoal_protocol::time::WallTime;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::RowKey;
+use crate::maintenance::sweeping::LockLease;
 
 use super::sorted::Bytes;
 
 /// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
 pub(super) fn due_at(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Option<WallTime> {
-    emptied_at(object, row_bytes).into_iter().chain(ends_at).min()
+    let due = emptied_at(object, row_bytes).into_iter().chain(ends_at).min();
+    due.map(|at| at.min(WallTime(HELD.0 - 1))).or_else(|| LockLease::in_object(object).map(|_| HELD))
 }
 
 /// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its first value at
@@ -63,5 +65,7 @@ pub(super) fn decode(entry: &[u8]) -> (WallTime, Option<RowKey>) {
     (WallTime(u64::from_be_bytes(*at)), RowKey::decode(row))
 }
 
+/// The time of a lock that is held. It never comes, because no wall clock may end a lease.
+pub(super) const HELD: WallTime = WallTime(u64::MAX);
 /// Longest time that an expired value keeps its bytes because it is a small part of its object.
 const DELAY_MS_MAX: u64 = 3_600_000;

@@ -1,6 +1,6 @@
 //! One sweep of the rows: counts a partition that has no row counts, removes a chunk of the rows of dropped
 //! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
-//! in a chunk, and copies a chunk into a smaller file.
+//! in a chunk, lists a chunk of the held locks, and copies a chunk into a smaller file.
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariants: a sweep that reports unfinished work has made progress. Removing a keyspace raises the floor of no
@@ -19,7 +19,7 @@ use crate::engine::metered::FetchMeter;
 use crate::hint::{is_hint_partition, keyspace_of};
 use crate::key::{Extent, RowKey, decode_partition};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
-use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::row::Row;
 use crate::rowset::{CommittedChunk, WriteVolume};
 
@@ -102,6 +102,9 @@ impl RowsWriter {
         }
         if let Some(pass) = &work.pass {
             self.purge(pass, &mut swept)?;
+        }
+        if survey.row_stats.has_locks {
+            self.collect_locks(&mut swept)?;
         }
         // A row that has both expired values and ended actors loses the actors first, and is due again.
         swept.expired.reverse();
@@ -214,6 +217,38 @@ impl RowsWriter {
         // Postponed rows stay due, so laps would follow each other without a pause.
         let is_futile = has_postponed && swept.expired.is_empty() && swept.ended.is_empty();
         swept.is_unfinished |= has_more && !is_futile;
+        self.remove_stale(&stale, swept)
+    }
+
+    /// Adds the next chunk of the held locks to `swept`. After the last chunk, the next sweep begins with the first.
+    fn collect_locks(&mut self, swept: &mut Swept) -> Result<(), StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        let next = self.next_lock.take().unwrap_or_else(|| expiries::HELD.0.to_be_bytes().to_vec());
+
+        let (mut stale, mut bytes, meter) = (Vec::new(), 0, FetchMeter::start());
+        for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
+            let entry = entry.map_err(failed)?.0.value().to_vec();
+            let count = swept.locks.len() + stale.len();
+            if count >= LOCKS_COUNT_MAX || bytes >= self.bounds.bytes_max || count > 0 && meter.is_spent(bytes) {
+                self.next_lock = Some(entry);
+                break;
+            }
+
+            let key = expiries::decode(&entry).1;
+            let value =
+                key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
+            let value = value.as_ref().map_or(&[][..], AccessGuard::value);
+            bytes += value.len();
+            let object = key.as_ref().and_then(|key| Object::decode(Row::decode(key.as_bytes(), value)?.object).ok());
+            match key.zip(object.as_ref().and_then(LockLease::in_object)) {
+                Some(lock) => swept.locks.push(lock),
+                None => stale.push(entry),
+            }
+        }
+        self.remove_stale(&stale, swept)
+    }
+
+    fn remove_stale(&mut self, stale: &[Vec<u8>], swept: &mut Swept) -> Result<(), StoreFailure> {
         if stale.is_empty() {
             return Ok(());
         }
@@ -238,6 +273,8 @@ impl Snapshot {
         })?;
         let first = self.expiries.first().map_err(failed)?;
         survey.row_stats.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
+        let last = self.expiries.last().map_err(failed)?;
+        survey.row_stats.has_locks = last.is_some_and(|(entry, _)| expiries::decode(entry.value()).0 == expiries::HELD);
         Ok(survey)
     }
 }
@@ -282,3 +319,5 @@ const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;
 const SKIP_FACTOR: usize = 16;
 /// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
 const FREED_KEYS_MIN: usize = 16;
+/// Most locks that one sweep lists. Guess: a few milliseconds of reading.
+const LOCKS_COUNT_MAX: usize = 512;

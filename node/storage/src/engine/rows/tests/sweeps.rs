@@ -206,3 +206,37 @@ fn a_large_map_is_not_written_again_for_each_field_that_expires() {
 
 /// More sweeps than the rows of any history need.
 const SWEEPS_MAX: usize = 100;
+
+#[test]
+fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
+    use shoal_protocol::conditional::{Ballot, Version};
+    use shoal_protocol::object::{LeaseTerms, Versioned};
+
+    let mut world = World::new();
+    let work = Sweep {
+        dropped: Arc::default(),
+        expired_by: None,
+        lww: Arc::default(),
+        may_compact: false,
+        pass: None,
+        free_space: world.free_space,
+    };
+    for (ballot, held_count) in [(10_001, KEYS_COUNT), (10_002, 2), (10_003, 0)] {
+        let mut frozen = Memtable::default();
+        for row in 0..KEYS_COUNT {
+            let mut state = Versioned { ballot: Ballot(ballot), ..Versioned::default() };
+            state.ledger.lease = (row < held_count).then_some(LeaseTerms { fence: Version(1), lease_ms: 100 });
+            let (object, lsn) = (&state.object(), world.next_lsn());
+            frozen.join(&row_key(row), Delta { object, bytes: &object.encode(), lsn, heals: false });
+        }
+        let flush = world.frozen(frozen);
+        world.flush(flush);
+        assert_eq!(world.pairs(EXPIRIES).len(), held_count);
+
+        world.writer.bounds.bytes_max = 1;
+        for row in (0..held_count).map(row_key).collect::<BTreeSet<_>>() {
+            let locks = world.writer.sweep(&work, &mut |_| ()).unwrap().locks;
+            assert!(matches!(&locks[..], [(key, _)] if *key == row), "{locks:?}");
+        }
+    }
+}
