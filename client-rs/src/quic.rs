@@ -5,6 +5,7 @@
 //! that responds. One bidirectional stream per connection carries all messages (docs/design/wire.md#frames).
 //! Source of the transport settings: docs/design/wire.md#quic-settings.
 
+mod path;
 mod pin;
 
 use std::io::ErrorKind;
@@ -23,8 +24,9 @@ use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::transport::{Dial, DialError, Dialing, NetworkPath, Stream, locked};
+use crate::transport::{Dial, DialError, Dialing, Stream, locked};
 use crate::url::CaPin;
+use path::MonitoredPath;
 use pin::{NODE_SERVER_NAME, PinnedCa};
 
 pub(crate) struct QuicDial {
@@ -80,7 +82,7 @@ impl QuicDial {
         loop {
             tokio::select! {
                 Some(end) = attempts.next() => match end {
-                    Ok(connection) => return stream(&connection).await.map_err(unreachable),
+                    Ok(connection) => return self.stream(connection).await.map_err(unreachable),
                     Err(error) if is_untrusted(&error) => {
                         last = DialError::Untrusted { address: address.into(), reason: error };
                     }
@@ -98,6 +100,13 @@ impl QuicDial {
         }
     }
 
+    async fn stream(&self, connection: Connection) -> Result<Stream, String> {
+        let (writer, reader) = connection.open_bi().await.map_err(|error| error.to_string())?;
+        let endpoint = self.endpoint(connection.remote_address()).map_err(|error| error.to_string())?;
+        let path = MonitoredPath::start(connection, endpoint, self.config.clone());
+        Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(path) })
+    }
+
     async fn connect(&self, to: SocketAddr) -> Result<Connection, String> {
         let endpoint = self.endpoint(to).map_err(|error| error.to_string())?;
         let connecting = endpoint.connect_with(self.config.clone(), to, NODE_SERVER_NAME);
@@ -106,17 +115,6 @@ impl QuicDial {
             end = connecting => end.map_err(|error| error.to_string()),
             () = refusal(to) => Err("connection refused".into()),
         }
-    }
-}
-
-async fn stream(connection: &Connection) -> Result<Stream, String> {
-    let (writer, reader) = connection.open_bi().await.map_err(|error| error.to_string())?;
-    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(connection.clone()) })
-}
-
-impl NetworkPath for Connection {
-    fn shortest_trip(&self) -> Duration {
-        self.stats().path.min_rtt
     }
 }
 

@@ -43,18 +43,21 @@ impl Ca {
         tls.alpn_protocols = vec![ALPN.to_vec()];
 
         let quic = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
-        let config = quinn::ServerConfig::with_crypto(Arc::new(quic));
+        let mut config = quinn::ServerConfig::with_crypto(Arc::new(quic));
+        config.migration(false);
         let endpoint = Endpoint::server(config, (Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = endpoint.local_addr().unwrap();
 
         tokio::spawn(async move {
             while let Some(incoming) = endpoint.accept().await {
-                let Ok(connection) = incoming.await else { continue };
-                let Ok((mut send, mut receive)) = connection.accept_bi().await else { continue };
-                let mut five = [0; 5];
-                receive.read_exact(&mut five).await.unwrap();
-                send.write_all(&five).await.unwrap();
-                connection.closed().await;
+                tokio::spawn(async move {
+                    let Ok(connection) = incoming.await else { return };
+                    let Ok((mut send, mut receive)) = connection.accept_bi().await else { return };
+                    let mut five = [0; 5];
+                    receive.read_exact(&mut five).await.unwrap();
+                    send.write_all(&five).await.unwrap();
+                    connection.closed().await;
+                });
             }
         });
         address
@@ -95,4 +98,22 @@ async fn an_address_that_does_not_resolve_is_unreachable() {
     let dial = QuicDial::new(CaPin([0; 32])).unwrap();
     let error = dial.dial("127.0.0.1:port").await.err().expect("nobody");
     assert!(matches!(error, DialError::Unreachable { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn a_connection_is_closed_before_its_idle_timeout_when_the_port_of_the_client_changes() {
+    let ca = Ca::new();
+    let (dial, to) = (QuicDial::new(ca.pin()).unwrap(), ca.serve(NODE_SERVER_NAME, &[&ca]));
+    let connection = dial.connect(to).await.unwrap();
+    let mut stream = dial.stream(connection.clone()).await.unwrap();
+    stream.writer.write_all(b"hello").await.unwrap();
+    stream.reader.read_exact(&mut [0; 5]).await.unwrap();
+
+    // An endpoint still reads its previous socket.
+    for _ in 0..2 {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        dial.endpoint(to).unwrap().rebind(socket.into_std().unwrap()).unwrap();
+    }
+    stream.writer.write_all(b"again").await.unwrap();
+    assert_eq!(connection.closed().await, quinn::ConnectionError::LocallyClosed);
 }
