@@ -4,6 +4,8 @@
 //! Invariant: the holder counts its lease from before it asked for it, so the lease ends here before it ends at any node. The
 //! clocks need not agree, but must run equally fast within a hundredth.
 
+use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -27,7 +29,8 @@ pub struct Lock {
     length: Duration,
 }
 
-/// A lock that this client has acquired. Dropping it releases the lock in the background.
+/// A lock that this client has acquired. Dropping it releases the lock in the background, as long as the runtime
+/// runs. So call `release` before the program ends.
 ///
 /// A process can stand still between a check of its lease and its next write. So pass `fence` with everything that the lock
 /// protects, for example with `Versioned::fenced`.
@@ -37,8 +40,8 @@ pub struct Lease {
     fence: Version,
     /// The end of the lease, as far as this client can be sure.
     until: watch::Receiver<Instant>,
-    /// `None` once the lease was released.
     renewal: Option<JoinHandle<()>>,
+    is_released: bool,
 }
 
 impl Lock {
@@ -60,43 +63,65 @@ impl Lock {
         Ok(Self { holder: value::json(holder)?, ..self })
     }
 
-    /// Acquires the lock if it is free.
+    /// Acquires the lock if it is free. If the future is dropped, a lock that its request still gets is released.
     ///
     /// # Errors
     /// `held`, or `exists` if the key has a value without a lease. After `unknown` the lock may stay taken for one lease.
     pub async fn try_acquire(&self) -> Result<Lease, Error> {
+        detached(self.clone().request()).await
+    }
+
+    async fn request(self) -> Result<Lease, Error> {
         let lease_ms = u32::try_from(self.length.as_millis()).unwrap_or(u32::MAX);
         let length = Duration::from_millis(lease_ms.into());
         let mut requested_at = Instant::now();
         let fence = self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
+        let (sender, until) = watch::channel(requested_at + length);
+        let mut lease = Lease { key: self.key.clone(), fence, until, renewal: None, is_released: false };
 
         // A slow response has used up much of the lease.
         if requested_at.elapsed() > length / 2 {
             requested_at = Instant::now();
-            self.key.apply(Change::Renew { fence }).await?;
+            self.key.deadline(length.min(RENEWAL_TIMEOUT_MAX)).apply(Change::Renew { fence }).await?;
+            sender.send_replace(requested_at + length);
         }
 
-        let (sender, until) = watch::channel(requested_at + length);
-        let renewal = tokio::spawn(renew(self.key.clone(), fence, length, sender));
-        Ok(Lease { key: self.key.clone(), fence, until, renewal: Some(renewal) })
+        lease.renewal = Some(tokio::spawn(renew(self.key, fence, length, sender)));
+        Ok(lease)
     }
 
     /// Waits until the lock is free, and acquires it. It also waits while the cluster is unavailable; limit that with a timeout.
-    /// Those that wait get the lock in no particular order.
+    /// Those that wait get the lock in no particular order. The future can be dropped like that of `try_acquire`.
     ///
     /// # Errors
     /// `exists` if the key has a value without a lease, or an error that no retry solves.
     pub async fn acquire(&self) -> Result<Lease, Error> {
+        self.acquire_until(pending()).await
+    }
+
+    /// Does the same as `acquire`, but stops waiting when `stop` completes. A request that is in flight is finished first, and can
+    /// still get the lock. So a program that is about to end can release it.
+    ///
+    /// # Errors
+    /// As for `acquire`. After `stop`, the error of the last attempt, such as `held`.
+    pub async fn acquire_until(&self, stop: impl Future<Output = ()>) -> Result<Lease, Error> {
+        let mut stop = pin!(stop);
         loop {
-            match self.try_acquire().await {
-                Err(Error::Unmet(Unmet::Held { .. } | Unmet::NotHeld)) => self.until_free().await?,
-                Err(error) if may_pass(&error) => sleep(AGAIN_AFTER).await,
+            let (error, is_held) = match self.try_acquire().await {
+                Err(error @ Error::Unmet(Unmet::Held { .. } | Unmet::NotHeld)) => (error, true),
+                Err(error) if may_pass(&error) => (error, false),
                 acquired => return acquired,
+            };
+            tokio::select! {
+                biased;
+                () = &mut stop => return Err(error),
+                freed = self.until_free(), if is_held => freed?,
+                () = sleep(AGAIN_AFTER), if !is_held => {}
             }
         }
     }
 
-    /// Waits until a read finds no lease. A watch reports a release at once, and reads end a lease that is not renewed.
+    /// Waits until a read finds no lease. A watch reports a release at once, and reads cover a watch that fails.
     async fn until_free(&self) -> Result<(), Error> {
         let mut changes = self.key.key().watch(WatchFrom::Now).await.ok();
         loop {
@@ -133,55 +158,78 @@ impl Lease {
         Instant::now() < *self.until.borrow()
     }
 
+    /// Returns how long the lock is certainly held without a further renewal; zero once it is lost.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.until.borrow().saturating_duration_since(Instant::now())
+    }
+
     /// Waits until this client cannot be sure any more that it holds the lock. The holder must then stop working.
     pub async fn lost(&self) {
+        self.ending_within(Duration::ZERO).await;
+    }
+
+    /// Waits until at most `margin` remains, for work that needs this time to stop. Choose less than half of the lease's length,
+    /// because renewals begin when three quarters remain.
+    pub async fn ending_within(&self, margin: Duration) {
         let mut until = self.until.clone();
         loop {
-            let end = *until.borrow_and_update();
-            if end <= Instant::now() {
-                return;
-            }
+            let end = until.borrow_and_update().checked_sub(margin);
+            let Some(end) = end.filter(|end| *end > Instant::now()) else { return };
             if let Ok(Err(_)) = timeout_at(end, until.changed()).await {
                 return sleep_until(end).await;
             }
         }
     }
 
-    /// Releases the lock.
+    /// Releases the lock, also if the future is dropped.
     ///
     /// # Errors
     /// `not_held` if the lease had ended. After other errors the lock is free when the lease ends.
     pub async fn release(mut self) -> Result<(), Error> {
         self.renewal.take().iter().for_each(JoinHandle::abort);
-        self.key.apply(Change::Release { fence: self.fence }).await.map(drop)
+        self.is_released = true;
+        detached(release(self.key.clone(), self.fence)).await
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(renewal) = self.renewal.take() else { return };
-        renewal.abort();
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (key, fence) = (self.key.clone(), self.fence);
-            runtime.spawn(async move { key.apply(Change::Release { fence }).await });
+        self.renewal.iter().for_each(JoinHandle::abort);
+        if !self.is_released
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(release(self.key.clone(), self.fence));
         }
     }
 }
 
-/// Renews a lease whenever a third of it has passed, until it is lost.
+async fn release(key: Versioned, fence: Version) -> Result<(), Error> {
+    key.apply(Change::Release { fence }).await.map(drop)
+}
+
+/// Runs a request to its end even if the caller stops waiting. Its result is dropped then.
+async fn detached<T: Send + 'static>(
+    request: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::spawn(request).await.unwrap_or_else(|error| Err(Error::unknown(None, &error.to_string())))
+}
+
+/// Renews a lease whenever a quarter of it has passed, until it is lost. The client's deadline does not apply.
 async fn renew(key: Versioned, fence: Version, length: Duration, until: watch::Sender<Instant>) {
     loop {
         let end = *until.borrow();
-        sleep_until(end - length * 2 / 3).await;
+        sleep_until(end - length * 3 / 4).await;
         let requested_at = Instant::now();
         if requested_at >= end {
             return;
         }
 
+        let key = key.deadline((end - requested_at).min(RENEWAL_TIMEOUT_MAX));
         let renewed = timeout_at(end, key.apply(Change::Renew { fence })).await;
         match renewed {
             Ok(Ok(_)) if Instant::now() < end => until.send_modify(|until| *until = requested_at + length),
-            Ok(Err(error)) if may_pass(&error) => sleep(AGAIN_AFTER).await,
+            Ok(Err(error)) if may_pass(&error) => sleep(AGAIN_AFTER.min(length / 20)).await,
             Ok(_) | Err(_) => return until.send_modify(|until| *until = requested_at),
         }
     }
@@ -193,6 +241,8 @@ fn may_pass(error: &Error) -> bool {
 
 /// Guess: longer than the usual pauses of processes and networks.
 const LENGTH_DEFAULT: Duration = Duration::from_secs(10);
+/// Time after which a renewal of a long lease begins again. Guess: far longer than the slowest useful round.
+const RENEWAL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Longest pause between two reads of a lock that is held.

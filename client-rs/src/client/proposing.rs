@@ -132,7 +132,9 @@ impl Engine {
         let first = replicas.first().cloned();
 
         let repeat = if write.is_some() { Repeat::CountsOnce } else { Repeat::Reads };
-        let attempts = self.attempts(repeat, deadline, &candidates).hedged_after(proposer_patience(farthest));
+        let is_renewal = write.is_some_and(|write| matches!(write.change, Change::Renew { .. }));
+        let attempts =
+            self.attempts(repeat, deadline, &candidates).hedged_after(proposer_patience(farthest)).urgent(is_renewal);
         let has_tried = AtomicBool::new(false);
         let send = |target: Arc<Target>, left: Left| {
             let is_failover =

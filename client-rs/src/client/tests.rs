@@ -4,6 +4,7 @@
 mod fake;
 mod gathering;
 mod handles;
+mod locks;
 mod nearest;
 mod queues;
 mod watching;

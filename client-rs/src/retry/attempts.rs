@@ -89,6 +89,8 @@ pub struct Attempts {
     costs_budget: bool,
     /// Whether the running attempts wait for nodes that seem dead. A hedge then adds no load.
     is_avoided: bool,
+    /// Whether hedges need no budget.
+    is_urgent: bool,
     may_have_happened: bool,
     sent: bool,
     final_response: bool,
@@ -114,6 +116,7 @@ impl Attempts {
             silent_since: now,
             costs_budget: false,
             is_avoided: false,
+            is_urgent: false,
             may_have_happened: false,
             sent: false,
             final_response: false,
@@ -138,6 +141,12 @@ impl Attempts {
     #[must_use]
     pub fn hedged_after(self, time: Duration) -> Self {
         Self { hedge_after: self.hedge_after.min(time), ..self }
+    }
+
+    /// Sets whether a silent attempt is hedged even if other requests have used up the budget.
+    #[must_use]
+    pub fn urgent(self, is_urgent: bool) -> Self {
+        Self { is_urgent, ..self }
     }
 
     /// Sets whether all running attempts wait for nodes that respond to no other request either.
@@ -246,7 +255,7 @@ impl Attempts {
         let connecting = self.running_left == 0;
         let after = if connecting { self.hedge_after.min(CONNECTING_AFTER) } else { self.hedge_after };
         if now >= self.silent_since + after {
-            if connecting || self.is_avoided || budget.spend() {
+            if connecting || self.is_avoided || self.is_urgent || budget.spend() {
                 return self.start(now);
             }
             self.silent_since = now;

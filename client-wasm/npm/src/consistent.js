@@ -26,28 +26,32 @@ export class Nodes {
 
   // `check` throws if no call may begin now.
   constructor(urls, token, check) {
-    this.#urls = urls;
+    this.#urls = [...new Set(urls.map((url) => String(url).split('/', 3).join('/')))];
     this.#token = token;
     this.#check = check;
   }
 
-  async write(operation) {
+  async write(operation, hedge) {
     const slot = this.#slots.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
-      return await this.request({ ...operation, idempotency_key: `${slot}:${this.#stamp}` });
+      return await this.request({ ...operation, idempotency_key: `${slot}:${this.#stamp}` }, hedge);
     } finally {
       this.#slots.push(slot);
     }
   }
 
-  // Sends an operation to one node after the other, until there is a verdict.
-  async request(operation) {
-    this.#check();
+  // Sends an operation to one node after the other, until there is a verdict or `signal` is aborted. It begins `skip` nodes
+  // after the one that has responded last.
+  async request(operation, { skip = 0, signal } = {}) {
+    // A lease does not depend on the connection of the replica, which has only one node.
+    if (!operation.renew && !operation.release) this.#check();
     const deadline = performance.now() + CALL_MS;
     let mayBeStored = false;
-    for (let failures = 1; ; failures++) {
-      const result = await this.#send(operation).catch(unsent);
+    for (let failures = 1, node = this.#node + skip; ; failures++, node++) {
+      signal?.throwIfAborted();
+      const result = await this.#send(operation, node).catch(unsent);
+      if (!result.code || result.code === 'not_found' || UNMET.includes(result.code)) this.#node = node;
       if (!result.code || result.code === 'not_found') return result;
 
       const error = Object.assign(new ShoalError(result.code, result.detail), { problem: result });
@@ -59,15 +63,15 @@ export class Nodes {
       }
 
       if (isRestamped) operation.idempotency_key = result.idempotency_key;
-      this.#node++;
+      if (this.#node === node) this.#node++;
       if (failures >= this.#urls.length) await sleep(result.retry_after_ms ?? PAUSE_MS);
     }
   }
 
   // The address is in the body, because a URL cannot have the parts `.` and `..`.
-  async #send(operation) {
+  async #send(operation, node) {
     const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
-    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, this.#urls[this.#node % this.#urls.length]);
+    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, this.#urls[node % this.#urls.length]);
     const headers = token ? { authorization: `Bearer ${token}` } : {};
     const request = { method: 'POST', headers, body: JSON.stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {
@@ -99,7 +103,7 @@ export class Versioned {
   delete = async (version) => void (await this.apply({ delete: true, if_version: version }));
   add = async (by, { least, most } = {}) => (await this.apply({ add: by, least, most })).value;
   next = async (count = 1) => (await this.apply({ next: count })).value;
-  apply = (operation) => this.#nodes.write({ ...this.#terms, ...operation });
+  apply = (operation, hedge) => this.#nodes.write({ ...this.#terms, ...operation }, hedge);
 
   async read() {
     const result = await this.#nodes.request({ at: this.#terms.at, get: true });
@@ -149,7 +153,24 @@ export class Versioned {
 }
 
 // Waits for a lock, and returns its lease. `closed` ends the renewals.
-export async function acquire(key, { seconds = 10, holder = null, wait = true, signal } = {}, closed) {
+export function acquire(key, options = {}, closed) {
+  const { signal } = options;
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal.reason);
+    signal?.addEventListener('abort', abort);
+    // A request in flight goes on, because only its response has the token that releases the lock.
+    contend(key, options, closed)
+      .then((lease) => {
+        if (!signal?.aborted && !closed.aborted) return resolve(lease);
+        reject(new ShoalError('closed', 'the client is closed'));
+        return lease.release();
+      })
+      .catch(reject)
+      .finally(() => signal?.removeEventListener('abort', abort));
+  });
+}
+
+async function contend(key, { seconds = 10, holder = null, wait = true, signal }, closed) {
   for (;;) {
     signal?.throwIfAborted();
     try {
@@ -165,7 +186,7 @@ export async function acquire(key, { seconds = 10, holder = null, wait = true, s
       if (!wait || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
     }
     // A read costs the nodes less than a refused write.
-    do await sleep(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()));
+    do await sleep(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()), signal);
     while (!signal?.aborted && (await key.read().then(({ fence }) => fence, () => null)));
   }
 }
@@ -204,16 +225,24 @@ class Lease {
   #left = () => this.#length - Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
   #lose = () => this.#lost.abort(new ShoalError('not_held', 'the lease has ended'));
 
+  // Renews after a quarter of the lease. After each further eighth without a response, the next node is asked as well.
   async #renew() {
     while (this.isHeld) {
-      await sleep(this.#left() - (this.#length * 2) / 3, this.signal);
-      const requested = [performance.now(), Date.now()];
-      try {
-        if (this.isHeld) await this.#key.apply({ renew: this.fence });
-        if (this.isHeld) this.#requested = requested;
-      } catch (error) {
-        if (!error.retryable) return this.#lose();
-        await sleep(PAUSE_MS, this.signal);
+      await sleep(this.#left() - this.#length * 0.75, this.signal);
+      const round = new AbortController();
+      const { signal } = round;
+      this.signal.addEventListener('abort', () => round.abort(), { signal });
+
+      for (let skip = 0; this.isHeld && !signal.aborted; skip++) {
+        const requested = [performance.now(), Date.now()];
+        this.#key.apply({ renew: this.fence }, { skip, signal }).then(
+          () => {
+            if (this.isHeld && !signal.aborted) this.#requested = requested;
+            round.abort();
+          },
+          (error) => error.retryable || signal.aborted || this.#lose(),
+        );
+        await sleep(Math.min(this.#length / 8, ATTEMPT_MS), signal);
       }
     }
   }

@@ -201,7 +201,7 @@ export interface LockOptions {
   holder?: unknown;
   /** With `false`, a lock that is taken gives the error `held`. By default the call waits, also for a connection. */
   wait?: boolean;
-  /** Ends the waiting. */
+  /** Ends the waiting at once. A lock that a request in flight still gets is released. It does not end a lease that was returned. */
   signal?: AbortSignal;
 }
 

@@ -42,6 +42,8 @@ const SELECTS: &[(&str, &str)] = &[
     ("client-rs/src/quic.rs", "the client tries an address while another one has not responded"),
     ("node/src/server.rs", "a process waits for its node, for signals and for its parent"),
     ("node/src/data/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
+    ("node/src/data/lock/family.rs", "a parent waits for its children and for signals"),
+    ("client-rs/src/client/lock.rs", "a caller waits for a lock until it is told to stop"),
     ("node/src/dev.rs", "a parent waits for its children and for signals"),
 ];
 

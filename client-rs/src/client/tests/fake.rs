@@ -15,6 +15,7 @@ use shoal_protocol::client::{
     SessionGrant, Welcome, Written,
 };
 use shoal_protocol::codec;
+use shoal_protocol::conditional::{Done, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, write_frame};
@@ -278,7 +279,9 @@ impl FakeCluster {
             ClientRequest::Data(DataRequest::Operate(operate)) => Ok(written(&operate.place, &Object::default())),
             ClientRequest::Data(DataRequest::Scan(scan)) => Ok(ClientResponse::Page(world.page(&scan))),
             ClientRequest::Data(DataRequest::Watch(watch)) => Ok(ClientResponse::Changes(world.changes(&watch))),
-            ClientRequest::Data(DataRequest::Propose(_)) => panic!("this node has no consistent keyspace"),
+            ClientRequest::Data(DataRequest::Propose(_)) => {
+                Ok(ClientResponse::Decided(Ok(Done { version: Version(1), number: None })))
+            }
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(
