@@ -1,9 +1,12 @@
 //! `shoal lock`: runs a command while it holds a lock.
 //!
-//! Invariant: the lock is released only after the command has ended. If the lease is lost, the command is ended. But this process
-//! can stand still or be killed, so only the fencing token protects what the command writes.
+//! Invariant: the command and its children end before the lock is released, and before a lease that cannot be renewed ends. But
+//! this process can stand still or be killed, so only the fencing token protects what the command writes.
 
+#[cfg(unix)]
 mod family;
+#[cfg(not(unix))]
+mod single_process;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -11,23 +14,28 @@ use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use shoal_client::{Error, Lease, Lock, Unmet};
 use shoal_protocol::address::Address;
-use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::process::Command;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
-use self::family::{Force, ProcessFamily};
+#[cfg(unix)]
+use self::family::{ProcessFamily, Signals};
+#[cfg(not(unix))]
+use self::single_process::{ConsoleEvents as Signals, SingleProcess as ProcessFamily};
 use super::conditional::versioned;
 use crate::connection::{Connect, address, seconds};
 use crate::terminal::environment::FENCE_VARIABLE;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::note;
-use crate::terminal::signals::endings;
 
 /// Run a command while holding a lock in a consistent keyspace.
 ///
 /// The command gets the lock's fencing token in SHOAL_FENCE, and should pass it with each write (`--fence`). Its exit code becomes
-/// that of `shoal lock`. If the lock is lost, the command is ended, and the exit code is 5.
+/// that of `shoal lock`. Signals are forwarded to it. If the lease cannot be renewed, the command gets SIGTERM and then SIGKILL
+/// before the lease ends, and the exit code is 5.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
@@ -52,22 +60,24 @@ pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
     let holder =
         args.holder.clone().unwrap_or_else(|| format!("{}, process {}", program.display(), std::process::id()));
     let key = versioned(&connect.open().await?, &args.address).await?;
-    let lease =
-        acquire(&key.key().lock().hold_for(args.length).holder(&holder)?, args.wait).await.map_err(|error| {
-            if matches!(error, Error::Unmet(Unmet::Exists { .. })) {
-                Failure::from(error).hint("the key has a value and is not a lock; `shoal del` frees it")
-            } else if matches!(error, Error::Unmet(Unmet::Held { .. })) {
-                Failure::from(error).hint(format_args!("`shoal get {}` prints its holder", args.address))
-            } else {
-                error.into()
-            }
-        })?;
+    let lock = key.key().lock().hold_for(args.length).holder(&holder)?;
+    let mut signals = Signals::listen()?;
+    let lease = acquire_unless_signalled(&lock, args.wait, &mut signals).await.map_err(|error| {
+        if matches!(error, Error::Unmet(Unmet::Exists { .. })) {
+            Failure::from(error).hint("the key has a value and is not a lock; `shoal del` frees it")
+        } else if matches!(error, Error::Unmet(Unmet::Held { .. })) {
+            Failure::from(error).hint(format_args!("`shoal get {}` prints its holder", args.address))
+        } else {
+            error.into()
+        }
+    })?;
 
-    let ended = run_command(&args.command, &lease).await;
-    if !lease.is_held() {
+    let ended = run_command(&args, &lease, &mut signals).await.transpose();
+    let Some(ended) = ended.filter(|_| lease.is_held()) else {
+        let _ = timeout(lease.remaining(), lease.release()).await;
         let lost = Failure::from(Error::Unmet(Unmet::NotHeld));
-        return Err(lost.hint("the lock was lost while the command ran; another holder may have begun"));
-    }
+        return Err(lost.hint("the lease could not be renewed while the command ran; another holder may have begun"));
+    };
     match lease.release().await {
         Ok(()) => {}
         Err(error @ Error::Unmet(_)) => return Err(error.into()),
@@ -78,60 +88,66 @@ pub(crate) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
     if status.success() { Ok(()) } else { Err(Failure::exit(exit_code(status))) }
 }
 
-async fn acquire(lock: &Lock, wait: Option<Duration>) -> Result<Lease, Error> {
-    match lock.try_acquire().await {
-        Err(held @ Error::Unmet(Unmet::Held { .. })) if wait != Some(Duration::ZERO) => {
-            note(format_args!("waiting: {held}"))
-        }
-        Err(_) if wait != Some(Duration::ZERO) => {}
-        first => return first,
-    }
-    match wait {
-        None => lock.acquire().await,
-        // The last attempt says why the lock cannot be had.
-        Some(wait) => match timeout(wait, lock.acquire()).await {
-            Ok(acquired) => acquired,
-            Err(_) => lock.try_acquire().await,
-        },
-    }
-}
-
-/// Runs the command to its end. It is asked to stop when this process is, and killed soon after the lease is lost.
-async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Failure> {
-    let mut stop_ordered = endings()?;
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
-    let (mut child, family) =
-        ProcessFamily::spawn(&mut command).map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
-
-    let (mut lost, mut is_stopping) = (pin!(lease.lost()), false);
-    loop {
-        tokio::select! {
-            status = child.wait() => if is_stopping { break } else { return Ok(status?) },
-            () = stop_ordered() => is_stopping |= family.stop(&mut child, Some(Force::Terminate)),
-            () = &mut lost => {
-                family.stop(&mut child, Some(Force::Terminate));
-                break;
+/// Acquires the lock. A signal ends this process, but first a lock that a request in flight gets is released. A second signal
+/// does not wait for that.
+async fn acquire_unless_signalled(lock: &Lock, wait: Option<Duration>, signals: &mut Signals) -> Result<Lease, Error> {
+    let cancelled = Notify::new();
+    let stop = async { _ = timeout(wait.unwrap_or(Duration::MAX), cancelled.notified()).await };
+    let mut acquiring = pin!(async {
+        let mut stop = pin!(stop);
+        match lock.try_acquire().await {
+            Err(error) if wait != Some(Duration::ZERO) && stop.as_mut().now_or_never().is_none() => {
+                if matches!(error, Error::Unmet(Unmet::Held { .. })) {
+                    note(format_args!("waiting: {error}"));
+                }
+                lock.acquire_until(stop).await
             }
+            first => first,
         }
-    }
+    });
+    let signal = tokio::select! {
+        biased;
+        signal = signals.next() => signal,
+        acquired = &mut acquiring => return acquired,
+    };
 
-    // The children of the command may still be cleaning up.
-    let patience = if lease.is_held() { CLEAN_UP_WITHIN } else { KILL_AFTER };
-    if timeout(patience, end_all(family, &mut child, None)).await.is_err() {
-        // A process can start another one between being found and being killed.
-        let _ = timeout(KILL_AFTER, end_all(family, &mut child, Some(Force::Kill))).await;
+    cancelled.notify_one();
+    tokio::select! {
+        _ = async { acquiring.await?.release().await } => {}
+        _ = signals.next() => {}
     }
-    Ok(child.wait().await?)
+    signal.end_this_process()
 }
 
-/// Waits until the command and its children have ended, and repeats a signal meanwhile.
-async fn end_all(family: ProcessFamily, child: &mut Child, force: Option<Force>) {
-    family.stop(child, force);
-    let _ = child.wait().await;
-    while family.stop(child, force) {
-        sleep(LOOK_EVERY).await;
+/// Runs the command and its children to their end. Returns `None` if they were stopped because the lease was ending.
+async fn run_command(args: &Args, lease: &Lease, signals: &mut Signals) -> Result<Option<ExitStatus>, Failure> {
+    let (program, margin) = (Path::new(&args.command[0]), stop_margin(args.length));
+    if lease.remaining() <= margin {
+        return Ok(None);
     }
+    let mut command = Command::new(program);
+    command.args(&args.command[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
+    let mut family = ProcessFamily::spawn(&mut command).map_err(|error| Failure::file(program, &error))?;
+
+    tokio::select! {
+        biased;
+        status = family.run(signals) => return Ok(Some(status?)),
+        () = lease.ending_within(margin) => {}
+    }
+
+    family.stop(grace(lease.remaining(), margin)).await;
+    Ok(None)
+}
+
+/// Returns how long before the end of its lease a command gets SIGTERM. SIGKILL follows after half of this time, and the other half
+/// allows for a busy machine.
+fn stop_margin(length: Duration) -> Duration {
+    (length / 5).clamp(MARGIN_MIN, MARGIN_MAX).min(length / 3)
+}
+
+/// Returns the time from SIGTERM to SIGKILL, if so much of the lease remains.
+fn grace(remaining: Duration, margin: Duration) -> Duration {
+    if remaining.is_zero() { GRACE_AFTER_LOSS.min(margin / 2) } else { remaining.saturating_sub(margin / 2) }
 }
 
 /// Returns the exit code as a shell reports it.
@@ -153,8 +169,20 @@ fn wait(text: &str) -> Result<Duration, String> {
     if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { length(text) }
 }
 
-/// Time in which the command can end by itself after the lock was lost.
-const KILL_AFTER: Duration = Duration::from_secs(1);
-/// Time in which the children of a command that was asked to stop can end, while the lock is kept.
-const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Time in which the command can end by itself if the lease has ended without warning, as by a delete of its key.
+const GRACE_AFTER_LOSS: Duration = Duration::from_secs(1);
+/// Bounds of `stop_margin`. Guess: the delays of a busy scheduler, and twice the time that a service needs to stop.
+const MARGIN_MIN: Duration = Duration::from_millis(500);
+const MARGIN_MAX: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sigkill_precedes_the_end_of_the_lease_also_if_sigterm_was_late() {
+        let ms = Duration::from_millis;
+        assert_eq!([300, 2_000, 10_000, 3_600_000].map(ms).map(stop_margin), [100, 500, 2_000, 60_000].map(ms));
+        assert_eq!([2_000, 1_300, 400].map(|remaining| grace(ms(remaining), ms(2_000))), [1_000, 300, 0].map(ms));
+    }
+}

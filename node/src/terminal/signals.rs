@@ -1,4 +1,6 @@
 //! Signals to this process: ctrl-C, SIGTERM and SIGHUP.
+//!
+//! Invariant: a signal that was ignored when the process began, as under `nohup`, stops nothing.
 
 use std::io;
 
@@ -20,24 +22,6 @@ pub(crate) fn server_stops() -> io::Result<impl AsyncFnMut()> {
     Ok(async move || first_of(&mut signals).await)
 }
 
-/// Waits for any signal that would end this process; it can be called repeatedly.
-#[cfg(unix)]
-pub(crate) fn endings() -> io::Result<impl AsyncFnMut()> {
-    use SignalKind as Kind;
-    let mut signals = listen(&[
-        Kind::interrupt(),
-        Kind::terminate(),
-        Kind::hangup(),
-        Kind::quit(),
-        Kind::user_defined1(),
-        Kind::user_defined2(),
-    ])?;
-    Ok(async move || first_of(&mut signals).await)
-}
-
-#[cfg(not(unix))]
-pub(crate) use server_stops as endings;
-
 /// Waits for signals to reload certificates; it can be called repeatedly.
 #[cfg(unix)]
 pub(crate) fn renewals() -> io::Result<impl AsyncFnMut()> {
@@ -47,12 +31,30 @@ pub(crate) fn renewals() -> io::Result<impl AsyncFnMut()> {
 
 #[cfg(unix)]
 fn listen(kinds: &[SignalKind]) -> io::Result<Vec<Signal>> {
-    kinds.iter().map(|kind| signal(*kind)).collect()
+    kinds.iter().filter(|kind| !is_ignored(kind.as_raw_value())).map(|kind| signal(*kind)).collect()
 }
 
 #[cfg(unix)]
 async fn first_of(signals: &mut [Signal]) {
+    if signals.is_empty() {
+        return std::future::pending().await;
+    }
     futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+}
+
+/// Returns whether this process ignores the signal with this number. `sigaction` would need unsafe code.
+#[cfg(unix)]
+pub(crate) fn is_ignored(number: i32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    if let Some(mask) = mask {
+        return (mask >> (number - 1)) & 1 == 1;
+    }
+
+    // A child inherits the ignored signals. SIGQUIT would leave a core dump.
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.args(["-c", &format!("kill -{number} $$")]);
+    number != SignalKind::quit().as_raw_value() && shell.status().is_ok_and(|status| status.success())
 }
 
 /// Waits for ctrl-C.

@@ -1,92 +1,229 @@
-//! The processes of a command: the command itself, its children, and theirs.
+//! The processes of a command, and the signals to them: the command itself, its children, and theirs.
 //!
 //! Shape: the command gets a process group of its own. In such a group it could not read from a terminal, so there it stays in
-//! the group of this process, and its children are looked up in `/proc`.
+//! the group of this process. On Linux this process adopts orphans, and finds the processes of all groups in `/proc`.
+//! Source: docs/consistent.md#locked-commands.
 
 use std::io::{self, IsTerminal};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
 
-#[cfg(unix)]
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, getsid, kill_process, kill_process_group, test_kill_process_group, waitpid,
+};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::siginfo::Cause;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::terminal::signals::is_ignored;
 
 /// The way to all processes of a command.
-#[derive(Clone, Copy)]
 pub(super) struct ProcessFamily {
+    command: Child,
     /// The command's own process group, if it has one.
-    #[cfg_attr(not(unix), expect(dead_code))]
-    group: Option<u32>,
+    group: Option<Pid>,
+    /// Children that this process has inherited from a shell, such as the reader of its output.
+    inherited: Vec<Pid>,
+    exits: unix::Signal,
+    has_got_sigterm: bool,
 }
 
-/// SIGTERM or SIGKILL.
+/// The signals that would end this process. Ignored ones are left alone, so that the command ignores them, too.
+pub(super) struct Signals(mpsc::Receiver<ReceivedSignal>);
+
 #[derive(Clone, Copy)]
-pub(super) enum Force {
-    Terminate,
-    Kill,
+pub(super) struct ReceivedSignal {
+    signal: Signal,
+    /// Whether a key at the terminal has sent it, to the whole group of this process.
+    is_typed: bool,
+}
+
+/// A process as `/proc` shows it.
+struct ProcessEntry {
+    id: Pid,
+    is_zombie: bool,
+    parent: Option<Pid>,
+    group: Option<Pid>,
+    session: Option<Pid>,
 }
 
 impl ProcessFamily {
-    pub(super) fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
-        let has_group = !io::stdin().is_terminal();
-        #[cfg(unix)]
-        if has_group {
+    pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(getpid()));
+        let inherited = descendants(&[]).iter().map(|process| process.id).collect();
+        let exits = unix::signal(SignalKind::child())?;
+
+        // A command can ask for a password although its input is a pipe.
+        let has_terminal = io::stdin().is_terminal() || has_proc() && std::fs::File::open("/dev/tty").is_ok();
+        if !has_terminal {
             command.process_group(0);
         }
-        let child = command.spawn()?;
-        let group = child.id().filter(|_| has_group);
-        Ok((child, Self { group }))
+        let command = command.spawn()?;
+        let group = id_of(&command).filter(|_| !has_terminal);
+        Ok(Self { command, group, inherited, exits, has_got_sigterm: false })
     }
 
-    /// Sends a signal, if one is given, to all processes. Returns whether one was there.
-    #[cfg(unix)]
-    pub(super) fn stop(self, child: &mut Child, force: Option<Force>) -> bool {
-        let pid = |id: u32| Pid::from_raw(id.cast_signed());
-        let signal = force.map(|force| match force {
-            Force::Terminate => Signal::TERM,
-            Force::Kill => Signal::KILL,
-        });
-        if let Some(group) = self.group.and_then(pid) {
-            return signal
-                .map_or_else(|| test_kill_process_group(group), |signal| kill_process_group(group, signal))
-                .is_ok();
+    /// Forwards signals until the command and its children have ended. Returns the status of the command.
+    pub(super) async fn run(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
+        let mut is_stopping = false;
+        let status = loop {
+            tokio::select! {
+                biased;
+                received = signals.next() => is_stopping |= self.forward(received),
+                status = self.command.wait() => break status?,
+                _ = self.exits.recv() => drop(self.reap()),
+            }
+        };
+
+        // Jobs in the background keep the lock. A daemon does not: it has a session of its own, and may never end.
+        is_stopping |= status.signal().is_some();
+        while !is_stopping && self.has_process(|process| process.session == getsid(None).ok()) {
+            tokio::select! {
+                received = signals.next() => is_stopping = self.forward(received),
+                _ = timeout(LOOK_AT_JOBS_EVERY, self.exits.recv()) => {}
+            }
         }
-
-        let mut ids = descendants();
-        ids.extend(child.id().filter(|id| !ids.contains(id)));
-        let is_there = |pid: &Pid| signal.is_none_or(|signal| kill_process(*pid, signal).is_ok());
-        ids.into_iter().filter_map(pid).filter(is_there).count() > 0
+        if is_stopping {
+            self.stop(CLEAN_UP_WITHIN).await;
+        }
+        Ok(status)
     }
 
-    #[cfg(not(unix))]
-    pub(super) fn stop(self, child: &mut Child, force: Option<Force>) -> bool {
-        force.is_some() && child.start_kill().is_ok()
+    /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL.
+    pub(super) async fn stop(&mut self, grace: Duration) {
+        let kill_at = Instant::now() + grace;
+        if !self.has_got_sigterm && !grace.is_zero() {
+            self.signal_all(Signal::TERM);
+        }
+        loop {
+            // A process can start another one between being found and being killed.
+            if Instant::now() >= kill_at {
+                self.signal_all(Signal::KILL);
+            }
+            let runs = matches!(self.command.try_wait(), Ok(None)) || self.has_process(|_| true);
+            if !runs || Instant::now() >= kill_at + KILL_WITHIN {
+                return;
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Passes a signal on, and returns whether it asks to stop. Other signals are only for the command, because they would end
+    /// children that do not expect them.
+    fn forward(&mut self, ReceivedSignal { signal, is_typed }: ReceivedSignal) -> bool {
+        let is_stop = [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal);
+        match id_of(&self.command) {
+            _ if is_typed && self.group.is_none() => {}
+            Some(command) if !is_stop => _ = kill_process(command, signal),
+            Some(_) | None => self.signal_all(signal),
+        }
+        is_stop
+    }
+
+    /// Sends a signal to each process once.
+    fn signal_all(&mut self, signal: Signal) {
+        self.has_got_sigterm |= signal == Signal::TERM;
+        if let Some(group) = self.group {
+            let _ = kill_process_group(group, signal);
+        } else if let Some(command) = id_of(&self.command).filter(|_| !has_proc()) {
+            let _ = kill_process(command, signal);
+        }
+        for process in self.reap().iter().filter(|process| self.group.is_none() || process.group != self.group) {
+            let _ = kill_process(process.id, signal);
+        }
+    }
+
+    fn has_process(&self, counts: impl Fn(&ProcessEntry) -> bool) -> bool {
+        self.reap().iter().any(counts) || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
+    }
+
+    /// Collects the orphans that have ended, and returns the processes that run.
+    fn reap(&self) -> Vec<ProcessEntry> {
+        let mut found = descendants(&self.inherited);
+        for zombie in found.extract_if(.., |process| process.is_zombie) {
+            if Some(zombie.id) != id_of(&self.command) {
+                let _ = waitpid(Some(zombie.id), WaitOptions::NOHANG);
+            }
+        }
+        found
     }
 }
 
-/// Returns the running descendants of this process, parents first. From now on, those whose parent ends stay among them.
-#[cfg(target_os = "linux")]
-fn descendants() -> Vec<u32> {
-    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+impl Signals {
+    pub(super) fn listen() -> io::Result<Self> {
+        let all = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2, Signal::ALARM];
+        let numbers = all.into_iter().map(Signal::as_raw).filter(|number| !is_ignored(*number));
+        let mut origins = SignalsInfo::<WithOrigin>::new(numbers)?;
 
-    // The file has the form `ID (NAME) STATE PARENT ...`, and a name can contain anything.
-    let with_parent = |entry: std::fs::DirEntry| {
-        let id: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let (sender, receiver) = mpsc::channel(all.len());
+        tokio::task::spawn_blocking(move || {
+            origins.forever().try_for_each(|origin| {
+                let signal = Signal::from_named_raw(origin.signal)?;
+                let is_typed = [Signal::INT, Signal::QUIT].contains(&signal) && !matches!(origin.cause, Cause::Sent(_));
+                sender.blocking_send(ReceivedSignal { signal, is_typed }).ok()
+            })
+        });
+        Ok(Self(receiver))
+    }
+
+    pub(super) async fn next(&mut self) -> ReceivedSignal {
+        match self.0.recv().await {
+            Some(received) => received,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl ReceivedSignal {
+    /// Lets the signal have its usual effect, by which a shell knows that it must end its script.
+    pub(super) fn end_this_process(self) -> ! {
+        let _ = signal_hook::low_level::emulate_default_handler(self.signal.as_raw());
+        std::process::exit(128 + self.signal.as_raw())
+    }
+}
+
+/// Returns the id of a child; `None` once it was waited for.
+fn id_of(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.cast_signed())
+}
+
+fn has_proc() -> bool {
+    std::path::Path::new("/proc/self/stat").exists()
+}
+
+/// Returns the descendants of this process, parents first, without `excluded` and theirs. Without `/proc` there are none.
+fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
+    // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain anything.
+    let read = |entry: std::fs::DirEntry| {
+        let pid = |text: &str| Pid::from_raw(text.parse().ok().filter(|id| *id > 0)?);
+        let id = pid(entry.file_name().to_str()?).filter(|id| !excluded.contains(id))?;
         let stat = std::fs::read(entry.path().join("stat")).ok()?;
         let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
-        fields.next().filter(|state| *state != "Z")?;
-        Some((id, fields.next()?.parse::<u32>().ok()?))
+        let is_zombie = fields.next()? == "Z";
+        let [parent, group, session] = [(); 3].map(|()| fields.next().and_then(pid));
+        Some(ProcessEntry { id, is_zombie, parent, group, session })
     };
-    let mut others: Vec<_> =
-        std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(with_parent).collect();
+    let mut others: Vec<_> = std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect();
 
-    let (mut found, mut at) = (vec![std::process::id()], 0);
-    while let Some(&parent) = found.get(at) {
-        found.extend(others.extract_if(.., |(_, of)| *of == parent).map(|(id, _)| id));
+    let (mut found, mut parent, mut at) = (Vec::new(), Some(getpid()), 0);
+    while parent.is_some() {
+        found.extend(others.extract_if(.., |process| process.parent == parent));
+        parent = found.get(at).map(|process| process.id);
         at += 1;
     }
-    found.split_off(1)
+    found
 }
 
-#[cfg(all(unix, not(target_os = "linux")))]
-const fn descendants() -> Vec<u32> {
-    Vec::new()
-}
+/// Time in which the children of a command that was asked to stop can end, while the lock is kept.
+const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
+/// Time after which a process that survives SIGKILL is given up: it belongs to another user, or hangs in the kernel.
+const KILL_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// No signal tells that a job has become a daemon.
+const LOOK_AT_JOBS_EVERY: Duration = Duration::from_millis(500);

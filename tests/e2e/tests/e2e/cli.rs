@@ -22,6 +22,7 @@ mod http;
 mod https;
 mod import;
 mod life;
+mod locked_commands;
 mod members;
 mod modes;
 mod own_data;

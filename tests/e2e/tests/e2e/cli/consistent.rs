@@ -99,7 +99,7 @@ fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
     assert_eq!(lines.next().unwrap(), "cleans");
     dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).fails("held", 5);
     // This closes the standard input, for which the child waits.
-    assert_eq!(holder.wait().unwrap().code(), Some(143));
+    assert_eq!(holder.wait().unwrap().code(), Some(129));
     dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).ok();
 }
 

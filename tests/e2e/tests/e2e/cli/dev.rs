@@ -111,7 +111,7 @@ fn the_greeting_has_lines_for_curl_and_python_with_the_address_of_the_node() {
     let mut dev = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
     let greeting = lines.take_while(|line| !line.starts_with("ctrl-C")).collect::<Vec<_>>().join("\n");
-    signal("-INT", dev.id());
+    signal("-TERM", dev.id());
     dev.wait().unwrap();
 
     let url = format!("http://127.0.0.1:{}", ports.base);

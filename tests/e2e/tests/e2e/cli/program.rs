@@ -179,9 +179,10 @@ impl Dev {
         (place, ports)
     }
 
-    /// Ends the cluster as ctrl-C does, and waits for it. Returns the exit code, the directory and the ports.
+    /// Ends the cluster by SIGTERM, because tests in the background inherit an ignored SIGINT.
+    /// Returns the exit code, the directory and the ports.
     pub(super) fn interrupt(self) -> (Option<i32>, Place, Ports) {
-        self.end("-INT")
+        self.end("-TERM")
     }
 
     fn end(mut self, by: &str) -> (Option<i32>, Place, Ports) {

@@ -71,7 +71,7 @@ fn a_watch_continues_at_another_node_and_shows_later_writes() {
         last = serde_json::from_str(&json.next()).unwrap();
     }
 
-    signal("-INT", json.process.id());
+    signal("-TERM", json.process.id());
     assert_eq!(json.process.wait().unwrap().code(), Some(0));
 }
 
