@@ -10,6 +10,7 @@ import { accountOf, fetchToken, tokensOf } from './token.js';
 // How long a browser that has been here before waits to hear that the cluster, or the user, is another one now.
 const CLUSTER_MS = 200;
 const ACCOUNT_MS = 2000;
+const MISTAKEN = { auth: 'other-user', problem: 'another user has logged in: reload' };
 
 export async function connect(options = {}) {
   const { nodes = globalThis.location?.origin, storage = 'browser', wasm, signal } = options;
@@ -30,10 +31,17 @@ export async function connect(options = {}) {
   const name = `shoal/${cluster.cluster}/${account}`;
   const onOtherCluster = () => discover(urls).then((other) => remember(clusterPlace, JSON.stringify(other)), () => {});
   const onLogout = () => recall(accountPlace) === account && remember(accountPlace);
-  const shoal = new Shoal(name, { urls, transport, webSocket, token: tokensOf(account, isNamed, token), onOtherCluster, onLogout }, cluster);
+
+  // The account may be the last one of this browser. The first token shows whether that user is still here.
+  let isGuess = Boolean(user && account);
+  const onOwner = (owner) => {
+    if (!owner || !isGuess) return;
+    isGuess = false;
+    if (owner !== account) shoal.abandon(MISTAKEN);
+  };
+  const shoal = new Shoal(name, { urls, transport, webSocket, token: tokensOf(account, isNamed, token, onOwner), onOtherCluster, onLogout }, cluster);
   await shoal.open(storage === 'memory' ? new MemoryStore() : await openStore(name));
-  const mistaken = { auth: 'other-user', problem: 'another user has logged in: reload' };
-  if (user) user.then((late) => late && late !== account && shoal.abandon(mistaken), () => {});
+  if (user) user.then(onOwner, () => {});
   signal?.addEventListener('abort', () => shoal.close());
   if (signal?.aborted) shoal.close();
   signal?.throwIfAborted();

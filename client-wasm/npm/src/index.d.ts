@@ -31,7 +31,7 @@ export interface Options {
    * the account if such a token can be replaced.
    *
    * Default: the account of the first token. If there is none within 2 s, it is the last one of this browser; and if
-   * that token then arrives for another user, the client closes with `other-user`.
+   * the first token then arrives for another user, the client closes with `other-user`.
    */
   account?: string;
   /** With `memory`, nothing is kept when the page closes. */

@@ -7,11 +7,12 @@ import { ShoalError, within } from './errors.js';
 const FETCH_MS = 10_000;
 
 // Returns a function that fetches a token of `account`. `isNamed`: the application has named the account, and so
-// vouches for tokens without a subject.
-export const tokensOf = (account, isNamed, source) => async () => {
+// vouches for tokens without a subject. `onOwner` gets the account of each token.
+export const tokensOf = (account, isNamed, source, onOwner) => async () => {
   const token = await fetchToken(source);
   if (!token && source && account) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
   const owner = isNamed ? (claims(token).sub ?? account) : accountOf(token);
+  onOwner?.(owner);
   if (owner !== account) throw new ShoalError('other_user', `the token is for \`${owner}\`, but this client is for \`${account}\``);
   return token;
 };

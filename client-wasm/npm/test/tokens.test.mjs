@@ -77,3 +77,18 @@ test('a removed member loses the copy of a collection, and gets it back with the
   await team.until(() => team.state === 'live');
   assert.deepEqual([team.error, team.register('plan').value], [null, 'secret']);
 });
+
+test('the store of the last user, opened without a token, closes if the first token is for another one', async (t) => {
+  const kept = new Map();
+  Object.assign(globalThis, { indexedDB: {}, localStorage: { getItem: (name) => kept.get(name), setItem: (name, text) => kept.set(name, text) } });
+  t.after(() => delete globalThis.indexedDB);
+  await open(t, { user: 'ada', grants: ['write:app'] }, { storage: 'memory' });
+
+  for (const [users, state] of [[['ben'], 'closed'], [['ada', 'ben'], 'offline']]) {
+    let user = null;
+    const shoal = await connect({ nodes: cluster.url(0), storage: 'memory', token: async () => user && key.sign(user, ['write:app']) });
+    t.after(() => shoal.close());
+    for (user of users) await shoal.refreshToken().catch(() => {});
+    assert.deepEqual([shoal.status.state, shoal.status.auth], [state, 'other-user']);
+  }
+});
