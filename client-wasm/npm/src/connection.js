@@ -110,7 +110,7 @@ export class Connection {
     this.#avoided = this.link?.node ?? this.#avoided;
     // A token that ends during a connection needs no login, unless the next one is refused, too.
     const isPassing = this.#isWelcome || (this.link && !AUTH[code]);
-    this.#end(isPassing ? { state: 'connecting', ...(message && { problem }) } : failed);
+    this.#end(isPassing ? { state: 'connecting', ...((message || !this.#isWelcome) && { problem }) } : failed);
     for (const done of this.#waiting.splice(0)) done(code ?? 'offline', problem);
 
     const [least, most] = PAUSE_MS;

@@ -9,6 +9,7 @@ import { Connection, TIMER_MAX_MS } from './connection.js';
 
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
+const INBOX_PAUSE_MS = 1000;
 // A reading begins with the time at which one of its values expires; 0 if none does.
 const ENDS = /^{"ends":(\d+)/;
 // Errors that another node may not have.
@@ -33,6 +34,9 @@ export class Leader {
   #running = Promise.resolve([]);
   // Whether the changes since that commit are still stored after `stop`.
   #isDraining = false;
+  #isCommitting = false;
+  // Requests that get their response when the outcomes of all writes in the store are reported.
+  #settling = [];
   // The last problem of each kind, as long as it lasts.
   #problems = {};
   #inbox = { last: 0, taken: [], isReading: false };
@@ -102,6 +106,7 @@ export class Leader {
   }
 
   #request({ requestId, what, about }) {
+    if (what === 'settle') return this.#settling.push(requestId), this.#takeInbox();
     this.#connection.requested();
     if (what === 'present') return this.#connection.present(about[0], (code, text) => this.responded(requestId, code, text));
     try {
@@ -129,7 +134,13 @@ export class Leader {
   async #takeInbox() {
     if (this.#inbox.isReading) return void (this.#inbox.isReading = 'again');
     this.#inbox.isReading = true;
-    const posted = await this.#store.posted(this.#inbox.last);
+    this.#problems.inbox = null;
+    const posted = await this.#store.posted(this.#inbox.last).catch(({ message }) => {
+      this.#problems.inbox = message;
+      clearTimeout(this.#inbox.timer);
+      this.#inbox.timer = setTimeout(() => this.#isStopped || this.#takeInbox(), INBOX_PAUSE_MS);
+      return [];
+    });
     for (const [key, { write }] of posted) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
@@ -138,7 +149,7 @@ export class Leader {
     }
     const isAgain = this.#inbox.isReading === 'again';
     this.#inbox.isReading = false;
-    if (isAgain) this.#takeInbox();
+    isAgain ? this.#takeInbox() : this.#perform([]);
   }
 
   #takeEarly() {
@@ -156,6 +167,8 @@ export class Leader {
       this.#timer = setTimeout(() => this.#perform(this.#engine.tick()), Math.ceil(wait) + 1);
     }
     this.#report();
+    const isBusy = this.status.pending > 0 || this.#isCommitting || this.#early || this.#inbox.isReading || this.#problems.inbox;
+    if (!isBusy) for (const requestId of this.#settling.splice(0)) this.responded(requestId);
   }
 
   #connectionChanged({ problem = this.#problems.connection, ...status }) {
@@ -171,8 +184,8 @@ export class Leader {
     const { rows, collections, subscriptions } = this.#changed;
     const pending = this.#engine.pending();
     if (pending < this.status.pending) this.#problems.write = null;
-    const { storage, slow, connection, write } = this.#problems;
-    const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? connection ?? write ?? null };
+    const { storage, slow, inbox, connection, write } = this.#problems;
+    const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? inbox ?? connection ?? write ?? null };
     const rejected = this.#engine.rejected();
     const isNew = rejected[0] !== this.#rejected[0] || Object.keys(now).some((name) => now[name] !== this.status[name]);
     if (!isNew && rows.size + collections.size + subscriptions.length === 0) return;
@@ -219,6 +232,7 @@ export class Leader {
   // The actions that the engine returns, each by its name.
 
   commit(records) {
+    this.#isCommitting = true;
     const [own, taken] = [this.#unstored.splice(0), this.#inbox.taken.splice(0)];
     const slow = setTimeout(() => {
       this.#problems.slow = "the browser's storage does not respond: another tab may block it";
@@ -229,6 +243,7 @@ export class Leader {
   }
 
   #committed() {
+    this.#isCommitting = false;
     const actions = this.#engine.committed(true);
     this.#problems.storage = null;
     this.#perform(actions);
@@ -293,7 +308,8 @@ export class Leader {
     const id = JSON.stringify([keyspace, name]);
     if (this.#subscriptions.get(id)?.[2] !== code) this.#changed.subscriptions.push(state);
     this.#subscriptions.set(id, state);
-    const isFull = code === 'overloaded' || (code === 'limit' && text.includes('watches'));
+    // The message quotes the stable name of the limit (`RequestError::Limit`).
+    const isFull = code === 'overloaded' || (code === 'limit' && text.includes('`watches`'));
     if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled();
     if (!text || code === 'rate_limited') return;
     // The state first, so that the caller of `sync` finds it.

@@ -28,6 +28,8 @@ export class Shoal extends Observable {
   // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
   #untaken = new Set();
   #pending = 0;
+  // Ids of the writes that were open when the leading tab sent its state, until a message may be missed again.
+  #doubted;
   // The last id of a write or request. It starts at a random number, so that tabs use different ids.
   #numbers = Math.floor(Math.random() * 2 ** 52);
   // Whether the leading tab has sent the collections that this tab asked for.
@@ -232,6 +234,7 @@ export class Shoal extends Observable {
     const { type, tab, id, outcome } = message;
     if (this.isOver) return;
     const isAll = type === 'state' && tab === this.#tabs.tab;
+    if (type === 'led' || type === 'unled') this.#doubted = null;
     if (type === 'led') {
       this.#isTold = false;
       this.#mismatch = undefined;
@@ -277,9 +280,7 @@ export class Shoal extends Observable {
   // Tells a new leading tab of the requests in flight, and of what the last one may not have stored. `known`: its keyspaces.
   #repeatRequests(known) {
     this.#isTold = true;
-    // These writes have left the outbox, and no tab remembers how.
-    const missed = { type: 'resolved', outcome: 'failed', code: 'unknown', message: 'this tab has missed the outcome: see `outbox.rejected`' };
-    for (const [id, write] of this.#writes) if (write.isInOutbox && this.#pending === 0) this.#heard({ ...missed, id });
+    if (this.#writes.size > 0) this.#failMissed().catch(() => {});
     for (const { message } of [...this.#requests.values()]) this.#tabs.say(message);
     for (const keyspace of this.#keyspaces.keys()) {
       const hold = () => {
@@ -287,6 +288,15 @@ export class Shoal extends Observable {
       };
       known.some(({ name }) => name === keyspace) ? hold() : this.#request('lookUp', [keyspace]).then(hold, () => {});
     }
+  }
+
+  // Fails the writes that have left the store, if no tab remembers how.
+  async #failMissed() {
+    const ids = (this.#doubted = [...this.#writes.keys()]);
+    await this.#tabs.posted();
+    await this.#request('settle');
+    const missed = { type: 'resolved', outcome: 'failed', code: 'unknown', message: 'this tab has missed the outcome: see `outbox.rejected`' };
+    if (ids === this.#doubted) for (const id of ids) this.#heard({ ...missed, id });
   }
 
   #refuseLeader(protocol) {
@@ -348,7 +358,6 @@ class Write {
   promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => (this.ignore(), this.#acked.promise) });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
-  isInOutbox = false;
 
   constructor() {
     this.#acked.promise.catch(() => {});
@@ -361,7 +370,6 @@ class Write {
   }
 
   become(outcome, { code, message } = {}) {
-    this.isInOutbox = outcome === 'durable' || this.isInOutbox;
     if (outcome !== 'posted') this.hide();
     if (outcome === 'failed') {
       const error = new ShoalError(code, message);

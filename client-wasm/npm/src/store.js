@@ -13,6 +13,7 @@ import { ShoalError, within } from './errors.js';
 const TABLES = ['state', 'outbox', 'meta'];
 const INBOX = 'inbox';
 const OPEN_MS = 30_000;
+const BLOCKED = 'the stored data does not open: close the other tabs';
 
 const fence = (term) => -1 - term;
 // Only where the replica is stored, too. In Node.js, access to `localStorage` may print a warning.
@@ -25,7 +26,7 @@ const canShare = () => globalThis.indexedDB && globalThis.navigator?.locks && gl
 export async function openStore(name) {
   if (!canShare()) return new MemoryStore();
   try {
-    return new BrowserStore(name, await within(OPEN_MS, 'the stored data does not open: close the other tabs', () => open(name)));
+    return new BrowserStore(name, await within(OPEN_MS, BLOCKED, () => open(name)));
   } catch (error) {
     if (error.code === 'timeout') throw error;
     if (error.name === 'VersionError') throw new ShoalError('store_newer', 'a newer version of this page has changed the store: reload');
@@ -77,7 +78,8 @@ class BrowserStore {
 
   // Returns the current term.
   async term() {
-    const [count] = await this.#transact([INBOX], 'readonly', (table) => [table(INBOX).count(IDBKeyRange.upperBound(fence(0)))]);
+    const read = () => this.#transact([INBOX], 'readonly', (table) => [table(INBOX).count(IDBKeyRange.upperBound(fence(0)))]);
+    const [count] = await within(OPEN_MS, BLOCKED, read);
     return count;
   }
 

@@ -12,6 +12,8 @@ const PING_MS = 1000;
 // Pings without a response after which a term is ended. The number doubles with each term, up to the second one,
 // because a tab that loads a large store does not respond either.
 const PINGS = [5, 80];
+// By how much that number falls again in each `PING_MS`.
+const PINGS_DECAY = 0.05;
 
 export class Tabs {
   #name;
@@ -96,6 +98,13 @@ export class Tabs {
     if (this.#leader) this.say({ type: 'write', write });
     else if (this.#handover) this.#handover.later.push(write);
     else this.#toInbox(write);
+  }
+
+  // Resolves when none of the writes so far is on its way to the inbox.
+  async posted() {
+    await this.#handover?.done;
+    // A read waits for the earlier transactions.
+    await this.#store.waiting();
   }
 
   async #toInbox(write) {
@@ -216,6 +225,7 @@ export class Tabs {
 
   // Counts pings and not time, so that a pause of this tab is not taken for one of the leading tab.
   async #ping() {
+    this.#pings.max = Math.max(this.#pings.max - PINGS_DECAY, PINGS[0]);
     if (this.#hasLock || this.#isFrozen || !this.#canLead) return;
     if (this.#pings.unanswered++ < this.#pings.max) return this.#post({ type: 'ping' });
     const term = this.#term;
@@ -227,7 +237,7 @@ export class Tabs {
   #enter(term) {
     if (term <= this.#term) return;
     this.#term = term;
-    if (this.#pings.max < PINGS[1]) this.#pings.max *= 2;
+    if (this.#pings.max < PINGS[1]) this.#pings.max = Math.min(2 * this.#pings.max, PINGS[1]);
     this.#standAgain();
     // The leading tab of this term may have announced itself already.
     this.#hear({ type: 'led' });

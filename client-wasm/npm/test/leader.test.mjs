@@ -3,7 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Leader } from '../src/leader.js';
-import { MemoryStore } from '../src/store.js';
+import { MemoryStore, openStore } from '../src/store.js';
+import { Tabs } from '../src/tabs.js';
 import { tokensOf } from '../src/token.js';
 
 test('a value that expires while the engine reads it is reported again', (t) => {
@@ -47,7 +48,7 @@ function start(t, token) {
     }
     await new Promise(setImmediate);
   };
-  return [leader, pass];
+  return [leader, pass, engine];
 }
 
 const TEN_MINUTES = `head.${btoa('{"exp":600}')}.proof`;
@@ -72,7 +73,7 @@ test('a request for a token that never ends is reported and repeated', async (t)
 
 for (const [what, node, fail] of [
   ['is cut off', 'n2', (leader) => leader.subscription('app', 'c', 'unavailable', 'too few replicas')],
-  ['has too many watches', 'n2', (leader) => leader.subscription('app', 'c', 'limit', 'too many watches')],
+  ['has too many watches', 'n2', (leader) => leader.subscription('app', 'c', 'limit', 'limit `watches` exceeded: 2001')],
   ['takes no writes', 'n2', (leader) => leader.delayed('unavailable', 'too few replicas')],
   ['forbids a watch', 'n1', (leader) => leader.subscription('app', 'c', 'forbidden', 'no grant')],
 ]) {
@@ -87,3 +88,43 @@ for (const [what, node, fail] of [
     assert.deepEqual([leader.status.state, leader.status.node], ['online', node]);
   });
 }
+
+test('connections that end before a node accepts them are a problem', async (t) => {
+  const [leader, pass, engine] = start(t);
+  engine.opened = () => [['hangUp']];
+  await pass(2);
+  assert.equal(leader.status.problem, 'the node does not respond');
+});
+
+// Another tab holds every lock.
+Object.defineProperty(globalThis, 'navigator', { value: { locks: { request: async (_, { ifAvailable }, take) => ifAvailable && take(null) } } });
+
+test('a leading tab is replaced as fast as the first one, if the others stood still long ago', async (t) => {
+  let [term, ping, channel] = [0];
+  t.mock.method(globalThis, 'setInterval', (run) => void (ping = run));
+  globalThis.BroadcastChannel = function () { return (channel = { postMessage() {} }); };
+  await new Tabs('tabs', { isLasting: true, term: async () => term, endTerm: async () => term++ }, null, () => {}).start();
+  const standStill = async () => {
+    let pings = 0;
+    for (const before = term; term === before; pings++) await ping();
+    return pings;
+  };
+  const first = await standStill();
+  for (let time = 0; time < 4; time++) await standStill();
+  assert.ok((await standStill()) > 10 * first);
+  for (let second = 0; second < 3600; second++) {
+    await ping();
+    channel.onmessage({ data: { type: 'pong', term } });
+  }
+  assert.equal(await standStill(), first);
+});
+
+test('a new tab does not wait for ever for a store that another one blocks', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const result = { transaction: () => ({ objectStore: () => ({ count() {} }) }) };
+  globalThis.indexedDB = { open: () => ({ result, set onsuccess(done) { done(); } }) };
+  globalThis.IDBKeyRange = { upperBound() {} };
+  const started = new Tabs('tabs', await openStore('tabs')).start();
+  t.mock.timers.tick(30_000);
+  await assert.rejects(started, { code: 'timeout' });
+});

@@ -1,0 +1,86 @@
+// Two tabs without a browser: their store, lock and channel are in memory.
+
+import assert from 'node:assert/strict';
+import { after, test } from 'node:test';
+import { connect } from 'shoal-client';
+import webSocket from 'ws';
+import { discover } from '../src/link.js';
+import { MemoryStore } from '../src/store.js';
+import { Cluster } from './cluster.mjs';
+
+const cluster = await Cluster.start();
+after(() => cluster.stop());
+const urls = [cluster.url(0)];
+const Shoal = await connect({ nodes: urls }).then((shoal) => (shoal.close(), shoal.constructor));
+
+class SharedStore extends MemoryStore {
+  isLasting = true;
+  #records = new Map();
+  #inbox = new Map();
+  #last = 0;
+  async term() { return 0; }
+  async records() { return [...this.#records.values()].filter(([, , value]) => value); }
+  async post(write) { this.#inbox.set(++this.#last, write); }
+  async posted(after) { return [...this.#inbox].filter(([key]) => key > after); }
+  async commit(_, records, taken) {
+    for (const record of records) this.#records.set(String(record.slice(0, 2)), record);
+    for (const key of taken) this.#inbox.delete(key);
+  }
+}
+
+const queues = new Map();
+async function request(name, { ifAvailable }, hold) {
+  if (ifAvailable && queues.has(name)) return hold(null);
+  queues.set(name, Promise.resolve(queues.get(name)).then(() => hold({})));
+}
+Object.defineProperty(globalThis, 'navigator', { value: { locks: { request } } });
+
+let isLost;
+globalThis.BroadcastChannel = class extends BroadcastChannel {
+  postMessage(message) {
+    if (!isLost(message)) super.postMessage(message);
+  }
+};
+
+async function twoTabs(t) {
+  isLost = () => false;
+  const [store, tabs] = [new SharedStore(), []];
+  while (tabs.length < 2) {
+    const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, await discover(urls));
+    t.after(() => shoal.close());
+    await shoal.open(store);
+    tabs.push(shoal);
+  }
+  const [leader, other] = tabs;
+  return { store, leader, other, list: (await other.keyspace('app')).collection(t.name) };
+}
+
+for (const first of ['durable', 'acked']) {
+  test(`a write is unknown if its tab misses all from \`${first}\` on and then leads, and later ones keep their outcomes`, async (t) => {
+    const { leader, other, list } = await twoTabs(t);
+    const missed = list.counter('count').add(1).acked;
+    let isDeaf = false;
+    await new Promise((acked) => {
+      isLost = ({ outcome }) => (outcome === 'acked' && acked(), (isDeaf ||= outcome === first));
+    });
+    await new Promise(setImmediate);
+    await cluster.run(['counter', 'add', 'app/handover/counter', '1']);
+    const later = list.counter('count').add(1).acked;
+    const refused = (await other.keyspace('app')).collection('handover').set('counter').add('x').acked;
+    leader.close();
+
+    await assert.rejects(missed, { code: 'unknown' });
+    await assert.rejects(refused, ({ code }) => code !== 'unknown');
+    await Promise.all([later, other.synced()]);
+    assert.equal(await list.counter('count').get(), 2);
+  });
+}
+
+test('a failed read of the inbox is reported and repeated', async (t) => {
+  const { store, other, list } = await twoTabs(t);
+  t.mock.method(store, 'posted', () => Promise.reject(new Error('unreadable')), { times: 1 });
+  const { acked } = list.counter('count').add(1);
+  await other.until(() => other.status.problem === 'unreadable');
+  await acked;
+  assert.equal(other.status.problem, null);
+});
