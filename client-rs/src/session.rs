@@ -190,7 +190,7 @@ impl Session {
     /// Returns whether the session has expired.
     #[must_use]
     pub fn is_over(&self, wall: WallTime) -> bool {
-        self.grant.actor.expiry_day().is_none_or(|last| wall.day() > u64::from(last))
+        wall >= self.grant.expires_at()
     }
 
     /// Notes that an object was read: later operations on its place get a higher hlc than everything in it.

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     fn welcome() -> Welcome {
-        let session = SessionGrant { actor: Actor::session(9, 1), mac: [1; 16] };
+        let session = SessionGrant { actor: Actor::session(9, 1), mac: [1; 16], lag_days: 0 };
         Welcome {
             version: 1,
             cluster: ClusterId(1),

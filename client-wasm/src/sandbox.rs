@@ -136,7 +136,7 @@ impl Sandbox {
 
     fn grant(&self, connection: u32, wall: WallTime) -> SessionGrant {
         let last_day = Day::of(wall).plus(Actor::BIND_DAYS).0;
-        SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16] }
+        SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16], lag_days: 0 }
     }
 
     fn on_request(&mut self, connection: u32, id: RequestId, call: ClientCall, wall: WallTime) {

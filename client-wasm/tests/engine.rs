@@ -81,7 +81,8 @@ impl Page {
         let actions = self.engine.opened(JsValue::UNDEFINED);
         self.perform(actions);
         let hello: ClientHello = codec::decode(&self.sent.remove(0).body).unwrap();
-        let session = hello.session.unwrap_or(SessionGrant { actor: Actor::session(u16::MAX, 1), mac: [1; 16] });
+        let session =
+            hello.session.unwrap_or(SessionGrant { actor: Actor::session(u16::MAX, 1), mac: [1; 16], lag_days: 0 });
         let welcome = Welcome {
             version: 1,
             cluster: ClusterId(1),

@@ -73,6 +73,17 @@ pub struct SessionGrant {
     pub actor: Actor,
     /// Keyed hash over the actor and the name of the credential that it was granted to.
     pub mac: [u8; 16],
+    /// Days by which the calendar was behind the node's clock at the grant, as it is for a while after a long outage.
+    pub lag_days: u16,
+}
+
+impl SessionGrant {
+    /// Returns the time from which the session binds no more operations.
+    #[must_use]
+    pub fn expires_at(self) -> WallTime {
+        let days = self.actor.expiry_day().map_or(0, |last| u64::from(last) + u64::from(self.lag_days) + 1);
+        WallTime(days * WallTime::DAY_MS)
+    }
 }
 
 /// A request with its deadline.

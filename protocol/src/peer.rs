@@ -294,6 +294,8 @@ pub enum NodeRequest {
         agreed_wall: Option<WallTime>,
         /// How far the sender's stores are synced.
         synced: Option<SyncedStores>,
+        /// The sender's trusted time (docs/design/membership.md#trusted-time).
+        trusted_wall: Option<WallTime>,
     },
     /// Join this cluster metadata (canonical bytes). Response: `Metadata`, with the result once it is durable.
     JoinMetadata {

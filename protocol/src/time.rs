@@ -84,21 +84,22 @@ impl Day {
     }
 }
 
-/// The days that a node knows from the cluster metadata. Both are `Day::NONE` until the cluster has begun to purge
-/// tombstones.
+/// The days that a node knows. `today` and `horizon` are `Day::NONE` until the cluster has begun to purge tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calendar {
     /// The latest day that has begun.
     pub today: Day,
     /// Replicas may have purged the actors that ended by this day.
     pub horizon: Day,
+    /// The date of the node's trusted time (docs/design/membership.md#trusted-time); `None` until the cluster is formed.
+    pub trusted: Option<Day>,
 }
 
 impl Calendar {
-    /// Returns the present day for a node whose time is `wall`.
+    /// Returns the present day for a node whose time is `wall`. A clock that is ahead of the trusted time does not move it.
     #[must_use]
     pub fn day_at(self, wall: WallTime) -> Day {
-        self.today.max(Day::of(wall))
+        self.today.max(Day::of(wall).min(self.trusted.unwrap_or(Day::LAST)))
     }
 
     /// Returns the last day that is over. Replicas refuse the writes of actors that have ended by it.

@@ -93,7 +93,7 @@ mod tests {
     }
 
     fn with_key(byte: u8) -> Chain {
-        Chain::new(SessionGrant { actor: Actor::session(10, 7), mac: [byte; 16] })
+        Chain::new(SessionGrant { actor: Actor::session(10, 7), mac: [byte; 16], lag_days: 0 })
     }
 
     #[test]

@@ -22,7 +22,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
 };
 
 fn session() -> Session {
-    Session::new(SessionGrant { actor: Actor::session(10, 7), mac: [0; 16] })
+    Session::new(SessionGrant { actor: Actor::session(10, 7), mac: [0; 16], lag_days: 0 })
 }
 
 fn now() -> Now {
@@ -132,7 +132,7 @@ fn after_refusals_in_any_order_the_chain_ends_at_the_last_stored_operation() {
 
 /// Returns what another client writes to `place` if its clock is `ms` ahead.
 fn written_ahead(place: &Place, ms: u64) -> Object {
-    let mut other = Session::new(SessionGrant { actor: Actor::session(10, 8), mac: [0; 16] });
+    let mut other = Session::new(SessionGrant { actor: Actor::session(10, 8), mac: [0; 16], lag_days: 0 });
     let ahead = Now { wall: WallTime(now().wall.0 + ms), ..now() };
     let operation = put("1");
     let observed = Observed::default();

@@ -102,7 +102,7 @@ impl Rig {
 
     /// Connects to a node whose time is `wall`.
     fn connect_at(&mut self, wall: WallTime) {
-        let session = SessionGrant { actor: Actor::session(20_000, 1), mac: [1; 16] };
+        let session = SessionGrant { actor: Actor::session(20_000, 1), mac: [1; 16], lag_days: 0 };
         let welcome =
             Welcome { version: 1, cluster: ClusterId(1), node: NodeId(2), session, wall, features: Features::OWN };
         self.act(|tab, out| tab.opened(now(), None, out));

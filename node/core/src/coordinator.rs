@@ -60,7 +60,7 @@ use self::op::Op;
 pub(crate) use self::quorum::Tally;
 use self::read::hedge::Hedge;
 use self::step::{OpContext, Step};
-pub(crate) use self::validate::{clock_dispute, majorities, names, session_lives};
+pub(crate) use self::validate::{clock_dispute, clock_step, majorities, names, session_lives};
 use self::watch::shared_rows::SharedRows;
 use self::watch::shows::Shows;
 pub(crate) use self::write::acks::WriteAcks;

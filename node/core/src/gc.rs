@@ -143,7 +143,7 @@ impl TombstoneGc {
 
     fn check(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let mut news = view.stability().clone();
-        self.days.advance(view, self.config, &mut news);
+        self.days.advance(view, self.config, &mut self.record, &mut news);
         if !view.stability().today.is_none() {
             self.record.belongs_to(view.own.incarnation);
             self.following.advance(view, &mut self.record, out);

@@ -436,6 +436,7 @@ impl Node {
             self.notify_metadata(now, MetadataInput::Tick, out);
         }
         if self.tombstone_gc.next_deadline() <= now.instant {
+            self.follow_clocks(now.instant);
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_lookups(now, out);

@@ -101,7 +101,7 @@ mod tests {
     const CA: CaPin = CaPin([7; 32]);
 
     fn stored(n: u64) -> StoredSession {
-        Session::new(SessionGrant { actor: Actor(1 << 63 | n), mac: [0; 16] }).suspend()
+        Session::new(SessionGrant { actor: Actor(1 << 63 | n), mac: [0; 16], lag_days: 0 }).suspend()
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub(crate) async fn repeat(connect: &Connect, out: &mut Output) -> Result<(), Fa
     let mut failure = None;
     let mut confirmed = 0;
     for operation in std::mem::take(&mut unknowns.operations) {
-        if operation.grant.actor.has_ended_by(Day::of(wall_time()).previous()) {
+        if operation.grant.actor.last_day().plus(operation.grant.lag_days) < Day::of(wall_time()) {
             let key = encode_part(&operation.place.key);
             note(format_args!(
                 "a write to the key `{key}` is too old to be repeated; read the key to learn its outcome"

@@ -37,6 +37,12 @@ pub enum Rule {
     CopiesNothingBack,
     /// All members of a first layout vote for it.
     AllVote,
+    /// A step of the clocks is trusted only when it has lasted.
+    StepsAreDoubted,
+    /// The last day of an actor follows from the trusted time.
+    ActorsEndByTrustedTime,
+    /// No value gets a lifetime while the clocks are far from the trusted time.
+    LifetimesNeedTrust,
     /// The writes of an actor that has ended are refused.
     ActorsEnd,
     /// A store closes a day only when it has delivered the hints from before.

@@ -241,7 +241,7 @@ impl FakeCluster {
             Some(grant) => grant,
             None => {
                 world.sessions += 1;
-                SessionGrant { actor: Actor::session(u16::MAX, world.sessions), mac: [7; 16] }
+                SessionGrant { actor: Actor::session(u16::MAX, world.sessions), mac: [7; 16], lag_days: 0 }
             }
         };
         let node = world.nodes[name].id;

@@ -78,7 +78,7 @@ static CALL: ClientCall = ClientCall { deadline_ms: 1_000, request: ClientReques
 
 async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
     let (reader, writer, mut node, writes) = streams();
-    let session = SessionGrant { actor: Actor::session(1, 1), mac: [0; 16] };
+    let session = SessionGrant { actor: Actor::session(1, 1), mac: [0; 16], lag_days: 0 };
     let welcome = Welcome {
         version: 1,
         cluster: ClusterId(1),

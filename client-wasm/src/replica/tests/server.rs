@@ -36,7 +36,7 @@ impl Server {
         }
         self.granted += 1;
         let last_day = u16::try_from(wall.day() + 30).unwrap();
-        Some(SessionGrant { actor: Actor::session(last_day, self.granted), mac: [0; 16] })
+        Some(SessionGrant { actor: Actor::session(last_day, self.granted), mac: [0; 16], lag_days: 0 })
     }
 
     fn accepts(&self, wall: WallTime, grant: SessionGrant) -> bool {

@@ -54,7 +54,7 @@ pub use joining::JoinMode;
 pub use keys::{ClusterKeys, SessionKey};
 pub use layouts::{Fenced, StoresId, Synced};
 pub use losses::Losses;
-pub use stability::{Horizon, MemberProgress, RoundId, Stability};
+pub use stability::{Horizon, MemberProgress, NotedTime, RoundId, Stability};
 pub use state::{MetadataState, StateError};
 
 use self::changes::Changes;

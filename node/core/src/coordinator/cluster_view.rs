@@ -20,6 +20,8 @@ pub struct ClusterView<'a> {
     pub clocks_differ: bool,
     /// The largest difference between the clocks of nodes, if it is large and no majority decides which one is right.
     pub clock_dispute_ms: Option<u64>,
+    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None` unless that is very far.
+    pub clock_step_ms: Option<i64>,
     pub calendar: Calendar,
     /// This node's id.
     pub me: NodeId,

@@ -102,6 +102,7 @@ impl Scene {
             now: self.now,
             clocks_differ: self.clocks_differ,
             clock_dispute_ms: None,
+            clock_step_ms: None,
             calendar: self.calendar,
             me: NodeId(1),
             rings: &self.rings,

@@ -191,11 +191,24 @@ pub(crate) fn time_known(
     info: &KeyspaceInfo,
     expires: impl FnOnce() -> Option<bool>,
 ) -> Result<(), RequestError> {
-    let is_dated = |expires: bool| expires || info.spec.ttl_s.is_some() || info.spec.conflict == Conflict::Lww;
-    match around.clock_dispute_ms {
-        Some(ms) if expires().is_some_and(is_dated) => Err(RequestError::NotServing { reason: clock_dispute(ms) }),
-        Some(_) | None => Ok(()),
-    }
+    let step_ms = around.clock_step_ms.filter(|_| !Rule::LifetimesNeedTrust.is_broken());
+    let is_doubtful = around.clock_dispute_ms.is_some() || step_ms.is_some();
+    let Some(expires) = is_doubtful.then(expires).flatten() else { return Ok(()) };
+
+    // A wrong date is replaced by the next write, but a wrong expiry stays.
+    let expires = expires || info.spec.ttl_s.is_some();
+    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict == Conflict::Lww).map(clock_dispute);
+    let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
+    reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
+}
+
+/// Describes a time that is `ms` ahead of the trusted time.
+pub(crate) fn clock_step(ms: i64) -> String {
+    let (seconds, side) = (ms.unsigned_abs() / 1_000, if ms > 0 { "ahead of" } else { "behind" });
+    format!(
+        "the clocks are {seconds} s {side} the last time that the cluster knows: values that expire cannot be written \
+         until the clocks are corrected, or have kept this time for ten minutes"
+    )
 }
 
 /// Describes a dispute of clocks that differ by `ms`.

@@ -1,48 +1,78 @@
 //! The calendar of tombstone GC: begins the first day and each later one, and notes which members run on a day.
 //!
-//! Shape: a day begins when the date changes, or when a majority has known the present day for the length of a day. So the
-//! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first day begins when a
-//! majority has run for the length of a day.
+//! Shape: a day begins when the trusted date changes, or when a majority has known the present day for the length of a day, with or
+//! without restarts. So the calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first
+//! day begins a day after the cluster was formed. The trusted time is noted in the cluster metadata, for the next start.
 //! Source: docs/design/tombstone-gc.md#days.
 
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
-use shoal_protocol::time::{Day, Instant};
+use shoal_protocol::time::{Day, Instant, WallTime};
 
+use super::record::Record;
 use super::{GcConfig, GcView};
-use crate::cluster::metadata::Stability;
+use crate::cluster::metadata::{NotedTime, Stability};
 
 #[derive(Debug, Default)]
 pub(super) struct Days {
-    /// The present day, and since when this process has known it.
-    known: Option<(Day, Instant)>,
+    /// When this process may note the trusted time again.
+    note_at: Instant,
 }
 
 impl Days {
     /// Begins a day in `news` if one is due.
-    pub(super) fn advance(&mut self, view: &GcView<'_>, config: GcConfig, news: &mut Stability) {
-        let today = news.today;
-        let since = self.known.filter(|(day, _)| *day == today).map_or(view.now, |(_, since)| since);
-        self.known = Some((today, since));
+    pub(super) fn advance(&mut self, view: &GcView<'_>, config: GcConfig, record: &mut Record, news: &mut Stability) {
+        self.note_time(view, news);
 
-        let tomorrow = today.plus(1);
-        if since + Duration::from_millis(config.day_ms as u64) <= view.now && view.members().any(|node| node == view.me)
-        {
+        let (today, tomorrow) = (news.today, news.today.plus(1));
+        let waits = view.members().any(|node| node == view.me) && view.progress(view.me).ready < tomorrow;
+        if waits && has_known_for_a_day(view, config, record) {
             news.members.entry(view.me).or_default().ready = tomorrow;
         }
 
         let is_ready = |node: &NodeId| news.members.get(node).is_some_and(|member| member.ready >= tomorrow);
         let has_lasted = 2 * view.members().filter(is_ready).count() > view.members().count();
         let date = view.passed.map_or(Day::NONE, |passed| Day::of(passed).min(DATE_MAX));
-        let is_due = if today.is_none() { has_lasted && !date.is_none() } else { has_lasted || date > today };
+        let is_due = if today.is_none() { has_lasted && news.noted.is_some() } else { has_lasted || date > today };
         if is_due && today < Day::LAST {
-            news.today = tomorrow.max(date);
+            news.today = tomorrow.max(date).max(news.formed_on.plus(1));
             // No member was away on the days on which the cluster did not run.
             let skipped = news.today.0 - tomorrow.0;
             let seen = news.members.values_mut().map(|member| &mut member.seen).filter(|seen| !seen.is_none());
             seen.for_each(|seen| *seen = seen.plus(skipped));
         }
+    }
+
+    fn note_time(&mut self, view: &GcView<'_>, news: &mut Stability) {
+        let is_due = news.noted.is_none_or(|noted| noted.wall.0.abs_diff(view.wall.0) >= NOTE_PERIOD_MS);
+        if is_due && view.is_wall_trusted && self.note_at <= view.now {
+            self.note_at = view.now + NOTE_PAUSE;
+            if news.noted.is_none() {
+                news.formed_on = Day::of(view.wall).min(DATE_MAX);
+            }
+            let number = news.noted.map_or(0, |noted| noted.number.saturating_add(1));
+            news.noted = Some(NotedTime { number, wall: view.wall });
+        }
+    }
+}
+
+/// Returns whether this node has known the present day for the length of a day. After a large step of the time it counts anew.
+fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record) -> bool {
+    let (today, day_ms) = (view.stability().today, config.day_ms as u64);
+    let age_ms = |since: WallTime| view.wall.0.saturating_sub(since.0);
+    let is_near = |since: WallTime| view.wall.0.abs_diff(since.0) < day_ms + STEP_MS_MAX;
+    let known = record.known.filter(|(day, since)| *day == today && is_near(*since));
+    let since = known.map_or(view.wall, |(_, since)| since.min(view.wall));
+    record.known = Some((today, since));
+    age_ms(since) >= day_ms
+}
+
+impl GcConfig {
+    /// Returns by how many days wrong clocks have moved the calendar ahead of `wall`, if that is worth a warning.
+    pub(crate) fn days_ahead(self, today: Day, wall: WallTime) -> Option<u16> {
+        let days = today.0.saturating_sub(Day::of(wall).0);
+        (days > AHEAD_DAYS_MAX && self.day_ms as u64 >= WallTime::DAY_MS).then_some(days)
     }
 }
 
@@ -60,3 +90,11 @@ pub(super) fn days_away(stability: &Stability, seen: Day) -> usize {
 
 /// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days for the years to come.
 const DATE_MAX: Day = Day(29_000);
+/// Time between two notes of the trusted time. Guess: each is a write of the cluster metadata on every node.
+const NOTE_PERIOD_MS: u64 = 3_600_000;
+/// Least time between two notes of one process, so that nodes that trust different times do not answer each other without end.
+const NOTE_PAUSE: Duration = Duration::from_secs(60);
+/// Largest step of the time that can end a day before it is trusted. Guess: a long weekend.
+const STEP_MS_MAX: u64 = 3 * WallTime::DAY_MS;
+/// Lead of the calendar without a warning. Each wrong step within `STEP_MS_MAX` can add a day.
+const AHEAD_DAYS_MAX: u16 = 7;

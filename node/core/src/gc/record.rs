@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Lsn, Partition};
-use shoal_protocol::time::Day;
+use shoal_protocol::time::{Day, WallTime};
 
 use crate::cluster::metadata::RoundId;
 
@@ -26,6 +26,8 @@ pub(super) struct Record {
     pub(super) settled: Option<Settlement>,
     /// How far the rows of each store went when `in_step` or `swept` last changed.
     pub(super) flushed: Vec<Lsn>,
+    /// The present day, and since when this node has known it.
+    pub(super) known: Option<(Day, WallTime)>,
 }
 
 /// The latest day that this store has settled.

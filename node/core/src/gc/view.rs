@@ -9,6 +9,9 @@ use crate::cluster::ring::Rings;
 
 pub(crate) struct GcView<'a> {
     pub(crate) now: Instant,
+    /// The time that this node uses, right or wrong.
+    pub(crate) wall: WallTime,
+    pub(crate) is_wall_trusted: bool,
     pub(crate) me: NodeId,
     pub(crate) metadata: &'a ClusterMetadata,
     /// The rings of the active layouts; `None` until there is a layout.

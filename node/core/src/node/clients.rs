@@ -83,13 +83,14 @@ impl Node {
     pub fn grant_session(&mut self, now: Now, principal: &Principal) -> Result<SessionGrant, RequestError> {
         let (key, today) = self.session_key(now)?;
         let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
-        Ok(SessionGrant { actor, mac: mac(&key, actor, principal) })
+        let lag_days = Day::of(now.wall).0.saturating_sub(today.0);
+        Ok(SessionGrant { actor, mac: mac(&key, actor, principal), lag_days })
     }
 
     /// Returns the key that proves sessions, and the present day.
     fn session_key(&self, now: Now) -> Result<(SessionKey, Day), RequestError> {
         let keys = self.cluster.metadata.keys().ok_or_else(|| self.not_serving())?;
-        Ok((keys.session, self.cluster.metadata.calendar().day_at(now.wall)))
+        Ok((keys.session, self.cluster.calendar(now.instant).day_at(now.wall)))
     }
 
     /// Carries out an admitted request, or first looks up the keyspaces that it names.

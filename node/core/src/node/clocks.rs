@@ -11,11 +11,15 @@
 //! Source: docs/decisions/0041. Invariant: the time of an earlier majority is never used itself, because the monotonic
 //! clock stands still while a machine is suspended.
 
+mod trust;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
+
+use self::trust::TrustedTime;
 
 /// The clocks of this node and of all connected nodes.
 #[derive(Debug, Default)]
@@ -36,8 +40,10 @@ pub(super) struct Clocks {
     differs: bool,
     /// When that was last so, or this node's clock was set.
     differed_at: Option<Instant>,
-    /// When this node's clock last jumped ahead by more than `OFF_MS`.
-    jumped_at: Option<Instant>,
+    /// `None` until the cluster is formed.
+    trusted: Option<TrustedTime>,
+    /// Until when this node may lack writes whose clocks it has not seen; `None` while it has no link to a majority.
+    rejoins_until: Option<Instant>,
 }
 
 /// One node's clock, and the time of the last majority that the node has seen.
@@ -45,6 +51,8 @@ pub(super) struct Clocks {
 struct NodeClock {
     shows: i64,
     agreed: Option<i64>,
+    /// The clock that another node trusts.
+    trusted: Option<i64>,
     /// When another node's report has arrived.
     heard_at: Instant,
 }
@@ -56,13 +64,15 @@ pub(super) struct ClockReport {
     pub(super) wall: WallTime,
     /// The time according to the last majority that it has seen.
     pub(super) agreed: Option<WallTime>,
+    pub(super) trusted: Option<WallTime>,
 }
 
 impl Clocks {
     /// Creates the clocks of a process that starts now.
     pub(super) fn started(now: Now) -> Self {
         let shows = at_zero(now.wall, now.instant);
-        Self { own: NodeClock { shows, ..NodeClock::default() }, last: now, welcomed: shows, ..Self::default() }
+        let own = NodeClock { shows, ..NodeClock::default() };
+        Self { own, last: now, welcomed: shows, rejoins_until: Some(Instant(0)), ..Self::default() }
     }
 
     /// Takes a reading of this node's clocks, and returns the time to use.
@@ -72,9 +82,6 @@ impl Clocks {
         self.last = now;
         if self.differs || step_ms.unsigned_abs() > CLOSE_MS {
             self.differed_at = Some(now.instant);
-        }
-        if step_ms > OFF_MS.cast_signed() {
-            self.jumped_at = Some(now.instant);
         }
         if step_ms.unsigned_abs() > OFF_MS && self.others.is_empty() {
             // The correction was for the clock as it was before.
@@ -99,7 +106,12 @@ impl Clocks {
 
     /// Returns the times to send to other nodes.
     pub(super) fn report(&self) -> ClockReport {
-        ClockReport { wall: self.last.wall, agreed: self.own.agreed.map(|agreed| wall_at(agreed, self.last.instant)) }
+        let Now { instant, wall } = self.last;
+        ClockReport {
+            wall,
+            agreed: self.own.agreed.map(|agreed| wall_at(agreed, instant)),
+            trusted: self.trusted(instant),
+        }
     }
 
     /// Takes the times that another node has sent.
@@ -110,14 +122,14 @@ impl Clocks {
             self.differed_at = Some(now);
             return;
         }
-        let agreed = report.agreed.map(|agreed| at_zero(agreed, now));
-        self.others.insert(node, NodeClock { shows, agreed, heard_at: now });
+        let [agreed, trusted] = [report.agreed, report.trusted].map(|wall| wall.map(|wall| at_zero(wall, now)));
+        self.others.insert(node, NodeClock { shows, agreed, trusted, heard_at: now });
         self.compare();
     }
 
     /// Returns whether a report may have waited on a busy link: its clock was right a moment ago, and now seems a little behind.
     fn may_be_late(&self, known: &NodeClock, shows: i64, now: Instant) -> bool {
-        let used = self.own.shows - self.ahead_ms;
+        let used = self.used();
         let is_behind = shows < used && (OFF_MS + 1..=DELAY_MS_MAX).contains(&shows.abs_diff(used));
         is_behind && known.shows.abs_diff(used) <= OFF_MS && now.since(known.heard_at) < LATE_FOR
     }
@@ -142,7 +154,7 @@ impl Clocks {
     /// Returns whether the time in use has jumped since the last call that returned true. Connected clients still
     /// have the earlier time.
     pub(super) const fn take_jump(&mut self) -> bool {
-        let used = self.own.shows - self.ahead_ms;
+        let used = self.used();
         let has_jumped = used.abs_diff(self.welcomed) > OFF_MS;
         if has_jumped {
             self.welcomed = used;
@@ -152,21 +164,58 @@ impl Clocks {
 
     /// Returns whether a stored value may have a date that this node's time has not reached.
     pub(super) fn differed_lately(&self, now: Instant) -> bool {
-        self.differs || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
+        self.differs || now < self.rejoins_until() || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
     }
 
-    /// Returns a time that has certainly passed: the clocks of a majority of `members_count` nodes have reached it.
-    /// Returns `None` if too few clocks are known, or if this node's clock has just jumped ahead. Hiding a value too
-    /// early can be undone, but taking its bytes cannot.
-    pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
-        if self.jumped_at.is_some_and(|at| now.since(at) < JUMP_DOUBTED_FOR) {
-            return None;
+    /// Returns until when this node may lack writes that were dated while it had no link to a majority.
+    pub(super) fn rejoins_until(&self) -> Instant {
+        self.rejoins_until.unwrap_or(Instant(u64::MAX))
+    }
+
+    /// Updates the trusted time. `noted` is the one in the cluster metadata; a new cluster has none, and trusts its clocks.
+    pub(super) fn follow(&mut self, now: Instant, members_count: usize, noted: Option<WallTime>) {
+        let has_majority = 2 * (self.others.len() + 1) > members_count;
+        if let Some(noted) = noted {
+            self.trusted.get_or_insert(TrustedTime::new(at_zero(noted, now)));
+            self.rejoins_until = has_majority.then(|| self.rejoins_until.unwrap_or(now + DATES_AHEAD_FOR));
         }
+        if has_majority && self.dispute_ms.is_none() {
+            let (used, others) = (self.used(), self.others.values().filter_map(|clock| clock.trusted));
+            self.trusted.get_or_insert(TrustedTime::new(used)).follow(now, used, others);
+        }
+    }
+
+    /// Returns the time in use.
+    pub(super) const fn wall(&self, now: Instant) -> WallTime {
+        wall_at(self.used(), now)
+    }
+
+    pub(super) fn trusted(&self, now: Instant) -> Option<WallTime> {
+        Some(wall_at(self.trusted?.clock, now))
+    }
+
+    /// Returns whether the time in use is the trusted time, and this node has links to a majority.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.trusted.is_some_and(|trusted| trusted.clock == self.used()) && self.rejoins_until.is_some()
+    }
+
+    /// Returns how far the time in use is from the trusted time; see `TrustedTime::large_step_ms`.
+    pub(super) fn large_step_ms(&self) -> Option<i64> {
+        self.trusted?.large_step_ms(self.used())
+    }
+
+    /// Returns a time that has certainly passed: the trusted time and the clocks of a majority of `members_count` nodes have
+    /// reached it. Returns `None` if too few clocks are known. Hiding a value too early can be undone, but taking its bytes cannot.
+    pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
         // This node's monotonic clock can jump, too. So it advances the report of another node only a little.
         let others = self.others.values().map(|clock| wall_at(clock.shows, now.min(clock.heard_at + REPORT_RUNS_FOR)));
         let mut reached: Vec<WallTime> = others.chain([wall_at(self.own.shows, now)]).collect();
         reached.sort_unstable();
-        reached.iter().rev().nth(members_count.max(reached.len()) / 2).copied()
+        reached.iter().rev().nth(members_count.max(reached.len()) / 2).copied().min(self.trusted(now))
+    }
+
+    const fn used(&self) -> i64 {
+        self.own.shows - self.ahead_ms
     }
 
     /// Compares all clocks, and decides which time to use. A node that is alone keeps its correction.
@@ -238,8 +287,6 @@ const LATE_FOR: Duration = Duration::from_secs(60);
 const CLOSE_MS: u64 = 250;
 /// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
-/// How long a clock that has jumped ahead takes no value's bytes. Guess: time services correct a mistake sooner.
-const JUMP_DOUBTED_FOR: Duration = Duration::from_secs(600);
 /// How long another node's clock is assumed to run on after its report. Guess: a few exchanges of cluster metadata.
 const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
@@ -249,6 +296,7 @@ const WALL_MS_MAX: u64 = (1 << 48) - 1;
 
 #[cfg(test)]
 mod tests {
+    use super::trust::DOUBTED_FOR;
     use super::*;
 
     fn now(wall: u64) -> Now {
@@ -257,6 +305,7 @@ mod tests {
 
     fn clocks(others: &[u64]) -> Clocks {
         let mut clocks = Clocks::started(now(1_000_000));
+        clocks.follow(now(0).instant, 1, None);
         for (node, wall) in (2..).zip(others) {
             hear(&mut clocks, node, *wall, None);
         }
@@ -264,7 +313,11 @@ mod tests {
     }
 
     fn hear(clocks: &mut Clocks, node: u64, wall: u64, agreed: Option<u64>) {
-        clocks.heard(NodeId(node), ClockReport { wall: WallTime(wall), agreed: agreed.map(WallTime) }, now(0).instant);
+        clocks.heard(
+            NodeId(node),
+            ClockReport { wall: WallTime(wall), agreed: agreed.map(WallTime), trusted: None },
+            now(0).instant,
+        );
     }
 
     #[test]
@@ -285,7 +338,8 @@ mod tests {
                 [2, 3].into_iter().for_each(|node| clocks.forget(NodeId(node)));
             }
             let mut hear_late = |after: Duration| {
-                let report = ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None };
+                let report =
+                    ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None, trusted: None };
                 [2, 3].into_iter().for_each(|node| clocks.heard(NodeId(node), report, now(0).instant + after));
                 clocks.is_off_by_ms()
             };
@@ -312,11 +366,26 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_has_jumped_ahead_is_doubted_for_a_while() {
-        let mut alone = clocks(&[]);
-        let at = alone.read(now(9_000_000)).instant;
-        assert_eq!(alone.passed(at, 1), None);
-        assert!(alone.passed(at + JUMP_DOUBTED_FOR, 1).is_some());
+    fn a_jump_and_a_start_are_doubted_for_a_while() {
+        for mut alone in [clocks(&[]), Clocks::started(now(9_000_000))] {
+            let start = alone.read(now(9_000_000)).instant;
+            let passed = [start, start + DOUBTED_FOR / 2, start + DOUBTED_FOR].map(|at| {
+                alone.follow(at, 1, Some(WallTime(1_000_000)));
+                alone.passed(at, 1).unwrap().0
+            });
+            assert_eq!(passed, [1_000_000, 1_300_000, 9_600_000]);
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_trusts_at_once_what_another_node_trusts() {
+        let (at, wall) = (now(0).instant, WallTime(9_000_000));
+        let mut clocks = Clocks::started(now(wall.0));
+        for trusted in [Some(WallTime(1_000_000)), Some(wall)] {
+            clocks.heard(NodeId(2), ClockReport { wall, agreed: None, trusted }, at);
+            clocks.follow(at, 3, Some(WallTime(1_000_000)));
+            assert_eq!(clocks.passed(at, 3), trusted);
+        }
     }
 
     #[test]

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_gossip::Gossip;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::StoreGeneration;
-use shoal_protocol::time::{Instant, Now, WallTime};
+use shoal_protocol::time::{Calendar, Day, Instant, Now, WallTime};
+use shoal_storage::rules::Rule;
 
 use super::clocks::Clocks;
 use crate::cluster::metadata::ClusterMetadata;
@@ -65,7 +66,8 @@ impl ClusterState {
             now,
             clocks_differ: self.peers.clocks.differed_lately(now.instant),
             clock_dispute_ms: self.peers.clocks.dispute_ms(),
-            calendar: self.metadata.calendar(),
+            clock_step_ms: self.peers.clocks.large_step_ms(),
+            calendar: self.calendar(now.instant),
             me,
             rings,
             view: self.metadata.view(),
@@ -79,6 +81,12 @@ impl ClusterState {
             context_keys: &keys.contexts,
             digest_key: &keys.digest,
         })
+    }
+
+    /// Returns the calendar, with the date of the trusted time.
+    pub(super) fn calendar(&self, now: Instant) -> Calendar {
+        let trusted = self.peers.clocks.trusted(now).filter(|_| !Rule::ActorsEndByTrustedTime.is_broken());
+        Calendar { trusted: trusted.map(Day::of), ..self.metadata.calendar() }
     }
 
     /// Returns a time that the clocks of a majority of the members have reached; see `Clocks::passed`.

@@ -115,7 +115,18 @@ impl Node {
 
 fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness) -> GcView<'_> {
     let (rings, gossip) = (cluster.rings.as_ref(), &cluster.peers.gossip);
-    GcView { now, me, metadata: &cluster.metadata, rings, gossip, passed: cluster.passed(now), own }
+    let (wall, is_wall_trusted) = (cluster.peers.clocks.wall(now), cluster.peers.clocks.is_trusted());
+    GcView {
+        now,
+        wall,
+        is_wall_trusted,
+        me,
+        metadata: &cluster.metadata,
+        rings,
+        gossip,
+        passed: cluster.passed(now),
+        own,
+    }
 }
 
 /// The name of the blob that holds the record of tombstone GC.

@@ -9,7 +9,7 @@ use shoal_gossip::{Input as GossipInput, Output};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::{Liveness, Member};
 use shoal_protocol::peer::PeerHello;
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Instant, Now};
 
 use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
@@ -23,7 +23,9 @@ impl Node {
     pub(super) fn peer_up(&mut self, now: Now, hello: PeerHello, out: &mut Vec<Effect>) {
         let node = hello.member.node;
         self.cluster.peers.linked.insert(node, hello.member.boot_nonce);
-        self.cluster.peers.clocks.heard(node, ClockReport { wall: hello.wall, agreed: hello.agreed_wall }, now.instant);
+        let report = ClockReport { wall: hello.wall, agreed: hello.agreed_wall, trusted: None };
+        self.cluster.peers.clocks.heard(node, report, now.instant);
+        self.follow_clocks(now.instant);
         self.gossip(now, GossipInput::Met(hello.member), out);
         self.update_reachability(now, node, out);
     }
@@ -32,8 +34,20 @@ impl Node {
     pub(super) fn peer_down(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         self.cluster.peers.linked.remove(&node);
         self.cluster.peers.clocks.forget(node);
+        self.follow_clocks(now.instant);
         self.update_reachability(now, node, out);
         self.gossip(now, GossipInput::Lost(node), out);
+    }
+
+    /// Updates the trusted time, and tells the replicas what follows from it and from the cluster metadata.
+    pub(super) fn follow_clocks(&mut self, now: Instant) {
+        if let Some(layout) = self.cluster.metadata.target() {
+            let noted = self.cluster.metadata.state().stability().noted.map(|noted| noted.wall);
+            self.cluster.peers.clocks.follow(now, layout.members().len(), noted);
+        }
+        for (_, replica) in self.cells.iter_mut() {
+            replica.set_calendar(self.cluster.calendar(now));
+        }
     }
 
     /// Passes an input to gossip, and handles the outputs.

@@ -27,7 +27,7 @@ impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
     #[must_use]
     pub fn hello(&self) -> PeerHello {
-        let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
+        let ClockReport { wall, agreed, .. } = self.cluster.peers.clocks.report();
         PeerHello {
             versions: PROTOCOL_VERSIONS,
             cluster: self.config.cluster,
@@ -42,10 +42,16 @@ impl Node {
     /// Returns the request that compares the cluster metadata, and tells the other node the time and how far the stores
     /// are synced.
     pub(super) fn compare_metadata_request(&self, fingerprint: MetadataId) -> PeerRequest {
-        let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
+        let ClockReport { wall, agreed, trusted } = self.cluster.peers.clocks.report();
         let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
         let synced = SyncedStores { boot_nonce: self.config.boot_nonce, incarnation: self.cells.incarnation(), held };
-        PeerRequest::Node(NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall: agreed, synced: Some(synced) })
+        PeerRequest::Node(NodeRequest::CompareMetadata {
+            fingerprint,
+            wall,
+            agreed_wall: agreed,
+            synced: Some(synced),
+            trusted_wall: trusted,
+        })
     }
 
     /// Checks whether this node may work with the sender of a hello.
@@ -128,9 +134,11 @@ impl Node {
     fn on_node_request(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, request: NodeRequest) {
         let (now, out) = (cx.now, &mut *cx.out);
         let response = match request {
-            NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced } => {
+            NodeRequest::CompareMetadata { fingerprint, wall, agreed_wall, synced, trusted_wall } => {
                 synced.iter().for_each(|synced| self.leases.note_synced(synced));
-                self.cluster.peers.clocks.heard(peer.from, ClockReport { wall, agreed: agreed_wall }, now.instant);
+                let report = ClockReport { wall, agreed: agreed_wall, trusted: trusted_wall };
+                self.cluster.peers.clocks.heard(peer.from, report, now.instant);
+                self.follow_clocks(now.instant);
                 return self.on_metadata_request(now, peer, MetadataRequest::Compare(fingerprint), out);
             }
             NodeRequest::JoinMetadata { state } => {

@@ -105,6 +105,7 @@ impl Node {
     }
 
     fn report_view(&self, now: Instant) -> ReportView<'_, ClientTag> {
+        let (today, wall) = (self.cluster.metadata.calendar().today, self.cluster.peers.clocks.wall(now));
         ReportView {
             view: self.operator_view(),
             health: NodeHealth {
@@ -114,6 +115,8 @@ impl Node {
                 is_draining: self.decommission.is_draining(),
                 clock_ahead_ms: self.cluster.peers.clocks.is_off_by_ms(),
                 clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
+                clock_step_ms: self.cluster.peers.clocks.large_step_ms(),
+                calendar_ahead_days: self.config.limits.tombstone_gc.days_ahead(today, wall),
                 failed_seeds: &self.cluster.peers.failed_seeds,
             },
             stores: self.cells.metrics(now),

@@ -55,6 +55,7 @@ pub(super) mod tests {
             now: Now::default(),
             clocks_differ: false,
             clock_dispute_ms: None,
+            clock_step_ms: None,
             calendar: Calendar::default(),
             me: NodeId(4),
             rings: &Rings::new(&[Layout::new(Intent { nodes }, BTreeMap::new())], None).unwrap(),

@@ -9,7 +9,7 @@ use shoal_storage::DiskSpace;
 
 use super::{OwnSettings, ReportView, StoreMetrics};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::coordinator::clock_dispute;
+use crate::coordinator::{clock_dispute, clock_step};
 use crate::decommission::DRAINING;
 
 impl<T: Copy> ReportView<'_, T> {
@@ -92,6 +92,19 @@ impl<T: Copy> ReportView<'_, T> {
         }
         warnings.extend(self.view.loss_warnings());
 
+        warnings.extend(self.clock_warnings());
+        if self.health.has_duplicate {
+            warnings.push(
+                "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
+            );
+        }
+        warnings.extend(self.ignored_zone());
+        warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
+        warnings
+    }
+
+    fn clock_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
         if let Some(ahead_ms) = self.health.clock_ahead_ms {
             let seconds = ahead_ms.unsigned_abs() / 1_000;
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -100,13 +113,13 @@ impl<T: Copy> ReportView<'_, T> {
             ));
         }
         warnings.extend(self.health.clock_dispute_ms.map(clock_dispute));
-        if self.health.has_duplicate {
-            warnings.push(
-                "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
-            );
+        warnings.extend(self.health.clock_step_ms.map(clock_step));
+        if let Some(days) = self.health.calendar_ahead_days {
+            warnings.push(format!(
+                "the calendar of tombstone GC is {days} days ahead of the clocks: check them; if they are right, \
+                 tombstones are purged as usual, and only the dates in this status are wrong"
+            ));
         }
-        warnings.extend(self.ignored_zone());
-        warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
         warnings
     }
 

@@ -89,6 +89,10 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) clock_ahead_ms: Option<i64>,
     /// The largest difference between the clocks of nodes, if no majority decides which one is right.
     pub(crate) clock_dispute_ms: Option<u64>,
+    /// How far the time in use is ahead of the trusted time, or behind it if negative; `None` unless that is very far.
+    pub(crate) clock_step_ms: Option<i64>,
+    /// Days by which the calendar is ahead of the date; `None` if they are few.
+    pub(crate) calendar_ahead_days: Option<u16>,
     /// Configured seeds that could not be reached, each with the last error.
     pub(crate) failed_seeds: &'a BTreeMap<String, String>,
 }

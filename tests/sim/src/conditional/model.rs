@@ -242,6 +242,7 @@ impl Model {
             now: client_clock(self.now, self.nodes[node].skew_ms),
             clocks_differ: false,
             clock_dispute_ms: None,
+            clock_step_ms: None,
             calendar: Calendar::default(),
             me: id(node),
             rings: &self.rings,

@@ -39,7 +39,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Vec<String> {
     let kind = dice.pick(&Kind::ALL);
     let mut users = Users::new(vec![Key::new(place, spec, kind)]);
     let (user_percent, day_percent) = (dice.pick(&[20, 40, 60]), dice.pick(&[15, 40]));
-    let calendar = Calendar { today: Day(20_000), horizon: Day::NONE };
+    let calendar = Calendar { today: Day(20_000), ..Calendar::default() };
     let (replicas, late, has_counters) = (Default::default(), Vec::new(), matches!(kind, Kind::Counter | Kind::Map));
     let mut model = Model { dice, mutant, calendar, replicas, late, last_dot: 0, has_counters };
 
@@ -204,7 +204,7 @@ impl Cluster for Model {
 
     fn session(&mut self) -> Option<SessionGrant> {
         let actor = Actor::session(self.calendar.today.plus(Actor::BIND_DAYS).0, self.dice.number());
-        Some(SessionGrant { actor, mac: [0; 16] })
+        Some(SessionGrant { actor, mac: [0; 16], lag_days: 0 })
     }
 
     fn read(&mut self, _: &Place) -> Option<(Observed, Day)> {

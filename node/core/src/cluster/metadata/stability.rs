@@ -3,13 +3,12 @@
 //!
 //! Shape: every field is merged by taking the greater value. The module `gc` decides what to write.
 //! Source: docs/design/tombstone-gc.md.
-//! Invariant: the state is empty until all members understand it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::id::{Actor, NodeId, ReplicationClass};
-use shoal_protocol::time::{Calendar, Day};
+use shoal_protocol::time::{Calendar, Day, WallTime};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stability {
@@ -17,6 +16,17 @@ pub struct Stability {
     pub today: Day,
     pub horizon: Horizon,
     pub members: BTreeMap<NodeId, MemberProgress>,
+    /// The date on which the cluster was formed.
+    pub formed_on: Day,
+    /// A recent trusted time, from which a process goes on at its start.
+    pub noted: Option<NotedTime>,
+}
+
+/// A trusted time. The later note wins, also if it has an earlier time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NotedTime {
+    pub number: u64,
+    pub wall: WallTime,
 }
 
 /// The latest day that all stores of a round have settled.
@@ -49,13 +59,15 @@ pub struct RoundId(pub u64);
 impl Stability {
     #[must_use]
     pub const fn calendar(&self) -> Calendar {
-        Calendar { today: self.today, horizon: self.horizon.day }
+        Calendar { today: self.today, horizon: self.horizon.day, trusted: None }
     }
 
     /// Joins another state into this one. Returns whether anything changed.
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();
         self.today = self.today.max(other.today);
+        self.formed_on = self.formed_on.max(other.formed_on);
+        self.noted = self.noted.max(other.noted);
         if other.horizon > self.horizon {
             self.horizon = other.horizon.clone();
         }

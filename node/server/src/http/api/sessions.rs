@@ -39,8 +39,7 @@ struct Granted {
 /// Grants a session to an authenticated caller.
 pub(super) async fn grant(caller: HttpCaller) -> Result<Response, Problem> {
     let grant = caller.grant().await?;
-    let last_day = grant.actor.expiry_day().unwrap_or_default();
-    let granted = Granted { session: text(grant), expires_at: (u64::from(last_day) + 1) * WallTime::DAY_MS };
+    let granted = Granted { session: text(grant), expires_at: grant.expires_at().0 };
     Ok((StatusCode::CREATED, Json(granted)).into_response())
 }
 
@@ -54,7 +53,8 @@ impl WriteNumber {
         let numbered = text.split_once(':').and_then(|(session, number)| {
             let session = URL_SAFE_NO_PAD.decode(session).ok()?;
             let (actor, mac) = session.split_first_chunk()?;
-            let session = SessionGrant { actor: Actor(u64::from_be_bytes(*actor)), mac: mac.try_into().ok()? };
+            let session =
+                SessionGrant { actor: Actor(u64::from_be_bytes(*actor)), mac: mac.try_into().ok()?, lag_days: 0 };
             Some(Self { session, number: number.parse().ok().filter(|number| *number > 0)? })
         });
         numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))

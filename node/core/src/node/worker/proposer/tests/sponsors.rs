@@ -83,6 +83,7 @@ impl Scene {
             now: Now { instant: self.now, wall: WALL },
             clocks_differ: false,
             clock_dispute_ms: None,
+            clock_step_ms: None,
             calendar: Calendar::default(),
             me: NodeId(1),
             rings: &Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
