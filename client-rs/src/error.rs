@@ -202,6 +202,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("incompatible", 1),
     ("doubled", 1),
     ("crowded", 1),
+    ("superseded", 5),
     ("idempotency_key_refused", 1),
     ("exists", 5),
     ("changed", 5),

@@ -106,10 +106,10 @@ pub struct BoundOperation {
 }
 
 impl BoundOperation {
-    /// Returns the request for a client that sends the operation without a session if its key is crowded.
+    /// Returns the request for a client that sends the operation without a session if its key is crowded. `must_win` is as in `Write`.
     #[must_use]
-    pub fn request_with_fallback(&self) -> Write {
-        Write { can_fall_back: true, ..self.request() }
+    pub fn request_with_fallback(&self, must_win: bool) -> Write {
+        Write { can_fall_back: true, must_win, ..self.request() }
     }
 
     /// Returns the request for the operation.
@@ -123,6 +123,7 @@ impl BoundOperation {
             quorum: self.quorum,
             can_fall_back: false,
             is_restore: false,
+            must_win: false,
         }
     }
 }
@@ -195,11 +196,16 @@ impl Session {
 
     /// Notes that an object was read: later operations on its place get a higher hlc than everything in it.
     pub fn observe(&mut self, now: Now, place: &Place, object: &Object) {
+        self.date_after(now, place, object.hlc_max());
+    }
+
+    /// Gives later operations on a place a date after `hlc`. Returns false if it cannot, as for an implausible date.
+    pub fn date_after(&mut self, now: Now, place: &Place, hlc: Hlc) -> bool {
         self.hlc = self.hlc.next_write(now.wall);
-        let hlc = object.hlc_max();
         if hlc > self.hlc && !hlc.is_implausible(now.wall) {
             self.ahead.note(place, hlc);
         }
+        hlc <= self.hlc || hlc <= self.ahead.at(place) && !self.ahead.at(place).is_implausible(now.wall)
     }
 
     /// Binds an operation. Register values without an expiry get the keyspace's.
@@ -208,8 +214,8 @@ impl Session {
     /// See `BindError`. No dot was used.
     pub fn bind(&mut self, now: Now, intent: &Intent<'_>) -> Result<BoundOperation, BindError> {
         self.hlc = self.hlc.next_write(now.wall);
-        let seen = self.ahead.at(intent.place).max(intent.observed.object.hlc_max());
-        let hlc = self.hlc.max(seen.next_write(now.wall));
+        let seen = [self.ahead.at(intent.place), intent.observed.object.hlc_max()];
+        let hlc = seen.into_iter().map(|seen| seen.next_write(now.wall)).fold(self.hlc, Hlc::max);
         let bound = self.bind_at(now.wall, hlc, intent)?;
         if hlc > self.hlc {
             self.ahead.note(intent.place, hlc);

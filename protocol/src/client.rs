@@ -126,8 +126,10 @@ pub struct Write {
     pub can_fall_back: bool,
     /// Whether the replicas merge the delta without checking its type and the limits of objects, as they do in repair.
     /// A backup can hold whatever merges have made. Needs the grant `admin:*`.
-    #[serde(default)]
     pub is_restore: bool,
+    /// Whether the value was written just now, and must win over all that an `lww` key holds. Otherwise only a value with an
+    /// implausible date refuses it with `Superseded`.
+    pub must_win: bool,
 }
 
 /// An operation without a session, which a replica must mint.

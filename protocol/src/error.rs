@@ -12,6 +12,7 @@ use crate::codec::{self, CodecError};
 use crate::conditional::IdempotencyKey;
 use crate::id::{CredentialId, KeyspaceId};
 use crate::object::{CROWDED_GAPS_MAX, TypeTag, ValidationError};
+use crate::time::Hlc;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -205,6 +206,13 @@ pub enum RequestError {
         /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have had this stamp.
         idempotency_key: IdempotencyKey,
     },
+    /// The key of an `lww` keyspace has a value with a later date, so no read would show this one. Nothing changed. Write
+    /// again with a later date, without a session, or after a read.
+    #[error("the key has a value with a later date; read the key, and write again")]
+    Superseded {
+        /// The date of that value.
+        hlc: Hlc,
+    },
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -295,6 +303,7 @@ impl RequestError {
             Self::Incompatible { .. } => "incompatible",
             Self::DuplicateNode { .. } => "doubled",
             Self::Crowded => "crowded",
+            Self::Superseded { .. } => "superseded",
             Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
         }
     }

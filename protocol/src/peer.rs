@@ -125,6 +125,8 @@ pub enum ReplicaRequest {
         /// The session that bound the delta, if its client can do without it. A key that is crowded for this session
         /// refuses the delta with `Crowded`.
         visitor: Option<Actor>,
+        /// As in `client::Write`.
+        must_win: bool,
     },
     /// Mint an operation under the receiver's store incarnation. Response: `Minted` once it is synced, or
     /// `Refused`. It must not be repeated, so only the node's own coordinator sends it.

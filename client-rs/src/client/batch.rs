@@ -95,19 +95,36 @@ impl Batch {
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
     pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
-        let to_read: Vec<usize> = (0..self.items.len()).filter(|at| self.items[*at].observed.is_none()).collect();
+        let engine = &self.client.engine;
+        let session = engine.session(engine.deadline(self.deadline)).await?;
+        self.send_open(&mut verdicts).await?;
+
+        // A session ends early when the calendar catches up after an outage. The refused operations have stored nothing.
+        let has_ended =
+            |verdict: &mut Result<_, _>| matches!(verdict, Err(Error::Request(RequestError::SessionExpired)));
+        if verdicts.iter_mut().filter_map(|verdict| verdict.take_if(has_ended)).count() > 0 {
+            self.client.engine.renounce(&session);
+            self.send_open(&mut verdicts).await?;
+        }
+        let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
+        Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
+    }
+
+    /// Sends the operations that have no verdict.
+    async fn send_open(&mut self, verdicts: &mut Verdicts) -> Result<(), Error> {
+        let is_unread = |at: &usize| verdicts[*at].is_none() && self.items[*at].observed.is_none();
+        let to_read: Vec<usize> = (0..self.items.len()).filter(is_unread).collect();
         for some in to_read.chunks(BATCH_COUNT_MAX) {
             let mut left = some.to_vec();
             while !left.is_empty() {
-                left = self.read_some(&left, &mut verdicts).await?;
+                left = self.read_some(&left, verdicts).await?;
             }
         }
         let mut left: Vec<usize> = (0..self.items.len()).filter(|at| verdicts[*at].is_none()).collect();
         while !left.is_empty() {
-            left = self.write_some(&left, &mut verdicts).await?;
+            left = self.write_some(&left, verdicts).await?;
         }
-        let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
-        Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
+        Ok(())
     }
 
     /// Reads as many keys as fit into one response. Returns the rest.
@@ -191,13 +208,15 @@ impl Batch {
         }
 
         open.iter_mut().for_each(OpenGuard::sending);
-        let requests =
-            open.iter().map(|open| BatchItem::Write(engine.marked(open.operation.request_with_fallback()))).collect();
+        let requests = open
+            .iter()
+            .map(|open| BatchItem::Write(engine.marked(open.operation.request_with_fallback(true))))
+            .collect();
         let Reply { response: responses, has_rival } =
             self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
         let mut crowded = Vec::new();
         for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
-            if matches!(response, Err(Error::Request(RequestError::Crowded))) {
+            if matches!(response, Err(Error::Request(RequestError::Crowded | RequestError::Superseded { .. }))) {
                 crowded.push(at);
             }
             verdicts[at] = Some(close(&mut open, response, has_rival));

@@ -2,6 +2,7 @@
 //!
 //! A crowded key refuses a new session. The operation then *falls back*: it is sent again for a node to mint, and its
 //! result says `at_least_once` (docs/design/data-model.md#crowded-keys).
+//! A value that an `lww` key refuses for its date is bound again with a later one, or falls back (docs/design/data-model.md#dates).
 //! The futures of the less usual ways are boxed, because every request would otherwise copy their size.
 
 use std::sync::Arc;
@@ -143,16 +144,22 @@ impl Engine {
     /// Applies an operation in the current session, or in the next one if that is refused. Nothing was stored then.
     async fn apply_in_session(&self, key: &Key, intent: &Intent<'_>, deadline: Instant) -> Result<Written, Error> {
         for _ in 1..ROUNDS_MAX {
-            match self.apply_once(key, intent, deadline).await {
+            match self.apply_once(key, intent, deadline, true).await {
                 Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {}
                 verdict => return verdict,
             }
         }
-        self.apply_once(key, intent, deadline).await
+        self.apply_once(key, intent, deadline, true).await
     }
 
     /// Binds an operation, sends it until there is a verdict, and tells the session the verdict.
-    async fn apply_once(&self, key: &Key, intent: &Intent<'_>, deadline: Instant) -> Result<Written, Error> {
+    async fn apply_once(
+        &self,
+        key: &Key,
+        intent: &Intent<'_>,
+        deadline: Instant,
+        must_win: bool,
+    ) -> Result<Written, Error> {
         let session = self.session(deadline).await?;
         let mut open = match session.bind(&self.clock, self.clock.host(deadline), intent).await {
             Ok(open) => open,
@@ -164,7 +171,8 @@ impl Engine {
         };
 
         open.sending();
-        let request = ClientRequest::Data(DataRequest::Write(self.marked(open.operation.request_with_fallback())));
+        let request =
+            ClientRequest::Data(DataRequest::Write(self.marked(open.operation.request_with_fallback(must_win))));
         let call = Call { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
 
         match self.send_request(open.operation.grant, call).await {
@@ -178,13 +186,23 @@ impl Engine {
                 let unknown = failure.give_up.may_have_happened;
                 open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
                 let is_crowded = failure.give_up.is_crowded();
+                let later = if let Some(RequestError::Superseded { hlc }) = failure.give_up.response {
+                    Some(hlc)
+                } else {
+                    None
+                };
                 let error = self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
-                if !is_crowded {
+                if !is_crowded && later.is_none() {
                     return Err(error);
                 }
 
-                // A refusal of the second form says nothing about an earlier attempt of the bound one.
-                let second = Box::pin(self.let_a_node_mint(key, fallback(intent), deadline)).await;
+                let second = if must_win && later.is_some_and(|hlc| session.date_after(&self.clock, &key.place, hlc)) {
+                    // Only a concurrent value can have a still later date.
+                    Box::pin(self.apply_once(key, intent, deadline, false)).await
+                } else {
+                    Box::pin(self.let_a_node_mint(key, fallback(intent), deadline)).await
+                };
+                // A refusal of the second form says nothing about an earlier attempt of the first one.
                 second.map_err(|second| if unknown && !second.may_have_happened() { error } else { second })
             }
         }

@@ -9,6 +9,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Object;
+use shoal_protocol::time::Hlc;
 use tokio::sync::Notify;
 use tokio::time::{Instant as HostInstant, timeout_at};
 
@@ -46,6 +47,10 @@ impl SharedSession {
         if let Some(session) = locked(&self.core).as_mut() {
             session.observe(clock.now(), place, object);
         }
+    }
+
+    pub(super) fn date_after(&self, clock: &Clock, place: &Place, hlc: Hlc) -> bool {
+        locked(&self.core).as_mut().is_some_and(|session| session.date_after(clock.now(), place, hlc))
     }
 
     /// Binds an operation, after waiting for earlier ones that must be closed first.

@@ -355,6 +355,36 @@ async fn a_refusal_in_a_batch_is_not_final_after_an_attempt_that_may_be_stored()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_put_that_would_lose_gets_a_later_date_or_falls_back() {
+    let cluster = FakeCluster::start(1);
+    let client = connect(&cluster).await;
+    let register = client.keyspace("cache").await.unwrap().register("k").unwrap();
+    let ahead = |ms| Hlc::default().next(WallTime(client.engine.clock.now().wall.0 + ms));
+
+    let hlc = ahead(30_000);
+    cluster.script("a", &[Act::Say(RequestError::Superseded { hlc })]);
+    assert!(!register.put(&1).await.unwrap().at_least_once);
+    let [(_, first), (_, second)] = &writes(&cluster)[..] else { panic!("{:?}", cluster.log()) };
+    assert!(first.must_win && !second.must_win && Object::decode(&second.delta).unwrap().hlc_max() > hlc);
+
+    cluster.script("a", &[Act::Say(RequestError::Superseded { hlc: ahead(WallTime::DAY_MS) })]);
+    assert!(register.put(&2).await.unwrap().at_least_once);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_sends_a_put_again_that_would_lose_or_whose_session_has_ended() {
+    for refusal in [RequestError::Superseded { hlc: Hlc(1) }, RequestError::SessionExpired] {
+        let cluster = FakeCluster::start(1);
+        let client = connect(&cluster).await;
+        let key = client.key("cache/k").await.unwrap();
+        cluster.script("a", &[Act::SayForItem(refusal)]);
+        let mut batch = client.batch();
+        batch.operate(&key, Operation::Put { value: crate::value::bytes(vec![1]) });
+        batch.send().await.unwrap().remove(0).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_too_large_for_any_node_is_not_sent() {
     let cluster = FakeCluster::start(1);
     let cache = connect(&cluster).await.keyspace("cache").await.unwrap();

@@ -24,6 +24,8 @@ pub(super) struct Delivery {
     doubted: SortedSet<EntryId>,
     /// Entries whose last attempt was refused by a crowded key.
     crowded_out: SortedSet<EntryId>,
+    /// Entries that were written during this connection. All others are ordered by their dates.
+    online: SortedSet<EntryId>,
     last_request: u64,
     /// Draws the length of pauses only. ChaCha would add 6 KB to the code that browsers load.
     rng: Pcg32,
@@ -49,6 +51,7 @@ impl Delivery {
             failures: Vec::new(),
             doubted: sent,
             crowded_out: SortedSet::new(),
+            online: SortedSet::new(),
             last_request: 0,
             rng: Pcg32::seed_from_u64(seed),
         }
@@ -67,6 +70,7 @@ impl Delivery {
     /// sends them and all paused entries again without delay.
     pub(super) fn disconnected(&mut self) {
         self.is_connected = false;
+        self.online = SortedSet::new();
         for (_, id) in std::mem::take(&mut self.flying) {
             self.doubted.insert(id);
             self.ready.insert(id);
@@ -76,6 +80,17 @@ impl Delivery {
                 self.ready.insert(failures.id);
             }
         }
+    }
+
+    /// Notes that an entry was written just now.
+    pub(super) fn written(&mut self, id: EntryId) {
+        if self.is_connected {
+            self.online.insert(id);
+        }
+    }
+
+    pub(super) fn is_written_online(&self, id: EntryId) -> bool {
+        self.online.contains(&id)
     }
 
     /// Marks an entry as ready, after its bytes became durable in the browser.
@@ -144,6 +159,7 @@ impl Delivery {
     /// Drops an entry that needs no further attempt.
     pub(super) fn forget(&mut self, id: EntryId) {
         self.doubted.remove(&id);
+        self.online.remove(&id);
         self.withdraw(id);
     }
 

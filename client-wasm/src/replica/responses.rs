@@ -80,6 +80,10 @@ impl Replica {
                 out.push(Effect::Reconnect);
             }
             Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
+            // Without the session, a replica gives the value a date that wins.
+            Err(RequestError::Superseded { .. }) if self.outbox.entry(id).is_some_and(Entry::is_bound) => {
+                self.crowded_out(now.instant, id)
+            }
             Err(error) => self.not_taken(now, id, error, out),
         }
     }
@@ -158,7 +162,7 @@ impl Replica {
         while let Some((request, id)) = self.delivery.next() {
             let Some(entry) = self.outbox.entry(id) else { continue };
             let body = if let Some(bound) = entry.bound() {
-                DataRequest::Write(bound.request_with_fallback())
+                DataRequest::Write(bound.request_with_fallback(self.delivery.is_written_online(id)))
             } else {
                 let operate = crowded::request(entry);
                 self.freeze(&operate.place);

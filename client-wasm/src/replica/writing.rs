@@ -22,6 +22,7 @@ impl Replica {
         let place = write.place.clone();
         match self.take(now, write) {
             Ok(entry) => {
+                self.delivery.written(entry);
                 self.journal.note(Record::Entry(entry));
                 self.journal.next.outcomes.push((id, Outcome::Durable));
                 out.push(Effect::Changed(place));

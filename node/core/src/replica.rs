@@ -138,6 +138,7 @@ pub struct Replica<T> {
     limits: Limits,
     hlc: Hlc,
     calendar: Calendar,
+    checks_dates_until: Instant,
     refills: Refills,
     authors: Authors,
     amplification: WriteAmplification,
@@ -177,6 +178,7 @@ impl<T: Clone> Replica<T> {
             limits,
             hlc: Hlc::default(),
             calendar: Calendar::default(),
+            checks_dates_until: Instant(0),
             refills: Refills::open(refills)?,
             authors: Authors::new(process),
             amplification: WriteAmplification::default(),
@@ -288,6 +290,12 @@ impl<T: Clone> Replica<T> {
     /// Sets the day and the horizon of the durable cluster metadata.
     pub const fn set_calendar(&mut self, calendar: Calendar) {
         self.calendar = calendar;
+    }
+
+    /// Lets the replica read the row for each `lww` write until `until`. It may still hold a value from a wrong clock that the
+    /// other replicas have replaced. It would drop the write as a loser, and repair would spread that.
+    pub(crate) const fn check_dates_until(&mut self, until: Instant) {
+        self.checks_dates_until = until;
     }
 
     /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
@@ -428,6 +436,12 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, cale
         return Err(Refusal::Behind);
     }
     validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+}
+
+/// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.
+fn check_date(current: &Object, delta: &Object, must_win: bool, wall: WallTime) -> Result<(), Refusal> {
+    let later = current.superseding(delta, must_win, wall).filter(|_| !Rule::PutsWin.is_broken());
+    later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
 }
 
 /// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.

@@ -168,6 +168,12 @@ impl Store {
         self.flush_when_due(out);
     }
 
+    /// Returns whether the row keeps only the last writer's value.
+    #[must_use]
+    pub fn is_lww(&self, key: &RowKey) -> bool {
+        self.rules.lww.contains(key.keyspace())
+    }
+
     /// Sets the keyspaces that keep only the last writer's value. The setting of a keyspace never changes. It
     /// must be set before any delta of the keyspace is applied, and after a restart before `set_digest_key`;
     /// otherwise losing values would be flushed into rows.

@@ -43,6 +43,10 @@ pub enum Rule {
     ActorsEndByTrustedTime,
     /// No value gets a lifetime while the clocks are far from the trusted time.
     LifetimesNeedTrust,
+    /// A replica refuses a value that an older one would hide by its date.
+    PutsWin,
+    /// A node that has just rejoined the others does not rely on the dates that it holds.
+    RejoinersCheckDates,
     /// The writes of an actor that has ended are refused.
     ActorsEnd,
     /// A store closes a day only when it has delivered the hints from before.

@@ -131,12 +131,16 @@ impl Binding<'_> {
     fn at(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
         let mint = self.mint;
         match operation {
+            // A value from a wrong clock would win until its date is reached. So would those that it has replaced, at a
+            // replica that still has them.
+            Operation::Put { value }
+                if here.register.iter().any(|(_, entry)| entry.hlc.is_implausible(mint.hlc.wall())) =>
+            {
+                self.remove(Part::Type(TypeTag::Register));
+                Ok(Body { register: self.write(value), ..Body::default() })
+            }
             Operation::Put { value } => {
-                // A value that was written with a wrong clock is replaced, too. Otherwise it would win until its
-                // date is reached.
-                let loses = |(dot, entry): &(Dot, &Entry)| {
-                    (entry.hlc, *dot) < (mint.hlc, mint.dot) || entry.hlc.is_implausible(mint.hlc.wall())
-                };
+                let loses = |(dot, entry): &(Dot, &Entry)| (entry.hlc, *dot) < (mint.hlc, mint.dot);
                 let lower = here.register.iter().filter(loses).map(|(dot, _)| dot);
                 let lower = lower.filter(|dot| self.seen.covers(*dot)).collect();
                 self.replace(Part::Type(TypeTag::Register), &lower);

@@ -92,7 +92,7 @@ impl Numbered<'_> {
             }
             (None, _) | (_, None) => None,
         };
-        let mint = Mint { dot, prev: last.n, hlc: found.hlc_max().next(wall), total };
+        let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total };
         Ok(bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?)
     }
 
@@ -183,6 +183,14 @@ mod tests {
         let again = bound(1, &ours, &both).unwrap();
         let counted = merge(&again, &other.bind(&again, WallTime(6)).unwrap());
         assert_eq!(counted.view(Conflict::Siblings, WallTime(6)), View::Counter(8));
+    }
+
+    #[test]
+    fn a_put_replaces_a_value_from_a_wrong_clock_and_does_not_take_its_date() {
+        let [old, new] = ["1", "2"].map(|text| Operation::Put { value: Value::json(text) });
+        let ahead = Numbered { session: Actor::session(20_000, 2), number: 1, operation: &old, seen: None };
+        let found = ahead.bind(&Object::default(), WallTime(WallTime::DAY_MS)).unwrap();
+        assert!(!merge(&found, &bound(1, &new, &found).unwrap()).hlc_max().is_implausible(WallTime(0)));
     }
 
     #[test]

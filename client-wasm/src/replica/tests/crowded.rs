@@ -1,6 +1,7 @@
 //! Tests of writes to a key that has no capacity for the browser's session.
 
 use shoal_protocol::object::Limits;
+use shoal_protocol::time::Hlc;
 
 use super::*;
 
@@ -150,4 +151,23 @@ fn writes_that_fall_back_between_exact_ones_count_once() {
     assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::Acked]);
     assert_eq!(on_server(&server), View::Counter(111));
     assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
+}
+
+#[test]
+fn a_put_must_win_if_it_was_written_online_and_falls_back_if_it_would_lose() {
+    let (mut server, mut browser) = pair();
+    for (is_online, text) in [(false, "offline"), (true, "online")] {
+        let write = browser.write(&note(), Operation::Put { value: Value::json(text) });
+        if !is_online {
+            browser.connect(&mut server);
+        }
+        browser.settle_store();
+        let Some((request, DataRequest::Write(sent))) = browser.flying.pop_front() else { panic!("no write") };
+        assert_eq!(sent.must_win, is_online);
+
+        browser.give(Input::Response { request, response: Err(RequestError::Superseded { hlc: Hlc(u64::MAX) }) });
+        browser.settle(&mut server);
+        assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
+        assert_eq!(on_server(&server), register(&[text]));
+    }
 }

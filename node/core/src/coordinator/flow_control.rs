@@ -423,7 +423,7 @@ mod tests {
         (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), 0, &mut out));
         flow.send(Instant(0), scan(5, NODES[1], late), 0, &mut out);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-        let request = ReplicaRequest::Validate { place, delta: Bytes::new(), visitor: None };
+        let request = ReplicaRequest::Validate { place, delta: Bytes::new(), visitor: None, must_win: false };
         let small = OutgoingRequest { request, ..scan(6, NODES[0], late) };
         flow.send(Instant(0), small, 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 5, 6]);

@@ -198,7 +198,16 @@ fn write(w: Option<u8>) -> BatchItem {
 
 fn write_of(delta: Bytes) -> client::Write {
     let (place, contexts) = (place(), Vec::new());
-    client::Write { place, delta, contexts, w: None, quorum: None, can_fall_back: false, is_restore: false }
+    client::Write {
+        place,
+        delta,
+        contexts,
+        w: None,
+        quorum: None,
+        can_fall_back: false,
+        is_restore: false,
+        must_win: false,
+    }
 }
 
 fn get(r: Option<u8>) -> BatchItem {

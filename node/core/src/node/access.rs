@@ -195,7 +195,16 @@ mod tests {
             DataRequest::Get(_) => {
                 let delta = Bytes::new();
                 let contexts = Vec::new();
-                DataRequest::Write(Write { place, delta, contexts, w, quorum, can_fall_back: false, is_restore: false })
+                DataRequest::Write(Write {
+                    place,
+                    delta,
+                    contexts,
+                    w,
+                    quorum,
+                    can_fall_back: false,
+                    is_restore: false,
+                    must_win: false,
+                })
             }
             DataRequest::Write(_) => {
                 let operation = Operation::CounterAdd { by: 1 };

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
+use shoal_storage::rules::Rule;
 
 use self::trust::TrustedTime;
 
@@ -169,7 +170,7 @@ impl Clocks {
 
     /// Returns until when this node may lack writes that were dated while it had no link to a majority.
     pub(super) fn rejoins_until(&self) -> Instant {
-        self.rejoins_until.unwrap_or(Instant(u64::MAX))
+        if Rule::RejoinersCheckDates.is_broken() { Instant(0) } else { self.rejoins_until.unwrap_or(Instant(u64::MAX)) }
     }
 
     /// Updates the trusted time. `noted` is the one in the cluster metadata; a new cluster has none, and trusts its clocks.

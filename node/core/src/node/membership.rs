@@ -47,6 +47,7 @@ impl Node {
         }
         for (_, replica) in self.cells.iter_mut() {
             replica.set_calendar(self.cluster.calendar(now));
+            replica.check_dates_until(self.cluster.peers.clocks.rejoins_until());
         }
     }
 

@@ -256,6 +256,7 @@ mod tests {
         ClientRequest::Data(DataRequest::Write(Write {
             can_fall_back: false,
             is_restore: false,
+            must_win: false,
             place: PLACE,
             delta,
             contexts: Vec::new(),
@@ -275,7 +276,7 @@ mod tests {
     }
 
     fn replicated(bytes: usize) -> ReplicaRequest {
-        ReplicaRequest::Validate { place: PLACE, delta: vec![0; bytes].into(), visitor: None }
+        ReplicaRequest::Validate { place: PLACE, delta: vec![0; bytes].into(), visitor: None, must_win: false }
     }
 
     /// Admits a write, and counts it for this node's replica.
@@ -401,7 +402,7 @@ mod tests {
         let bound = |operation: &Operation| {
             let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
             let delta = bind(operation, &mint, &Object::default()).unwrap().encode();
-            ReplicaRequest::Validate { place: PLACE, delta, visitor: None }
+            ReplicaRequest::Validate { place: PLACE, delta, visitor: None, must_win: false }
         };
         let writers = Writers::new();
         let scarce = WriteSpace { pressure: 0.0, free_space: DiskSpace::Scarce };

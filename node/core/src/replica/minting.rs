@@ -18,7 +18,7 @@ use shoal_storage::RowKey;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::{Replica, ReplicaEffect, check, is_near_limit};
+use super::{Replica, ReplicaEffect, check, check_date, is_near_limit};
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
 #[derive(Clone, Copy)]
@@ -40,9 +40,15 @@ impl Basis<'_> {
         if !self.observed.is_none_or(is_seen) && must_find() { Err(Refusal::Behind) } else { Ok(()) }
     }
 
-    /// Returns a date with which the operation wins over these writes, and over those in `visible`.
-    fn date(&self, operation: &Operation, visible: &Object, wall: WallTime) -> Hlc {
-        visible.hlc_before(operation).next_write(wall).max(self.dated_after.next_write(wall))
+    /// Returns a date, `now` or later, with which the operation wins over these writes, and over those in `visible`. No date
+    /// wins over an implausible one, so only a replica that has such a value can replace it.
+    fn date(&self, operation: &Operation, visible: &Object, now: Hlc) -> Result<Hlc, Refusal> {
+        let held = visible.hlc_before(operation);
+        if self.dated_after > held && self.dated_after.is_implausible(now.wall()) {
+            return Err(Refusal::Behind);
+        }
+        let date = now.max(self.dated_after.next_write(now.wall()));
+        Ok(date.max(held.next_write(date.wall())))
     }
 }
 
@@ -61,13 +67,14 @@ impl<T: Clone> Replica<T> {
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
         let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
         // not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
-        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
+        let hlc = basis.date(operation, visible, self.hlc)?;
 
         let prev = Dot { actor: incarnation, n: visible.context().max(dot.actor) };
         let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
@@ -84,6 +91,9 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        if is_lww {
+            check_date(visible, &delta, true, cx.now.wall)?;
+        }
         self.last_space.admit(write, visible, &delta)?;
 
         // A refused operation uses no dot, because a lease cannot be extended without a majority.
@@ -106,6 +116,7 @@ impl<T: Clone> Replica<T> {
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
         let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let is_lww = self.store.is_lww(key);
         let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
@@ -122,7 +133,7 @@ impl<T: Clone> Replica<T> {
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         self.hlc = self.hlc.next_write(cx.now.wall);
-        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
+        let hlc = basis.date(operation, visible, self.hlc)?;
 
         let prev = visible.context().max(dot.actor);
         self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
@@ -130,6 +141,9 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        if is_lww {
+            check_date(visible, &delta, true, cx.now.wall)?;
+        }
         self.last_space.admit(write, visible, &delta)?;
 
         self.authors.leaves(cx.now.instant, key, dot);

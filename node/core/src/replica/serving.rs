@@ -14,7 +14,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Partition, PrincipalId};
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::{Hlc, Instant, Now};
 use shoal_protocol::watch::{WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition};
 
@@ -24,7 +24,7 @@ use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
 use super::scheduler::{Gate, Released, Scheduler};
 use super::watching::WatchEnd;
-use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
+use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, check_date, is_near_limit, refuse};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -34,6 +34,13 @@ pub(super) struct RequestContext<'a, T> {
     pub(super) partition: Partition,
     pub(super) principal: Option<PrincipalId>,
     pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
+}
+
+/// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
+#[derive(Clone, Copy)]
+struct WriterTerms {
+    visitor: Option<Actor>,
+    must_win: bool,
 }
 
 /// Why a request was not served.
@@ -226,7 +233,9 @@ impl<T: Clone> Replica<T> {
 
         match &mut incoming.request {
             ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),
-            ReplicaRequest::Validate { place, delta, visitor } => self.validate(cx, &key(place), delta, *visitor),
+            ReplicaRequest::Validate { place, delta, visitor, must_win } => {
+                self.validate(cx, &key(place), delta, WriterTerms { visitor: *visitor, must_win: *must_win })
+            }
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
@@ -316,12 +325,13 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         bytes: &mut Bytes,
-        visitor: Option<Actor>,
+        WriterTerms { visitor, must_win }: WriterTerms,
     ) -> Result<(), Unserved> {
         if self.store.awaits_flush(key) {
             return Err(Refusal::Overloaded.into());
         }
         let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
@@ -337,6 +347,9 @@ impl<T: Clone> Replica<T> {
             }
             verdict => verdict?,
         }
+        if is_lww {
+            check_date(object, &delta, must_win, cx.now.wall)?;
+        }
         self.last_space.admit(write, object, &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
@@ -347,7 +360,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
-    /// or if the object may be oversized.
+    /// if the object may be oversized, or while the replica checks dates.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -374,6 +387,18 @@ impl<T: Clone> Replica<T> {
                 if self.oversize.confirms(key, visible.object(), &self.limits) {
                     check(visible.object(), &delta, &self.limits, now.wall, self.calendar)?;
                 }
+            }
+        }
+        if is_write
+            && now.instant < self.checks_dates_until
+            && self.store.is_lww(key)
+            && delta.hlc_max() != Hlc::default()
+        {
+            match cx.load(&mut self.store, key, &mut self.store_effects) {
+                Ok(mut visible) => check_date(visible.object(), &delta, false, now.wall)?,
+                // A damaged row hides nothing.
+                Err(Unserved::Refused(Refusal::NotSynced)) => {}
+                Err(unserved) => return Err(unserved),
             }
         }
         if is_write || !self.takes_repair(cause, bytes.len()) {

@@ -60,7 +60,7 @@ impl Bench {
     fn write(&mut self, principal: u64, key: u32, bytes: usize) {
         self.dots_count += 1;
         let delta = field(self.dots_count, bytes).encode();
-        self.request(principal, ReplicaRequest::Validate { place: place(key), delta, visitor: None });
+        self.request(principal, ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false });
     }
 
     fn scan(&mut self, principal: u64) {

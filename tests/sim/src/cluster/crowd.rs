@@ -74,7 +74,7 @@ impl Crowd {
         let place = self.place.clone();
         let intent = Intent { place: &place, spec: &SPEC, operation, observed: &observed, w: None, quorum: None };
         let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
-        match self.request(DataRequest::Write(bound.request_with_fallback())) {
+        match self.request(DataRequest::Write(bound.request_with_fallback(true))) {
             Ok(_) => self.exact_count += 1,
             Err(error) => {
                 assert_eq!(error, RequestError::Crowded);

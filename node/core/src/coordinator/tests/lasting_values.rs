@@ -20,6 +20,7 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             quorum: None,
             can_fall_back: false,
             is_restore: false,
+            must_win: false,
         };
         let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
         [DataRequest::Write(write), DataRequest::Operate(operate)]

@@ -130,6 +130,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
         quorum,
         can_fall_back: false,
         is_restore: false,
+        must_win: false,
     });
 
     scene.start(write(None));

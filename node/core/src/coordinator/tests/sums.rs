@@ -35,6 +35,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
         quorum: None,
         can_fall_back: false,
         is_restore: false,
+        must_win: false,
     };
     scene.start(DataRequest::Write(write));
     scene.trace

@@ -12,9 +12,10 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Hlc, WallTime};
+use shoal_storage::rules::Rule;
 
 use super::{Write, WriteStage, validate};
 use crate::coordinator::write::payload::Payload;
@@ -53,6 +54,8 @@ impl Write {
         info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
         validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
         let expires_at = operate.operation.value().and_then(|value| value.expires_at);
+        // A put is dated now, so it replaces all values, seen or not.
+        let observed = observed.filter(|_| info.spec.conflict != Conflict::Lww || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             observed,
@@ -63,12 +66,17 @@ impl Write {
         Self::new(around, info, operate.place, wanted, payload)
     }
 
-    /// Returns the read that must come before this write, if there is one. The replica that binds the write may lack the
+    /// Returns the read that must come before this write, if there is one. The first replica may lack the
     /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
     pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
-        let Payload::Unbound { operation, observed, .. } = &self.payload else { return None };
-        let is_blind_removal = !operation.brings_content() && observed.is_none();
-        let is_needed = is_blind_removal || around.clocks_differ && operation.is_blind_put();
+        let is_needed = match &self.payload {
+            Payload::Unbound { operation, observed, .. } => {
+                let is_blind_removal = !operation.brings_content() && observed.is_none();
+                is_blind_removal || around.clocks_differ && operation.is_blind_put()
+            }
+            Payload::Bound { must_win, .. } => around.clocks_differ && must_win.is_some(),
+            Payload::Sent => false,
+        };
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
 
@@ -76,7 +84,9 @@ impl Write {
     /// But a removal whose client has no capacity for the object has none for its context either.
     pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
-            return self.start(cx);
+            let Some(hlc) = self.superseded_in(read, cx.around.now.wall) else { return self.start(cx) };
+            self.stage = WriteStage::Settled;
+            return Step::Respond(Err(RequestError::Superseded { hlc }));
         };
         match (read, operation.brings_content()) {
             (Ok(ClientResponse::Got(got)), false) => *observed = Object::context_in(&got.object).ok(),
@@ -91,6 +101,15 @@ impl Write {
             (Ok(_) | Err(_), _) => {}
         }
         self.start(cx)
+    }
+
+    /// Returns the date of an older value in a read that would hide this bound write.
+    fn superseded_in(&self, read: Result<ClientResponse, RequestError>, wall: WallTime) -> Option<Hlc> {
+        let (Ok(ClientResponse::Got(got)), Payload::Bound { delta, must_win, .. }) = (read, &self.payload) else {
+            return None;
+        };
+        let (found, delta) = (Object::decode_shared(&got.object).ok()?, Object::decode_shared(delta).ok()?);
+        found.superseding(&delta, (*must_win)?, wall).filter(|_| !Rule::PutsWin.is_broken())
     }
 
     /// Returns the memory of the write's context and of its copy in a replica request. A small removal can have a very
@@ -111,7 +130,7 @@ impl Write {
     pub(super) fn bound_by(&mut self, cx: &mut OpContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
         self.bound = Some((object.context().clone(), object.hlc_max()));
-        self.payload = Payload::Bound { delta, visitor: None };
+        self.payload = Payload::Bound { delta, visitor: None, must_win: None };
         self.validators.open(node);
         self.spread(cx);
         self.decide(cx)

@@ -12,8 +12,8 @@ use shoal_protocol::time::{Hlc, WallTime};
 #[derive(Debug)]
 pub(crate) enum Payload {
     /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is the session, if its
-    /// client can write without it.
-    Bound { delta: Bytes, visitor: Option<Actor> },
+    /// client can write without it. `must_win` is as in `client::Write`, and `None` unless a session writes an `lww` value.
+    Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool> },
     /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
     /// applies it in one step, which is called minting.
     Unbound { operation: Box<Operation>, observed: Option<Context>, expires_at: Option<WallTime>, dated_after: Hlc },
@@ -51,11 +51,11 @@ impl Payload {
     pub(crate) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
-            Self::Bound { delta, visitor } => {
+            Self::Bound { delta, visitor, must_win } => {
                 let delta = delta.clone();
                 Some(match role {
                     WriteRole::Bind | WriteRole::Validate => {
-                        ReplicaRequest::Validate { place, delta, visitor: *visitor }
+                        ReplicaRequest::Validate { place, delta, visitor: *visitor, must_win: *must_win == Some(true) }
                     }
                     WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
                     WriteRole::Restore => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Restore },

@@ -181,8 +181,16 @@ impl AddressedObject {
             // A delta with too many parts must not fall back either: the key is not crowded, and would miss this number.
             let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0)
                 && Object::decode_delta(&delta).is_ok();
-            let write =
-                client::Write { place: place.clone(), delta, contexts, w, quorum, can_fall_back, is_restore: false };
+            let write = client::Write {
+                place: place.clone(),
+                delta,
+                contexts,
+                w,
+                quorum,
+                can_fall_back,
+                is_restore: false,
+                must_win: false,
+            };
             match send(caller, writing, DataRequest::Write(write)).await {
                 // The key became crowded after the read.
                 Err(problem) if problem.is_crowded() => {}
