@@ -203,6 +203,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("doubled", 1),
     ("crowded", 1),
     ("superseded", 5),
+    ("counter_changed", 5),
     ("idempotency_key_refused", 1),
     ("exists", 5),
     ("changed", 5),

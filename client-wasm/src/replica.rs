@@ -232,6 +232,9 @@ pub enum WriteError {
     /// A node would refuse the write, judging by the state that is held here.
     #[error(transparent)]
     Refused(ValidationError),
+    /// The write resets a counter that may have additions which its reading has not shown.
+    #[error("{}", RequestError::CounterChanged)]
+    CounterChanged,
     /// The operation is invalid and cannot be bound.
     #[error("{reason}")]
     Invalid {

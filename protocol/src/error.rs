@@ -213,6 +213,10 @@ pub enum RequestError {
         /// The date of that value.
         hlc: Hlc,
     },
+    /// The operation resets a counter, and the additions that its read has seen cannot be told from later ones. Nothing
+    /// changed. Read again, or subtract the value that was read.
+    #[error("a counter may have changed since it was read; read it again, or subtract the value that was read")]
+    CounterChanged,
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -304,6 +308,7 @@ impl RequestError {
             Self::DuplicateNode { .. } => "doubled",
             Self::Crowded => "crowded",
             Self::Superseded { .. } => "superseded",
+            Self::CounterChanged => "counter_changed",
             Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
         }
     }

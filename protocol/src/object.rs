@@ -34,6 +34,7 @@ mod numbered;
 mod operation;
 mod projection;
 mod register;
+mod reset;
 mod validate;
 mod value;
 mod versioned;
@@ -176,21 +177,6 @@ impl Object {
             operation = inner;
         }
         here.and_then(|body| body.register.iter().map(|(_, entry)| entry.hlc).max()).unwrap_or_default()
-    }
-
-    /// Returns whether `operation` resets more than `count_max` cells of counters and fields around them. The work
-    /// depends only on `count_max`.
-    #[must_use]
-    pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
-        if !operation.binds_counters() || operation.counter_by().is_some() {
-            return false;
-        }
-        let (mut path, target) = operation.target();
-        if let Operation::MapRemove { field } = target {
-            path.push(field);
-        }
-        let here = path.into_iter().try_fold(&self.body, |body, field| body.map.get(field));
-        here.is_some_and(|body| body.subtract_floors(count_max).is_none())
     }
 
     /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to date, so

@@ -141,6 +141,8 @@ pub enum ReplicaRequest {
         observed: Option<Context>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
+        /// Whether the client has named no context. The operation then resets counters as this replica has them.
+        is_blind: bool,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes, another replica
     /// may be asked to bind it.
@@ -155,6 +157,8 @@ pub enum ReplicaRequest {
         observed: Option<Context>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
+        /// Whether the client has named no context. The operation then resets counters as this replica has them.
+        is_blind: bool,
     },
     /// A request for a watch. Response: `Watch`.
     Watch(WatchRequest),

@@ -93,7 +93,7 @@ class Operation:
     def after(self, read: Entry) -> Operation:
         """Returns the operation that replaces or removes only what `read` has seen.
 
-        There are two exceptions. A counter also loses later additions; subtract the value that was read to keep them. In an expiring
+        It raises `counter_changed` if it would remove a counter that may have changed since; read again, or subtract. In an expiring
         keyspace, a delete also hides the values that were written before it.
         """
         # To a node, a removal with the context `none` means all content.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, Written};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::WallTime;
@@ -115,8 +116,10 @@ impl Key {
     pub async fn delete(&self) -> Result<Written, Error> {
         match self.read().await {
             // An object that is too large to be read must not stay for ever.
-            Err(Error::Request(error)) if error.is_frame_limit() => self.client.engine.delete_unread(self).await,
-            read => read?.operate(Operation::Delete).await,
+            Err(Error::Request(error)) if error.is_frame_limit() => {
+                self.client.engine.remove_unread(self, &Operation::Delete).await
+            }
+            read => self.operate_on_current(&read?, Operation::Delete).await,
         }
     }
 
@@ -126,9 +129,22 @@ impl Key {
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         if nested::observes(&operation) {
-            return self.read().await?.operate(operation).await;
+            return self.operate_on_current(&self.read().await?, operation).await;
         }
         self.apply(operation, &Observed::default()).await
+    }
+
+    /// Applies an operation to a read that the caller has not seen. So a removal may take later additions, too. On a busy
+    /// crowded key it could not succeed otherwise.
+    async fn operate_on_current(&self, read: &Snapshot, operation: Operation) -> Result<Written, Error> {
+        match read.operate(operation.clone()).await {
+            Err(Error::Request(RequestError::CounterChanged)) if !operation.brings_content() => {
+                let written = Box::pin(self.client.engine.remove_unread(self, &operation)).await?;
+                *locked(&self.shared.seen) = Some(written.context.clone());
+                Ok(written)
+            }
+            verdict => verdict,
+        }
     }
 
     /// Returns the nodes that hold the key, in order of preference.

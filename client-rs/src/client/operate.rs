@@ -93,10 +93,10 @@ impl Engine {
         }
     }
 
-    /// Lets a replica delete all that it holds of a key, without a read.
-    pub(super) async fn delete_unread(&self, key: &Key) -> Result<Written, Error> {
-        let delete = operate(&key.intent(&Operation::Delete, &Observed::default()));
-        self.let_a_node_mint(key, delete, self.deadline(key.options.deadline)).await
+    /// Lets a replica apply a removal to all that it holds of a key, without a read.
+    pub(super) async fn remove_unread(&self, key: &Key, removal: &Operation) -> Result<Written, Error> {
+        let removal = operate(&key.intent(removal, &Observed::default()));
+        self.let_a_node_mint(key, removal, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.

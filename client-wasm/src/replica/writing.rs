@@ -40,7 +40,13 @@ impl Replica {
         self.clock = self.clock.next_write(now.wall);
         let shown = self.shown(&place);
         let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
+        let is_reading = matches!(basis, Basis::Reading(_));
         let (base, proofs) = self.base(&place, basis);
+        if is_reading
+            && self.server_state(&place).is_some_and(|held| held.object.resets_unseen(&operation, base.context()))
+        {
+            return Err(WriteError::CounterChanged);
+        }
         let seen = Seen::by(&operation, hlc, &base, &proofs).map_err(invalid)?;
         let entry =
             Entry { place, operation, hlc, seen, acked: Seen::default(), stage: Stage::Waiting, writes: vec![id] };

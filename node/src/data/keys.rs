@@ -202,7 +202,11 @@ async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Fail
         return Ok(None);
     }
     note_removed_content("deletes", snapshot.view());
-    Ok(Some(snapshot.delete().await?))
+    match snapshot.delete().await {
+        // The user has not seen that read, and wants the key gone.
+        Err(error) if error.code() == "counter_changed" => Ok(Some(key.delete().await?)),
+        verdict => Ok(Some(verdict?)),
+    }
 }
 
 pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

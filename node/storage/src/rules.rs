@@ -47,6 +47,8 @@ pub enum Rule {
     PutsWin,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
+    /// A reset by a context is refused if it may take later additions.
+    ResetsAreExact,
     /// The writes of an actor that has ended are refused.
     ActorsEnd,
     /// A store closes a day only when it has delivered the hints from before.

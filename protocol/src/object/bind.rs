@@ -65,7 +65,7 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
 }
 
 /// Does the same for an author that has seen only `seen` of what is in `observed`. Counters count as seen whole,
-/// because they have no dots.
+/// because they have no dots; see `Object::resets_unseen`.
 ///
 /// # Errors
 /// See `BindError`.

@@ -54,6 +54,9 @@ pub enum NumberError {
     /// A total of the counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
+    /// The operation may reset additions that its client has not seen.
+    #[error("a counter may have changed since it was read")]
+    CounterChanged,
     /// The operation itself is invalid.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -86,6 +89,9 @@ impl Numbered<'_> {
             return Err(NumberError::TooEarly { number, last: last_number });
         }
 
+        if self.seen.is_some_and(|seen| found.resets_unseen(self.operation, seen)) {
+            return Err(NumberError::CounterChanged);
+        }
         let total = match (self.operation.counter_path(), self.operation.counter_by()) {
             (Some(path), Some(by)) => {
                 Some(own_total(found, self.session, &path).plus(by).ok_or(NumberError::Overflow)?)

@@ -443,6 +443,7 @@ mod tests {
             expires_at: None,
             observed: Some(observed),
             dated_after: Hlc::default(),
+            is_blind: true,
         };
         assert!(weight(&request) >= encoded_bytes);
     }

@@ -348,6 +348,7 @@ mod tests {
             expires_at: None,
             observed: None,
             dated_after: Default::default(),
+            is_blind: true,
         }));
         rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }));
         assert_eq!((rig.refusals.len(), rig.node.cells.waiting_count()), (0, 2));

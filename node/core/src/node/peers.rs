@@ -315,6 +315,7 @@ mod tests {
             expires_at: None,
             observed: None,
             dated_after: Default::default(),
+            is_blind: true,
         });
         rig.peer_request(bind.clone());
         rig.stored(

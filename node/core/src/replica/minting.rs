@@ -15,6 +15,7 @@ use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
+use shoal_storage::rules::Rule;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
@@ -27,17 +28,25 @@ pub(super) struct Basis<'a> {
     pub(super) observed: Option<&'a Context>,
     /// The latest date that the coordinator has found at other replicas.
     pub(super) dated_after: Hlc,
+    /// Whether `observed` is from a read of the coordinator, because the client wants all content removed.
+    pub(super) is_blind: bool,
 }
 
 impl Basis<'_> {
-    /// Checks that an operation finds the part of the object that it removes. If this replica lacks something that the client
+    /// Checks that an operation finds the part of the object that it removes, and resets no more. If this replica lacks something that the client
     /// has seen, another one may have it. No replica need remember the actors that have ended by `horizon`.
     fn check(&self, operation: &Operation, visible: &Object, horizon: Day) -> Result<(), Refusal> {
         let is_seen = |context: &Context| visible.context().covers_all_after(context, horizon);
         // A delete must find the totals of counters, too. Any key that is not known as a register may have some.
         let may_count = || *operation == Operation::Delete && visible.siblings().next().is_none();
         let must_find = || removes_part(operation) || may_count() || visible.resets_more_than(operation, 0);
-        if !self.observed.is_none_or(is_seen) && must_find() { Err(Refusal::Behind) } else { Ok(()) }
+        if !self.observed.is_none_or(is_seen) && must_find() {
+            return Err(Refusal::Behind);
+        }
+
+        let seen = self.observed.filter(|_| !self.is_blind && !Rule::ResetsAreExact.is_broken());
+        let takes_more = seen.is_some_and(|seen| visible.resets_unseen(operation, seen));
+        if takes_more { Err(Refusal::Request(RequestError::CounterChanged)) } else { Ok(()) }
     }
 
     /// Returns a date, `now` or later, with which the operation wins over these writes, and over those in `visible`. No date
@@ -257,7 +266,7 @@ mod tests {
         let count = |n, visible: &Object| bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap();
         let behind = count(1, &Object::default());
         let seen = merge(&behind, &count(2, &behind));
-        let basis = Basis { observed: Some(seen.context()), dated_after: Hlc::default() };
+        let basis = Basis { observed: Some(seen.context()), dated_after: Hlc::default(), is_blind: false };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
         let empty = Object::default();
         assert_eq!([&empty, &behind, &seen].map(check), [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]);

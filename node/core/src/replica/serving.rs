@@ -240,13 +240,15 @@ impl<T: Clone> Replica<T> {
                 self.free_author(cx, &key(place), delta)
             }
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
-            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after } => {
+            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind } => {
                 operation.expire_by_default(*expires_at);
-                self.mint(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
+                let basis = Basis { observed: observed.as_ref(), dated_after: *dated_after, is_blind: *is_blind };
+                self.mint(cx, &key(place), operation, basis)
             }
-            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after } => {
+            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind } => {
                 operation.expire_by_default(*expires_at);
-                self.bind(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
+                let basis = Basis { observed: observed.as_ref(), dated_after: *dated_after, is_blind: *is_blind };
+                self.bind(cx, &key(place), operation, basis)
             }
             ReplicaRequest::StoreHint { target, place, delta } => {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
@@ -346,6 +348,9 @@ impl<T: Clone> Replica<T> {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
             verdict => verdict?,
+        }
+        if object.is_sum_split_by(&delta, self.calendar.horizon) {
+            return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
         if is_lww {
             check_date(object, &delta, must_win, cx.now.wall)?;

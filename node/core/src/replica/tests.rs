@@ -347,6 +347,7 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             expires_at: None,
             observed: None,
             dated_after: Hlc(0),
+            is_blind: true,
         };
         bench.request(principal, request);
         bench.complete(&Object::default());

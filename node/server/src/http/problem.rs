@@ -156,7 +156,7 @@ impl From<RequestError> for Problem {
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" => StatusCode::CONFLICT,
+            "superseded" | "counter_changed" => StatusCode::CONFLICT,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "rate_limited" => StatusCode::TOO_MANY_REQUESTS,
             "overloaded" | "unavailable" | "not_serving" | "hints_full" => StatusCode::SERVICE_UNAVAILABLE,

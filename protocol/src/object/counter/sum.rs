@@ -58,6 +58,19 @@ impl Counter {
         self.with_sums(self.ended_by(day).runs(), day)
     }
 
+    /// Returns whether `delta` resets other amounts than those of the sums at `horizon`. A sum cannot tell which additions
+    /// such a reset has seen: another reset may have seen other ones, and some may be lost.
+    pub(crate) fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
+        let resets = delta.ended_by(horizon);
+        let is_split = |sum: &Span| {
+            let Cell { pr, nr, .. } =
+                resets.ending_in(sum).iter().fold(Cell::default(), |all, part| all.plus(&part.cell));
+            let Totals { p, n } = sum.cell.totals();
+            sum.cell.is_live() && ![(0, 0), (sum.cell.pr, sum.cell.nr), (p, n)].contains(&(pr, nr))
+        };
+        !resets.0.is_empty() && self.purged(horizon).sums().0.iter().any(is_split)
+    }
+
     /// Returns whether a merge of `other` changes a sum, or brings cells that a sum may contain.
     pub(super) fn meets_sum(&self, other: &Self) -> bool {
         let is_in = |through: Day| other.cells.keys().any(|actor| actor.has_ended_by(through));

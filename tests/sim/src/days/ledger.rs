@@ -110,11 +110,6 @@ impl Key {
         items & !self.acked.added == 0
     }
 
-    /// Allows these items to be missing.
-    pub(super) const fn may_lose(&mut self, items: Items) {
-        self.sent.removed |= items;
-    }
-
     pub(super) fn note(&mut self, change: &Change, outcome: Outcome) {
         let known = match outcome {
             Outcome::Acked => Some(&mut self.acked),

@@ -28,6 +28,8 @@ pub enum Mutant {
     PurgesAtOnce,
     /// Clients are not told the horizon.
     NoHorizon,
+    /// A reset by a context takes all additions that its replica has.
+    ResetsAll,
 }
 
 /// Plays the history of a seed. Returns the broken rules.
@@ -223,7 +225,8 @@ impl Cluster for Model {
             return Outcome::Expired;
         }
         let [first, _] = self.quorum();
-        let is_validated = floors_known(&self.replicas[first].row, &delta, self.calendar.horizon);
+        let (row, horizon) = (&self.replicas[first].row, self.calendar.horizon);
+        let is_validated = floors_known(row, &delta, horizon) && !row.is_sum_split_by(&delta, horizon);
         if is_validated { self.replicate(first, &delta) } else { Outcome::Unknown }
     }
 
@@ -231,7 +234,8 @@ impl Cluster for Model {
         let [at, _] = self.quorum();
         let row = &self.replicas[at].row;
         let seen = observed.map_or(row.context(), |observed| observed.object.context());
-        if !row.context().covers_all_after(seen, self.calendar.horizon) {
+        let takes_more = row.resets_unseen(&operation, seen) && self.mutant != Some(Mutant::ResetsAll);
+        if !row.context().covers_all_after(seen, self.calendar.horizon) || takes_more {
             return Outcome::Expired;
         }
 

@@ -40,7 +40,7 @@ impl Users {
             6 if !self.old_reads.is_empty() => {
                 let (key, observed) = self.old_reads.swap_remove(cluster.dice().index(self.old_reads.len()));
                 let change = self.keys[key].removal(cluster.dice(), self.keys[key].items(&observed.object));
-                self.bind(cluster, key, change, &observed);
+                self.perform(cluster, key, change, Some(&observed));
             }
             7 if !self.outbox.is_empty() => {
                 let (key, bound, change) = &self.outbox[cluster.dice().index(self.outbox.len())];
@@ -104,10 +104,6 @@ impl Users {
         let key = &mut self.keys[key];
         let outcome = cluster.operate(&key.place, change.operation.clone(), seen);
         key.note(change, outcome);
-        if change.adds == 0 {
-            // A replica resets all that it has counted. Without a response, it may do that at any later time.
-            key.may_lose(if outcome == Outcome::Unknown && key.counted() != 0 { u64::MAX } else { key.counted() });
-        }
         outcome
     }
 

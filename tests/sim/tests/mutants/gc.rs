@@ -7,8 +7,8 @@ use shoal_storage::rules::Rule;
 
 #[test]
 fn the_ledger_sees_each_mutant_of_the_model() {
-    use model::Mutant::{ActorsLive, NeverBehind, NoAntiEntropy, NoHorizon, PurgesAtOnce};
-    for mutant in [ActorsLive, NoAntiEntropy, NeverBehind, PurgesAtOnce, NoHorizon] {
+    use model::Mutant::{ActorsLive, NeverBehind, NoAntiEntropy, NoHorizon, PurgesAtOnce, ResetsAll};
+    for mutant in [ActorsLive, NoAntiEntropy, NeverBehind, PurgesAtOnce, NoHorizon, ResetsAll] {
         let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
         crate::search(mutant, 2_000, is_seen);
     }

@@ -58,6 +58,7 @@ impl Write {
         let observed = observed.filter(|_| info.spec.conflict != Conflict::Lww || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
+            is_blind: observed.is_none(),
             observed,
             expires_at,
             dated_after: Hlc::default(),

@@ -16,7 +16,13 @@ pub(crate) enum Payload {
     Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool> },
     /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
     /// applies it in one step, which is called minting.
-    Unbound { operation: Box<Operation>, observed: Option<Context>, expires_at: Option<WallTime>, dated_after: Hlc },
+    Unbound {
+        operation: Box<Operation>,
+        observed: Option<Context>,
+        expires_at: Option<WallTime>,
+        dated_after: Hlc,
+        is_blind: bool,
+    },
     /// Dropped to free memory, because every replica was sent the write.
     Sent,
 }
@@ -62,15 +68,17 @@ impl Payload {
                     WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
                 })
             }
-            Self::Unbound { operation, observed, expires_at, dated_after } => {
+            Self::Unbound { operation, observed, expires_at, dated_after, is_blind } => {
                 let operation = operation.clone();
                 let expires_at = *expires_at;
-                let dated_after = *dated_after;
+                let (dated_after, is_blind) = (*dated_after, *is_blind);
                 let observed = observed.clone();
                 Some(match role {
-                    WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after },
+                    WriteRole::Bind => {
+                        ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind }
+                    }
                     WriteRole::Validate | WriteRole::Apply | WriteRole::Restore | WriteRole::StoreHint { .. } => {
-                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after }
+                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind }
                     }
                 })
             }

@@ -16,7 +16,10 @@ fn a_refused_operation_uses_no_dot_of_the_lease() {
     let next_dots = [2_000, 10].map(|bytes| {
         let operation = Box::new(Operation::Put { value: Value::json("1".repeat(bytes)) });
         let (place, dated_after) = (place(1), Hlc::default());
-        bench.request(HOG, ReplicaRequest::Mint { place, operation, expires_at: None, observed: None, dated_after });
+        bench.request(
+            HOG,
+            ReplicaRequest::Mint { place, operation, expires_at: None, observed: None, dated_after, is_blind: true },
+        );
         bench.complete(&Object::default());
         bench.replica.store.next_dot().n
     });

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::SessionGrant;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{NumberError, Numbered, Object, Operation};
 use shoal_protocol::time::WallTime;
@@ -83,6 +84,7 @@ impl From<NumberError> for Problem {
             NumberError::TooEarly { .. } => (StatusCode::CONFLICT, "number_too_early"),
             NumberError::Reused { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "number_reused"),
             NumberError::Incomplete => (StatusCode::GATEWAY_TIMEOUT, "stale"),
+            NumberError::CounterChanged => return RequestError::CounterChanged.into(),
             NumberError::Overflow | NumberError::Bind(_) => (StatusCode::BAD_REQUEST, "bad_request"),
         };
         Self::new(status, code, error.to_string())

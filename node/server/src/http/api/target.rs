@@ -199,7 +199,7 @@ impl AddressedObject {
         }
 
         let RequestedWrite { operation, seen, numbered: _ } = change;
-        let context = observes(&operation).then(|| seen.unwrap_or(got.context));
+        let context = seen.filter(|_| observes(&operation));
         let operate = Operate { place, operation, context, w, quorum };
         let written = send(caller, writing, DataRequest::Operate(operate)).await?;
         Ok(client::Written { at_least_once: true, ..written })

@@ -1,0 +1,118 @@
+//! Resets of counters: what an operation resets, and whether it takes exactly the additions that its client has seen.
+//!
+//! Shape: a cell has only its actor's totals, and a sum only those of many actors. A reset of a part of them is exact only if
+//! its client names the amount, and no other reset of a part can overlap with it.
+//! Source: docs/decisions/0058.
+
+use crate::causality::Context;
+use crate::id::Actor;
+use crate::object::body::Body;
+use crate::object::{Object, Operation};
+use crate::time::Day;
+
+impl Object {
+    /// Returns whether `operation` resets more than `count_max` cells of counters and fields around them. The work
+    /// depends only on `count_max`.
+    #[must_use]
+    pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
+        self.reset_by(operation).is_some_and(|body| body.subtract_floors(count_max).is_none())
+    }
+
+    /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not cover. That is so if an
+    /// actor of a live cell has written to the key since, be it to another field, or was purged since.
+    #[must_use]
+    pub fn resets_unseen(&self, operation: &Operation, seen: &Context) -> bool {
+        let Some(body) = self.reset_by(operation).filter(|_| self.resets_more_than(operation, 0)) else { return false };
+        let unseen = self.context.minus(seen);
+        let first_end = unseen.actors().map(Actor::last_day).min();
+        let is_unseen = |actor: Actor| {
+            let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
+            let is_purged = since <= unseen.floor() && through > seen.floor();
+            let is_summed = actor.summed_days().is_some() && first_end.is_some_and(|end| end <= through);
+            is_purged || is_summed || unseen.max(actor) > 0
+        };
+        let mut resets = false;
+        body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
+        resets
+    }
+
+    /// Returns whether `delta` is new, and resets a part of the cells that replicas sum at `horizon`.
+    #[must_use]
+    pub fn is_sum_split_by(&self, delta: &Self, horizon: Day) -> bool {
+        splits_sum(&self.body, &delta.body, horizon) && !self.context.covers_all_after(&delta.context, horizon)
+    }
+
+    /// Returns the place whose counters `operation` resets.
+    fn reset_by(&self, operation: &Operation) -> Option<&Body> {
+        if !operation.binds_counters() || operation.counter_by().is_some() {
+            return None;
+        }
+        let (mut path, target) = operation.target();
+        if let Operation::MapRemove { field } = target {
+            path.push(field);
+        }
+        path.into_iter().try_fold(&self.body, |body, field| body.map.get(field))
+    }
+}
+
+fn splits_sum(body: &Body, delta: &Body, horizon: Day) -> bool {
+    let splits_below = |(field, inner)| body.map.get(field).is_some_and(|body| splits_sum(body, inner, horizon));
+    body.counter.is_sum_split_by(&delta.counter, horizon) || delta.map.iter().any(splits_below)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::causality::Dot;
+    use crate::object::{Mint, NumberError, Numbered, Value, bind, merge, own_total};
+    use crate::time::{Hlc, WallTime};
+
+    const ADD: Operation = Operation::CounterAdd { by: 5 };
+
+    /// Returns the delta of an actor that ends on `day`.
+    fn delta(object: &Object, day: u16, operation: &Operation) -> Object {
+        let actor = Actor::incarnation(0).until(Day(day));
+        let prev = object.context.max(actor);
+        let total = operation.counter_path().and_then(|path| own_total(object, actor, &path).plus(5));
+        bind(operation, &Mint { dot: Dot { actor, n: prev + 1 }, prev, hlc: Hlc(1), total }, object).unwrap()
+    }
+
+    fn after(object: &Object, day: u16, operation: &Operation) -> Object {
+        merge(object, &delta(object, day, operation))
+    }
+
+    fn field(operation: Operation) -> Operation {
+        Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) }
+    }
+
+    #[test]
+    fn every_reset_by_a_context_is_refused_after_a_later_addition() {
+        for (add, reset) in [
+            (ADD, Operation::CounterReset),
+            (ADD, Operation::Replace { value: Value::json("1") }),
+            (field(ADD), Operation::Delete),
+            (field(ADD), field(Operation::Delete)),
+            (field(field(ADD)), Operation::MapRemove { field: "f".into() }),
+        ] {
+            let read = after(&Object::default(), 2, &add);
+            let reset =
+                Numbered { session: Actor::session(9, 1), number: 1, operation: &reset, seen: Some(&read.context) };
+            assert!(reset.bind(&after(&read, 3, &Operation::Enable), WallTime(0)).is_ok());
+
+            let mut summed = after(&read, 3, &add);
+            summed.purge(Day(3));
+            for found in [after(&read, 2, &add), after(&read, 3, &add), summed] {
+                assert_eq!(reset.bind(&found, WallTime(0)), Err(NumberError::CounterChanged));
+                assert!(!found.resets_unseen(reset.operation, &found.context));
+            }
+        }
+    }
+
+    #[test]
+    fn an_old_read_can_reset_a_whole_sum_but_not_a_part_of_one() {
+        let read = after(&Object::default(), 2, &field(ADD));
+        let reset = delta(&read, 20, &Operation::Delete);
+        let splits = |day, horizon| after(&read, day, &field(ADD)).is_sum_split_by(&reset, Day(horizon));
+        assert_eq!([splits(3, 2), splits(3, 9), splits(5, 9)], [false, true, false]);
+    }
+}
