@@ -25,6 +25,7 @@ mod scheduler;
 mod serving;
 #[cfg(test)]
 mod tests;
+mod validating;
 mod voting;
 mod waiting;
 mod watching;

@@ -192,22 +192,13 @@ fn put(n: u64) -> Object {
     bind(&Operation::AddSibling { value: Value::json("1") }, &mint, &Object::default()).unwrap()
 }
 
-fn write(w: Option<u8>) -> BatchItem {
-    BatchItem::Write(client::Write { w, ..write_of(put(1).encode()) })
+fn bound(delta: bytes::Bytes) -> client::Write {
+    let contexts = Vec::new();
+    client::Write { place: place(), delta, contexts, w: None, quorum: None, can_fall_back: false, is_restore: false, must_win: false }
 }
 
-fn write_of(delta: Bytes) -> client::Write {
-    let (place, contexts) = (place(), Vec::new());
-    client::Write {
-        place,
-        delta,
-        contexts,
-        w: None,
-        quorum: None,
-        can_fall_back: false,
-        is_restore: false,
-        must_win: false,
-    }
+fn write(w: Option<u8>) -> BatchItem {
+    BatchItem::Write(client::Write { w, ..bound(put(1).encode()) })
 }
 
 fn get(r: Option<u8>) -> BatchItem {
@@ -432,12 +423,12 @@ fn bad_contexts_and_forged_deltas_fail_validation() {
         context.insert_range(other, 0, 7);
         let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let delta = bind(&Operation::Delete, &mint, &Object::of_context(context)).unwrap().encode();
-        DataRequest::Write(client::Write { contexts, ..write_of(delta) })
+        DataRequest::Write(client::Write { contexts, ..bound(delta) })
     };
     assert_eq!(refused(covers_other(Vec::new())), "forged_context");
     let mint = Mint { dot: Dot { actor: other, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let delta = bind(&Operation::Enable, &mint, &Object::default()).unwrap().encode();
-    let write = |delta| DataRequest::Write(write_of(delta));
+    let write = |delta| DataRequest::Write(bound(delta));
     assert_eq!(refused(write(delta)), "foreign_session");
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(u64::MAX), total: None };
     let operation = Operation::AddSibling { value: Value::json("1") };

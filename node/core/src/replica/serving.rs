@@ -10,8 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, Partition, PrincipalId};
+use shoal_protocol::id::{Partition, PrincipalId};
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now};
@@ -19,12 +18,13 @@ use shoal_protocol::watch::{WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition};
 
 use super::backpressure::growth::Grown;
-use super::backpressure::space::{ROW_BYTES, RowWrite, check_space};
+use super::backpressure::space::{ROW_BYTES, check_space};
 use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
 use super::scheduler::{Gate, Released, Scheduler};
+use super::validating::WriterTerms;
 use super::watching::WatchEnd;
-use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, check_date, is_near_limit, refuse};
+use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, check_date, refuse};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -34,13 +34,6 @@ pub(super) struct RequestContext<'a, T> {
     pub(super) partition: Partition,
     pub(super) principal: Option<PrincipalId>,
     pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
-}
-
-/// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
-#[derive(Clone, Copy)]
-struct WriterTerms {
-    visitor: Option<Actor>,
-    must_win: bool,
 }
 
 /// Why a request was not served.
@@ -318,49 +311,6 @@ impl<T: Clone> Replica<T> {
             PeerResponse::Watch(WatchResponse::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
         });
         self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
-        Ok(())
-    }
-
-    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
-    fn validate(
-        &mut self,
-        cx: RequestContext<'_, T>,
-        key: &RowKey,
-        bytes: &mut Bytes,
-        WriterTerms { visitor, must_win }: WriterTerms,
-    ) -> Result<(), Unserved> {
-        if self.store.awaits_flush(key) {
-            return Err(Refusal::Overloaded.into());
-        }
-        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
-        let is_lww = self.store.is_lww(key);
-        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let object = visible.object();
-        self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
-        if visitor.is_some_and(|session| self.limits.crowds_out(object, session)) {
-            return Err(Refusal::Request(RequestError::Crowded).into());
-        }
-
-        // The delta stays encoded while it waits, because a decoded one can take many times the memory.
-        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
-        match check(object, &delta, &self.limits, cx.now.wall, self.calendar) {
-            Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
-                return Err(Refusal::Request(RequestError::Crowded).into());
-            }
-            verdict => verdict?,
-        }
-        if object.is_sum_split_by(&delta, self.calendar.horizon) {
-            return Err(Refusal::Request(RequestError::CounterChanged).into());
-        }
-        if is_lww {
-            check_date(object, &delta, must_win, cx.now.wall)?;
-        }
-        self.last_space.admit(write, object, &delta)?;
-
-        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
-        cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });
-        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
-        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
 

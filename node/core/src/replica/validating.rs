@@ -1,0 +1,68 @@
+//! Validates the delta of a session: the first replica of a write checks it against the stored object, for all replicas.
+//!
+//! Source: docs/design/requests.md#writes.
+
+use std::mem::take;
+
+use bytes::Bytes;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_storage::RowKey;
+
+use super::backpressure::space::RowWrite;
+use super::serving::{RequestContext, Unserved};
+use super::{Replica, ReplicaEffect, check, check_date, is_near_limit};
+
+/// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
+#[derive(Clone, Copy)]
+pub(super) struct WriterTerms {
+    pub(super) visitor: Option<Actor>,
+    pub(super) must_win: bool,
+}
+
+impl<T: Clone> Replica<T> {
+    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
+    pub(super) fn validate(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes: &mut Bytes,
+        WriterTerms { visitor, must_win }: WriterTerms,
+    ) -> Result<(), Unserved> {
+        if self.store.awaits_flush(key) {
+            return Err(Refusal::Overloaded.into());
+        }
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let is_lww = self.store.is_lww(key);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let object = visible.object();
+        self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
+        if visitor.is_some_and(|session| self.limits.crowds_out(object, session)) {
+            return Err(Refusal::Request(RequestError::Crowded).into());
+        }
+
+        // The delta stays encoded while it waits, because a decoded one can take many times the memory.
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        match check(object, &delta, &self.limits, cx.now.wall, self.calendar) {
+            Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
+                return Err(Refusal::Request(RequestError::Crowded).into());
+            }
+            verdict => verdict?,
+        }
+        if object.is_sum_split_by(&delta, self.calendar.horizon) {
+            return Err(Refusal::Request(RequestError::CounterChanged).into());
+        }
+        if is_lww {
+            check_date(object, &delta, must_win, cx.now.wall)?;
+        }
+        self.last_space.admit(write, object, &delta)?;
+
+        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
+        cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });
+        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
+        self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
+        Ok(())
+    }
+}
