@@ -21,7 +21,8 @@ use wasm_bindgen::prelude::*;
 
 use crate::plain::{self, Plain, unhex};
 use crate::replica::{
-    Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table, WriteId,
+    Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table,
+    WriteError, WriteId,
 };
 use crate::tab::{Action, QueryResult, SubscriptionState, Tab};
 
@@ -315,6 +316,9 @@ impl Engine {
                     Outcome::GivenUp(why) => {
                         let (code, message) = failure(&why);
                         ("failed", code, message)
+                    }
+                    Outcome::NotTaken(error @ WriteError::CounterChanged) => {
+                        ("failed", "counter_changed", error.to_string())
                     }
                     Outcome::NotTaken(error) => ("failed", "not_taken", error.to_string()),
                 };

@@ -20,7 +20,8 @@ use shoal_protocol::address::Address;
 use shoal_protocol::client::ClientRequest::Data;
 use shoal_protocol::client::{DataRequest, Write};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Element, Operation, View};
+use shoal_protocol::object::{Element, Object, Operation, View};
+use shoal_protocol::time::{Hlc, WallTime};
 use tokio::time::Instant;
 
 use super::{BatchResponse, Builder, Client, Counter};
@@ -376,7 +377,7 @@ async fn a_batch_sends_a_put_again_that_would_lose_or_whose_session_has_ended() 
     for refusal in [RequestError::Superseded { hlc: Hlc(1) }, RequestError::SessionExpired] {
         let cluster = FakeCluster::start(1);
         let client = connect(&cluster).await;
-        let key = client.key("cache/k").await.unwrap();
+        let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
         cluster.script("a", &[Act::SayForItem(refusal)]);
         let mut batch = client.batch();
         batch.operate(&key, Operation::Put { value: crate::value::bytes(vec![1]) });

@@ -213,6 +213,21 @@ fn a_reading_replaces_what_it_read_and_what_this_replica_wrote() {
 }
 
 #[test]
+fn a_reset_does_not_take_an_addition_that_its_tab_had_not_shown() {
+    let ((mut server, mut browser), (_, mut other)) = (pair(), pair());
+    let [old, new] = [5, 3].map(|by| {
+        other.write(&note(), add(by));
+        other.settle(&mut server);
+        browser.settle(&mut server);
+        Basis::Reading(browser.replica.read(&note()).unwrap().context)
+    });
+    let refused = browser.write_on(&note(), Operation::CounterReset, old);
+    assert_eq!(browser.outcomes[&refused], [Outcome::NotTaken(WriteError::CounterChanged)]);
+    browser.write_on(&note(), Operation::CounterReset, new);
+    assert_eq!(browser.view(&note()), Ok(View::Absent));
+}
+
+#[test]
 fn a_refused_write_leaves_the_view_and_stays_in_the_outbox_with_its_value() {
     let (mut server, mut browser) = pair();
     let mut other = Browser::holding(start(), &keyspace(), &collection("notes"));
