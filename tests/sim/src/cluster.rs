@@ -11,6 +11,7 @@
 
 mod admin;
 mod client;
+mod clocks;
 mod conditional;
 pub mod costs;
 pub mod crowd;
@@ -127,6 +128,7 @@ struct Sim {
     watches: bool,
     /// Whether the nemesis causes faults now.
     is_stormy: bool,
+    wrong_clocks: Option<clocks::WrongClocks>,
 }
 
 impl Sim {
@@ -159,7 +161,7 @@ impl Sim {
         let history = History::default();
         let watchers = Vec::new();
         let watches = options.watches;
-        Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false }
+        Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false, wrong_clocks: None }
     }
 
     fn play(&mut self, options: Options) {
@@ -191,6 +193,8 @@ impl Sim {
         }
         if let Some(story) = options.story {
             self.tell(story);
+        } else if options.mix && self.scenario.seed.is_multiple_of(2) {
+            self.start_with_wrong_clocks(false, |_| ());
         }
 
         self.work();

@@ -67,6 +67,9 @@ impl Sim {
         let mut leavers = self.scenario.leavers.clone();
         while self.world.now < until {
             users.step(self);
+            if self.wrong_clocks.is_none() && self.world.dice.index(300) == 0 {
+                self.start_with_wrong_clocks(true, |sim| users.step(sim));
+            }
             if !leavers.is_empty() && self.world.dice.percent(2) {
                 leavers.retain(|node| !self.let_any_leave(*node));
             }
@@ -81,6 +84,7 @@ impl Sim {
         self.calm();
         if self.see_leavers_off() && self.wait_until_serving() && self.await_horizon(0) {
             self.end_days(&mut users);
+            self.check_clocks();
         }
         self.report(&mut users);
         self.world.inspect();
@@ -94,8 +98,7 @@ impl Sim {
         };
         let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
         let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
-        let doubted = if goal.is_none() { FIRST_DAY_MAX } else { Duration::ZERO };
-        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX + doubted;
+        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX;
         while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
             if self.world.now > until {
                 self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));
@@ -183,7 +186,7 @@ impl Sim {
         self.send_as(grant, request)
     }
 
-    fn running_node(&mut self) -> Option<usize> {
+    pub(super) fn running_node(&mut self) -> Option<usize> {
         let running: Vec<usize> = (0..self.world.nodes()).filter(|node| self.world.is_running(*node)).collect();
         (!running.is_empty()).then(|| self.world.dice.pick(&running))
     }
@@ -243,7 +246,5 @@ const WORK_DAYS: u64 = 24;
 const WAIT: Duration = Duration::from_millis(500);
 /// Time in which a cluster without faults ends a round, also with slow disks and links.
 const ROUND_MAX: Duration = Duration::from_secs(120);
-/// The first day needs a date, and a node whose clock has jumped ahead names none for this long.
-const FIRST_DAY_MAX: Duration = Duration::from_secs(600);
 /// Limit on the attempts of a request when the faults have ended.
 const TRIES_MAX: usize = 20;

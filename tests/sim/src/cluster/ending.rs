@@ -76,6 +76,7 @@ impl Sim {
         if self.scenario.dark_end {
             self.lose_power(&held);
         }
+        self.check_clocks();
         self.world.inspect();
     }
 

@@ -58,6 +58,8 @@ pub enum Act {
     Skew(usize),
     /// A wall clock is set ahead by this time.
     SetClock(usize, Duration),
+    /// A wall clock is set behind by this time.
+    SetClockBack(usize, Duration),
     /// A fault of a disk.
     Disk(usize, DiskAct),
 }

@@ -243,7 +243,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig)
     let history = History::default();
     let admin = Admin::new(0);
     let (clients, watchers) = (Vec::new(), Vec::new());
-    Sim { scenario, world, history, clients, admin, watchers, watches: false, is_stormy: false }
+    Sim { scenario, world, history, clients, admin, watchers, watches: false, is_stormy: false, wrong_clocks: None }
 }
 
 /// The year of the Dynamo paper.

@@ -138,6 +138,14 @@ impl Stage {
         self.response_to(node, &self.0.write(&place(keyspace, key), None)).map(drop)
     }
 
+    /// Puts a number through a node, as a client with a session does whose clock is wrong by `skew_ms`.
+    ///
+    /// # Errors
+    /// The node's response.
+    pub fn put(&mut self, node: usize, place: &Place, number: u32, skew_ms: i64) -> Result<(), RequestError> {
+        self.0.put_blind(node, place, number, skew_ms)
+    }
+
     /// Reads a key through a node.
     ///
     /// # Errors

@@ -75,5 +75,5 @@ pub(super) fn place(keyspace: KeyspaceId, key: u32) -> Place {
 }
 
 const VALUE: &str = "\"a value that takes space\"";
-/// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk.
-const SWEPT_WITHIN: Duration = Duration::from_secs(30);
+/// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk. After a start of all nodes it doubts the clocks first.
+const SWEPT_WITHIN: Duration = Duration::from_secs(700);

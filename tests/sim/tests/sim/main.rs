@@ -7,6 +7,7 @@
 )]
 
 mod accidents;
+mod clocks;
 mod conditional;
 mod crowds;
 mod gc;

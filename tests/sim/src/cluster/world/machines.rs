@@ -54,6 +54,9 @@ impl World {
             }
             Act::Skew(node) => self.hosts[node].skew_ms = self.skew(),
             Act::SetClock(node, ahead) => self.hosts[node].skew_ms = ahead.as_millis().try_into().unwrap_or(i64::MAX),
+            Act::SetClockBack(node, behind) => {
+                self.hosts[node].skew_ms = -behind.as_millis().try_into().unwrap_or(i64::MAX)
+            }
             Act::Disk(node, disk) => self.act_on_disk(node, disk),
         }
     }
