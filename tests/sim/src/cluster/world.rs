@@ -305,7 +305,7 @@ impl World {
     /// Returns a node's status; `None` if it does not run.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<Status> {
-        self.hosts[node].process.as_ref().map(|process| process.node.status(self.now))
+        self.hosts[node].process.as_ref().map(|process| process.node.status(self.clock(node).instant))
     }
 
     /// Returns whether a node loses its disk in this history. Writes that fewer than W replicas acknowledged

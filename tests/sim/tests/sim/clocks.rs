@@ -65,7 +65,7 @@ fn a_start_with_clocks_ahead_erases_no_value() {
 fn a_start_with_clocks_ahead_leaves_no_tombstone_for_years() {
     needs(&[Rule::ActorsEndByTrustedTime], |stage, keyspace| {
         restart(stage, ALL, 365);
-        stage.write(keyspace, 0..1, None);
+        stage.write_through(0, keyspace, 0).unwrap();
         restart(stage, ALL, 0);
         is_purged(stage, keyspace) && !stage.warnings(0).contains("calendar")
     });
@@ -109,7 +109,7 @@ fn a_calendar_that_is_ahead_is_reported_and_goes_on_with_daily_restarts() {
     stage.pause(TRUSTED);
     restart(&mut stage, ALL, 0);
     assert!(stage.warnings(0).contains("365 days ahead"));
-    stage.write(keyspace, 0..1, None);
+    stage.write_through(0, keyspace, 0).unwrap();
     assert!(is_purged(&mut stage, keyspace));
 }
 
@@ -127,7 +127,7 @@ fn a_blind_put_wins_at_a_node_that_has_missed_a_value_from_wrong_clocks() {
     needs(&[Rule::PutsWin, Rule::RejoinersCheckDates], |stage, keyspace| {
         stage.act(Act::Crash(2));
         restart(stage, &[0, 1], 365);
-        stage.write(keyspace, 0..1, None);
+        stage.write_through(0, keyspace, 0).unwrap();
         keep_from_repair(stage);
         restart(stage, ALL, 0);
         stage.put(2, &Stage::place(keyspace, 0), 2, 0).unwrap();
@@ -139,7 +139,7 @@ fn a_blind_put_wins_at_a_node_that_has_missed_a_value_from_wrong_clocks() {
 fn a_node_that_still_has_a_value_from_wrong_clocks_drops_no_later_put() {
     needs(&[Rule::RejoinersCheckDates], |stage, keyspace| {
         restart(stage, ALL, 365);
-        stage.write(keyspace, 0..1, None);
+        stage.write_through(0, keyspace, 0).unwrap();
         stage.pause(1);
         stage.act(Act::Crash(2));
         restart(stage, &[0, 1], 0);
