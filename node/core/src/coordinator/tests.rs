@@ -192,7 +192,7 @@ fn put(n: u64) -> Object {
     bind(&Operation::AddSibling { value: Value::json("1") }, &mint, &Object::default()).unwrap()
 }
 
-fn bound(delta: bytes::Bytes) -> client::Write {
+fn bound(delta: Bytes) -> client::Write {
     let contexts = Vec::new();
     client::Write { place: place(), delta, contexts, w: None, quorum: None, can_fall_back: false, is_restore: false, must_win: false }
 }

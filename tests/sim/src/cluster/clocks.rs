@@ -39,7 +39,8 @@ impl Sim {
             return;
         }
         let spec = KeyspaceSpec { class: self.scenario.keyspaces[0].1.class, ..LWW };
-        let Some(info) = self.make(&KeyspaceName::new("clocks").expect("a name"), spec) else { return };
+        let name = KeyspaceName::new("clocks").expect("a name");
+        let Some(info) = (0..TRIES_MAX).find_map(|_| self.make(&name, spec)) else { return };
         let has_lasting = self.operate(&place(info.id, LASTING), put(LASTING), None) == Outcome::Acked;
         self.wrong_clocks = Some(WrongClocks { keyspace: info.id, has_lasting });
         self.world.count("starts with wrong clocks");
@@ -152,3 +153,5 @@ const LASTING: u32 = 0;
 const PUT_KEYS: [u32; 3] = [1, 2, 3];
 const COUNTER: u32 = 4;
 const WAIT: Duration = Duration::from_secs(2);
+/// Limit on the attempts to create the keyspace during faults.
+const TRIES_MAX: usize = 8;

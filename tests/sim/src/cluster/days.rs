@@ -67,7 +67,7 @@ impl Sim {
         let mut leavers = self.scenario.leavers.clone();
         while self.world.now < until {
             users.step(self);
-            if self.wrong_clocks.is_none() && self.world.dice.index(300) == 0 {
+            if self.wrong_clocks.is_none() && self.world.dice.percent(1) {
                 self.start_with_wrong_clocks(true, |sim| users.step(sim));
             }
             if !leavers.is_empty() && self.world.dice.percent(2) {
