@@ -139,6 +139,20 @@ tests:
               summary: "no tombstone was removed for 6 days; `shoal status` names the nodes that are waited for"
               runbook: docs/runbooks/away-node.md
 
+  - name: salvage files are reported
+    interval: 1m
+    input_series:
+      - { series: 'shoal_gc_salvage_bytes{instance="n1"}', values: "0 90" }
+    alert_rule_test:
+      - { alertname: ShoalRowsSalvaged, eval_time: 0m }
+      - alertname: ShoalRowsSalvaged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: n1 }
+            exp_annotations:
+              summary: "n1 has saved dropped values that may be acknowledged writes"
+              runbook: docs/runbooks/away-node.md
+
   - name: slow requests are reported for each operation
     interval: 1m
     input_series:

@@ -98,6 +98,13 @@ groups:
           summary: "no tombstone was removed for {{ $value }} days; `shoal status` names the nodes that are waited for"
           runbook: docs/runbooks/away-node.md
 
+      - alert: ShoalRowsSalvaged
+        expr: shoal_gc_salvage_bytes > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has saved dropped values that may be acknowledged writes"
+          runbook: docs/runbooks/away-node.md
+
       - alert: ShoalVersionsDiffer
         expr: count(count by (version) (shoal_build_info)) > 1
         for: 1d

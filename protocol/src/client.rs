@@ -484,6 +484,8 @@ pub struct MemberStatus {
     /// Smoothed time that the member takes to respond to probes of the responding node, in µs; `None` before the
     /// first response.
     pub round_trip_us: Option<u32>,
+    /// The member's salvage files, as one path with a wildcard for each store that has some. Empty if it was not asked.
+    pub salvage: Vec<String>,
 }
 
 impl MemberStatus {

@@ -34,6 +34,8 @@ pub struct GcReport {
     pub left_out: Vec<NodeId>,
     /// Partitions that this node must take over from others before it shows their rows.
     pub behind_partitions: u64,
+    /// Whole days for which this process has not reached a majority of the members.
+    pub isolated_days: u64,
 }
 
 /// A member that the next horizon waits for.
@@ -45,6 +47,8 @@ pub struct AwaitedMember {
     pub away_days: u64,
     /// Days until rounds leave it out; `None` if it runs, or if no round is possible without it.
     pub left_out_in_days: Option<u64>,
+    /// Whether it cannot be reached and may have the only copy of acknowledged writes. The horizon then waits without a limit.
+    pub is_needed: bool,
 }
 
 /// The state of repair on one node.

@@ -360,7 +360,7 @@ pub enum ApplyCause {
     Write,
     /// A read found that this replica was behind.
     ReadRepair,
-    /// The replica missed the write, and another node delivers it.
+    /// The replica missed the write, and another replica delivers it.
     Handoff,
     /// A Merkle diff found that this replica was behind.
     AntiEntropy,
@@ -369,6 +369,8 @@ pub enum ApplyCause {
     Unused,
     /// A client's write that no replica validates; see `Write::is_restore`.
     Restore,
+    /// A fallback delivers a hint. The replica does not merge the content of the actors that have ended by the horizon.
+    Hint,
 }
 
 /// A request for rows of one partition.

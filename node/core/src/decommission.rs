@@ -26,6 +26,7 @@ use shoal_protocol::time::Instant;
 
 pub(crate) use self::receivers::Receivers;
 use self::returning::Returning;
+use crate::cluster::metadata::Horizon;
 use crate::cluster::ring::Rings;
 use crate::repair::Handoff;
 
@@ -71,6 +72,7 @@ pub(crate) struct DecommissionView<'a> {
     /// Nodes that can be reached.
     pub(crate) alive: &'a BTreeSet<NodeId>,
     pub(crate) handoff: &'a Handoff,
+    pub(crate) horizon: &'a Horizon,
     pub(crate) data: OwnData,
 }
 
@@ -79,6 +81,8 @@ pub(crate) struct DecommissionView<'a> {
 pub(crate) struct OwnData {
     /// Whether this node has all data of its partitions.
     pub(crate) is_synced: bool,
+    /// Whether no partition is behind the horizon.
+    pub(crate) is_in_step: bool,
     /// Whether the stores may contain hints that handoff does not know yet.
     pub(crate) is_searching_hints: bool,
     /// Whether the owners of a partition that this node gave away may lack some of its data.

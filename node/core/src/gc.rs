@@ -25,6 +25,7 @@ mod settling;
 mod view;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, Partition};
@@ -37,9 +38,11 @@ use self::record::Record;
 pub use self::record::RecordError;
 use self::settling::Settling;
 pub(crate) use self::view::{GcView, StoreReadiness};
+use shoal_storage::CellId;
 use shoal_storage::rules::Rule;
 
 use crate::cluster::metadata::{RoundId, Stability};
+use crate::replica::Unshared;
 
 /// The settings of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +71,8 @@ pub(crate) struct TombstoneGc {
     settling: Settling,
     following: Following,
     next_at: Instant,
+    /// Since when this process has not reached a majority.
+    isolated_since: Option<Instant>,
 }
 
 impl TombstoneGc {
@@ -77,7 +82,7 @@ impl TombstoneGc {
         let written = (record.clone(), true);
         record.check_rows(flushed);
         let (days, settling, following) = Default::default();
-        Ok(Self { config, written, record, days, settling, following, next_at: Instant(0) })
+        Ok(Self { config, written, record, days, settling, following, next_at: Instant(0), isolated_since: None })
     }
 
     /// Handles one input, and appends the effects to `out` in order.
@@ -141,9 +146,26 @@ impl TombstoneGc {
         &self.record.complete
     }
 
+    /// Returns the part of a store that must be saved before it is dropped.
+    pub(crate) fn unshared(&self, view: &GcView<'_>, cell: CellId) -> Unshared {
+        let of_cell = |lsns: &[Lsn]| lsns.get(usize::from(cell.0)).copied();
+        let after = |lsns| Lsn(of_cell(lsns).map_or(u64::MAX, |lsn| lsn.0 + 1));
+        let Record { counted, isolated: (from, until), .. } = &self.record;
+        let settled =
+            counted.as_ref().and_then(|counted| Some((counted.day, of_cell(&counted.synced)?))).unwrap_or_default();
+        Unshared {
+            partitions: Arc::clone(&self.following.unshared),
+            settled,
+            has_late_hints: settled.0 < view.stability().horizon.day,
+            isolated: after(from)..after(until),
+        }
+    }
+
     fn check(&mut self, view: &GcView<'_>, out: &mut Vec<Effect>) {
         let mut news = view.stability().clone();
         self.days.advance(view, self.config, &mut self.record, &mut news);
+        report::note_names(view, &mut news);
+        self.isolated_since = (!view.has_majority()).then(|| self.isolated_since.unwrap_or(view.now));
         if !view.stability().today.is_none() {
             self.record.belongs_to(view.own.incarnation);
             self.following.advance(view, &mut self.record, out);
@@ -171,6 +193,7 @@ impl TombstoneGc {
             return self.settling.give_up();
         }
         days::attend(view, news);
+        self.record.note_majority(view.has_majority(), &view.own.synced);
 
         let round = round::Round::of(view, self.config);
         let is_ready = self.is_in_step() && self.record.swept == view.stability().horizon.day && view.own.is_complete;
@@ -183,7 +206,7 @@ impl TombstoneGc {
         if let Some(horizon) = round.and_then(|round| round.horizon(view)) {
             tracing::info!(day = horizon.day.0, stores = horizon.stores.len(), "the horizon moves");
             for node in view.members().filter(|node| self.config.is_away(view.stability(), *node)) {
-                tracing::warn!(%node, "the horizon moves without a node that is away; writes that only this node has are lost");
+                tracing::warn!(%node, "the horizon moves without a node that is away");
             }
             news.horizon = horizon;
         }

@@ -21,6 +21,7 @@ mod minting;
 mod oversize;
 mod refills;
 mod repaired;
+mod salvage;
 mod scheduler;
 mod serving;
 #[cfg(test)]
@@ -48,6 +49,8 @@ use shoal_protocol::time::{Calendar, Hlc, Instant, Now, WallTime};
 
 pub use self::refills::{DotFloor, RefillsError};
 pub use self::repaired::{RepairCount, Repaired};
+pub use self::salvage::RecordLines;
+pub(crate) use self::salvage::{Salvage, Unshared};
 pub use self::voting::vote;
 
 use self::authors::Authors;
@@ -146,6 +149,7 @@ pub struct Replica<T> {
     /// The bytes and the client of the largest request since `take_heaviest`, counted with its object.
     heaviest: Option<(usize, PrincipalId)>,
     repaired: Repaired,
+    pub(crate) salvage: Salvage,
     /// The bytes of read repair that were taken since the disk became full.
     repaired_when_full: usize,
     writes_near_limits: u64,
@@ -185,6 +189,7 @@ impl<T: Clone> Replica<T> {
             amplification: WriteAmplification::default(),
             heaviest: None,
             repaired: Repaired::default(),
+            salvage: Salvage::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),
@@ -301,7 +306,7 @@ impl<T: Clone> Replica<T> {
 
     /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
     /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
-    /// had to arrive before the change. A vote must be given before it. Read repair may be from before a new horizon.
+    /// had to arrive before the change. A vote must be given before it. Repair may be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
         let unleased = std::mem::take(&mut self.unleased).into_iter();
         let is_write = |incoming: &IncomingRequest<T>| {
@@ -310,7 +315,10 @@ impl<T: Clone> Replica<T> {
                 ReplicaRequest::Validate { .. }
                     | ReplicaRequest::Mint { .. }
                     | ReplicaRequest::Vote { .. }
-                    | ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. }
+                    | ReplicaRequest::Apply {
+                        cause: ApplyCause::ReadRepair | ApplyCause::Handoff | ApplyCause::AntiEntropy,
+                        ..
+                    }
             )
         };
         let writes = unleased.chain(self.parked.take_if(is_write)).chain(self.scheduler.take_if(is_write));
@@ -392,6 +400,7 @@ impl<T: Clone> Replica<T> {
         }
         self.authors.replace();
         self.wal_shares = WalShares::default();
+        self.salvage.recent.clear();
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
         let parked =
@@ -447,6 +456,10 @@ fn check_date(current: &Object, delta: &Object, must_win: bool, wall: WallTime) 
 
 /// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
 fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
+    // The client has read from nodes that have gone on without this one. Its floor would drop writes that only this one has.
+    if delta.purged_through() > calendar.closed() && !Rule::FloorsAreKnown.is_broken() {
+        return Err(Refusal::Behind);
+    }
     let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
     if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
 }

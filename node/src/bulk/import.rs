@@ -75,6 +75,9 @@ pub(crate) struct Args {
     /// Write only keys that are absent, and skip the others. Needs a consistent keyspace.
     #[arg(long)]
     if_absent: bool,
+    /// Add values beside the present ones instead of replacing them. Under `lww`, the imported value wins all the same.
+    #[arg(long)]
+    as_siblings: bool,
     /// Stop at the first line that cannot be imported. Some of the following lines may already have been
     /// imported.
     #[arg(long)]
@@ -117,6 +120,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     import.collection = args.collection.clone().map(Bytes::from);
     import.applier.without_expiry = args.without_expiry;
     import.is_strict = args.strict;
+    import.applier.as_siblings = args.as_siblings;
     import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         let unit = input.form.unit;

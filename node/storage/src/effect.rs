@@ -59,6 +59,8 @@ pub enum WalEffect {
         name: String,
         bytes: Bytes,
     },
+    /// Append lines to the salvage file of this name. They are durable before any later `Append` is written.
+    Salvage { name: String, lines: Bytes },
 }
 
 /// Work that writes rows, or needs them unchanged while it runs.
@@ -233,6 +235,8 @@ pub enum StoreDone {
     Space(DiskSpace),
     /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
     Spare { bytes: u64 },
+    /// The size of all salvage files has changed.
+    Salvage { bytes: u64 },
     /// A piece of a memtable is in the rows, or its first part.
     Flushed {
         /// The value in the `Flush`, unless the flush has paused.

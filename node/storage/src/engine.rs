@@ -19,6 +19,7 @@ mod metered;
 mod open;
 mod rows;
 mod rows_files;
+mod salvage;
 pub mod wal;
 
 use std::any::Any;
@@ -30,6 +31,7 @@ use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 pub use disk::{Disk, WalMode};
 pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
 pub use open::{Doubt, META_FILE, OpenError, OpenOptions, check_format};
+pub use salvage::salvage_file;
 
 /// An open store, as its I/O threads.
 #[derive(Debug)]

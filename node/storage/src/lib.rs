@@ -116,6 +116,7 @@ pub struct Store {
     free_space: DiskSpace,
     /// See `StoreDone::Spare`.
     spare_bytes: Option<u64>,
+    salvage_bytes: u64,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
     persists_count: u64,
@@ -152,6 +153,7 @@ impl Store {
             sweeper: Sweeper::default(),
             free_space: DiskSpace::default(),
             spare_bytes: None,
+            salvage_bytes: 0,
             written: WriteVolume::default(),
             persists_count: 0,
             ingests_count: 0,
@@ -399,6 +401,7 @@ impl Store {
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
             StoreDone::Spare { bytes } => self.spare_bytes = Some(bytes),
+            StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
             StoreDone::Space(free_space) => {
                 // Only a flush shows how much space the memtables need.
                 if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
@@ -458,6 +461,7 @@ impl Store {
         self.scans.clear();
         self.feeds.clear();
         self.free_space = free_space;
+        self.salvage_bytes = 0;
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));
         self.renew_leases(out);
         self.renew_barrier(out);

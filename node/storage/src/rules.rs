@@ -67,6 +67,14 @@ pub enum Rule {
     RemoversEnd,
     /// Hints lose the content of the actors that have ended by the horizon.
     HintsAreSifted,
+    /// Fewer than W members are missing in a round, also of those that hold no partition together.
+    EnoughFallbacks,
+    /// Content that the other holders may never have had is saved before it is dropped.
+    Salvages,
+    /// A write is refused if it has a floor on a day that is not over for its replica.
+    FloorsAreKnown,
+    /// The exchanges of a take-over do not wait for hinted handoff.
+    TakesOverAtOnce,
     /// A replica accepts no ballot of an epoch before the one that it has promised.
     PromisesAreKept,
     /// A replica promises each epoch once.
@@ -111,7 +119,7 @@ impl Rule {
     ];
 
     /// The rules of tombstone GC.
-    pub const GC: [Self; 9] = [
+    pub const GC: [Self; 13] = [
         Self::ActorsEnd,
         Self::HintsFirst,
         Self::SettlesByAntiEntropy,
@@ -121,6 +129,10 @@ impl Rule {
         Self::TakesFromComplete,
         Self::RemoversEnd,
         Self::HintsAreSifted,
+        Self::EnoughFallbacks,
+        Self::Salvages,
+        Self::FloorsAreKnown,
+        Self::TakesOverAtOnce,
     ];
     /// The rules of rebalancing and of formation.
     pub const LAYOUTS: [Self; 11] = [

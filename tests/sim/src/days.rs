@@ -11,11 +11,11 @@ mod users;
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::SessionGrant;
+use shoal_protocol::client::{QuorumMode, SessionGrant};
 use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Day, Now};
 
-pub(crate) use self::ledger::{Key, Kind};
+pub(crate) use self::ledger::{Key, Kind, record_lines};
 pub(crate) use self::users::Users;
 use crate::cluster::dice::Dice;
 
@@ -27,6 +27,10 @@ pub(crate) trait Cluster {
     fn session(&mut self) -> Option<SessionGrant>;
     /// Reads from a quorum. Returns the object, and the horizon of the response.
     fn read(&mut self, place: &Place) -> Option<(Observed, Day)>;
+    /// Draws the `w` and the kind of quorum that an addition asks for.
+    fn draw_quorum(&mut self) -> (Option<u8>, Option<QuorumMode>) {
+        (None, None)
+    }
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome;
     /// Writes without a session.
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome;
@@ -39,6 +43,8 @@ pub(crate) enum Outcome {
     Acked,
     /// Fallbacks have stood in, so reads must show the write only at the end.
     Hinted,
+    /// Fewer acks were asked for than the keyspace has, so the write may end up in a salvage file.
+    Weak,
     /// The session has ended.
     Expired,
     Unknown,

@@ -194,7 +194,16 @@ fn put(n: u64) -> Object {
 
 fn bound(delta: Bytes) -> client::Write {
     let contexts = Vec::new();
-    client::Write { place: place(), delta, contexts, w: None, quorum: None, can_fall_back: false, is_restore: false, must_win: false }
+    client::Write {
+        place: place(),
+        delta,
+        contexts,
+        w: None,
+        quorum: None,
+        can_fall_back: false,
+        is_restore: false,
+        must_win: false,
+    }
 }
 
 fn write(w: Option<u8>) -> BatchItem {

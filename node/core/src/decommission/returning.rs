@@ -3,8 +3,8 @@
 //! An anti-entropy exchange would find the same keys, and so send them a second time while clients wait. So this node
 //! begins no exchange with such a peer, and puts off the peer's own requests for roots. Source: Dynamo
 //! §4.6, §4.7; docs/decisions/0035.
-//! Invariants: a node that has lost its store is not put off, because it cannot serve before it has pulled
-//! its data. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
+//! Invariants: a node that has lost its store or has missed a horizon is not put off, and puts no peer off, because it
+//! cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
 //! ends.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
 
 use super::{DecommissionView, Effect};
 
@@ -51,7 +52,15 @@ impl Returning {
     pub(super) fn put_off(&self, now: Instant, view: &DecommissionView<'_>) -> BTreeSet<NodeId> {
         let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
         let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
-        view.handoff.pending_handoff_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+        let are_in_step = |node: &NodeId| {
+            let settled = view.horizon.last_rounds.get(node).map(|(day, _)| *day).unwrap_or_default();
+            view.data.is_in_step && settled == view.horizon.day || Rule::TakesOverAtOnce.is_broken()
+        };
+        view.handoff
+            .pending_handoff_targets()
+            .into_iter()
+            .filter(|node| is_settled && is_back(node) && are_in_step(node))
+            .collect()
     }
 
     /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.

@@ -9,6 +9,7 @@
 //! partition is behind.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::{Day, Instant};
@@ -25,6 +26,8 @@ pub(super) struct Following {
     stage: Stage,
     /// The partitions that are behind, each with the holders that cannot be taken over from.
     behind: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// The same partitions, and those that go on without a take-over; see `Unshared::partitions`.
+    pub(super) unshared: Arc<BTreeMap<Partition, bool>>,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +100,7 @@ impl Following {
             return false;
         }
         self.behind.retain(|partition, _| filled.contains(partition));
+        Arc::make_mut(&mut self.unshared).retain(|partition, _| filled.contains(partition));
         if !self.behind.is_empty() {
             tracing::warn!(
                 partitions = self.behind.len(),
@@ -123,6 +127,9 @@ impl Following {
     /// Notes that a partition is equal to that of a complete holder. Returns whether it was the last one that was behind.
     pub(super) fn completed(&mut self, record: &mut Record, partition: Partition) -> bool {
         record.complete.insert(partition);
+        if self.unshared.contains_key(&partition) {
+            Arc::make_mut(&mut self.unshared).remove(&partition);
+        }
         self.behind.remove(&partition).is_some() && self.behind.is_empty()
     }
 
@@ -164,6 +171,12 @@ impl Following {
             let others = partitions_of(&horizon.classes).filter(|partition| !record.complete.contains(partition));
             self.behind = others.map(|partition| (partition, BTreeSet::new())).collect();
             self.stage = Stage::Flushing;
+
+            let last_round = horizon.last_rounds.get(&view.me).copied();
+            let mut settlements = record.settled.iter().chain(&record.counted);
+            record.counted = settlements.find(|settled| last_round == Some((settled.day, settled.round))).cloned();
+            let is_settled = |partition| record.counted.iter().any(|counted| counted.partitions.contains(partition));
+            self.unshared = Arc::new(self.behind.keys().map(|partition| (*partition, is_settled(partition))).collect());
         }
         out.push(Effect::Horizon(horizon.day, self.behind.keys().copied().collect()));
     }

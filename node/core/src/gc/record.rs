@@ -28,6 +28,10 @@ pub(super) struct Record {
     pub(super) flushed: Vec<Lsn>,
     /// The present day, and since when this node has known it.
     pub(super) known: Option<(Day, WallTime)>,
+    /// The last settlement that has led to the horizon. The complete holders have had all that it covers.
+    pub(super) counted: Option<Settlement>,
+    /// The last lsn of each store when the node last lost its majority, and when it had one again (empty until then).
+    pub(super) isolated: (Vec<Lsn>, Vec<Lsn>),
 }
 
 /// The latest day that this store has settled.
@@ -37,6 +41,8 @@ pub(super) struct Settlement {
     pub(super) round: RoundId,
     /// The partitions that were checked by anti-entropy, and have lost nothing since.
     pub(super) partitions: BTreeSet<Partition>,
+    /// How far each store was synced when these exchanges began.
+    pub(super) synced: Vec<Lsn>,
 }
 
 /// The record of tombstone GC is damaged, or a newer version wrote it.
@@ -82,6 +88,17 @@ impl Record {
         self.complete.retain(|partition| !is_lost(partition));
         if let Some(settled) = &mut self.settled {
             settled.partitions.retain(|partition| !is_lost(partition));
+        }
+    }
+
+    /// Notes whether the node reaches a majority while its stores are at these lsns.
+    pub(super) fn note_majority(&mut self, has_majority: bool, synced: &[Lsn]) {
+        let (from, until) = &mut self.isolated;
+        let is_isolated = !from.is_empty() && until.is_empty();
+        if is_isolated && has_majority {
+            *until = synced.to_vec();
+        } else if !is_isolated && !has_majority {
+            self.isolated = (synced.to_vec(), Vec::new());
         }
     }
 

@@ -3,8 +3,8 @@
 //! Shape: every node computes the round from the cluster metadata. It has all members that are not *away*, and its day
 //! is the latest one that all of them have closed.
 //! Source: docs/design/tombstone-gc.md#rounds.
-//! Invariants: there is a round only under a single layout. It has N - W + 1 holders of every partition, so one of them has
-//! each acknowledged write, and a majority, so any two rounds share a holder.
+//! Invariants: there is a round only under a single layout. Fewer than W members are missing, so it has each acknowledged
+//! write, as a row or as a hint. It has a majority of the holders of every partition, so any two rounds share a holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,8 @@ impl Round {
             present.map(|node| Some((node, state.incarnation(node)?))).collect::<Option<_>>()?;
         let classes = state.classes();
 
-        let is_everyone = stores.len() == ring.layout().members().len();
-        if !is_everyone && !has_enough_holders(ring, &classes, &stores) && !Rule::EnoughHolders.is_broken() {
+        let absent = view.members().filter(|node| !stores.contains_key(node)).collect();
+        if !may_leave_out(ring, &classes, &absent) && !Rule::EnoughHolders.is_broken() {
             return None;
         }
         let conditions = codec::encode(&(&view.stability().horizon, ring.layout().id(), &stores, &classes));
@@ -51,7 +51,13 @@ impl Round {
         let mut settled = self.stores.keys().map(|node| view.progress(*node).settled);
         let (day, id) = settled.next()??;
         let is_agreed = id == self.id && settled.all(|other| other == Some((day, id)));
-        is_agreed.then(|| Horizon { day, stores: self.stores.into_values().collect(), classes: self.classes })
+        is_agreed.then(|| {
+            let earlier = &view.stability().horizon.last_rounds;
+            let last =
+                |node| if self.stores.contains_key(&node) { Some((day, id)) } else { earlier.get(&node).copied() };
+            let last_rounds = view.members().filter_map(|node| Some((node, last(node)?))).collect();
+            Horizon { day, stores: self.stores.into_values().collect(), classes: self.classes, last_rounds }
+        })
     }
 }
 
@@ -67,10 +73,15 @@ pub(super) fn partitions_of(classes: &BTreeSet<ReplicationClass>) -> impl Iterat
     classes.iter().flat_map(|class| (0..PARTITIONS_COUNT).map(|index| Partition { class: *class, index }))
 }
 
-fn has_enough_holders(ring: &Ring, classes: &BTreeSet<ReplicationClass>, stores: &BTreeMap<NodeId, Actor>) -> bool {
-    partitions_of(classes).all(|partition| {
-        let numbers = ring.numbers(partition.class);
-        let present = ring.preference(partition).primaries.iter().filter(|node| stores.contains_key(node)).count();
-        present >= numbers.pulls().max(usize::from(numbers.n / 2 + 1))
-    })
+/// Returns whether a round is possible without these members. Any request can ask for a sloppy quorum, so any W members can
+/// have acknowledged a write, whatever the settings of its keyspace are.
+pub(super) fn may_leave_out(ring: &Ring, classes: &BTreeSet<ReplicationClass>, absent: &BTreeSet<NodeId>) -> bool {
+    absent.is_empty()
+        || partitions_of(classes).all(|partition| {
+            let numbers = ring.numbers(partition.class);
+            let holders_count =
+                ring.preference(partition).primaries.iter().filter(|node| absent.contains(node)).count();
+            let acks_count = if Rule::EnoughFallbacks.is_broken() { holders_count } else { absent.len() };
+            acks_count < numbers.w.into() && 2 * holders_count < numbers.n.into()
+        })
 }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{Lsn, NodeId, Partition};
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::rules::Rule;
 
@@ -34,6 +34,7 @@ struct RoundExchanges {
     /// The partitions that need an anti-entropy exchange with each peer.
     left: BTreeMap<NodeId, BTreeSet<Partition>>,
     request_at: Instant,
+    synced: Vec<Lsn>,
 }
 
 impl Settling {
@@ -56,7 +57,8 @@ impl Settling {
         let Some(running) = &mut self.running else { return self.close(view) };
         if running.left.is_empty() {
             let partitions = std::mem::take(&mut running.partitions);
-            record.settled = Some(Settlement { day: running.round.day, round: running.round.id, partitions });
+            let synced = std::mem::take(&mut running.synced);
+            record.settled = Some(Settlement { day: running.round.day, round: running.round.id, partitions, synced });
             self.running = None;
         } else if running.request_at <= view.now {
             running.request_at = view.now + ANTI_ENTROPY_RETRY;
@@ -99,8 +101,13 @@ impl Settling {
 
 impl RoundExchanges {
     fn of(view: &GcView<'_>, round: &Round) -> Self {
-        let mut exchanges =
-            Self { round: round.clone(), partitions: BTreeSet::new(), left: BTreeMap::new(), request_at: view.now };
+        let mut exchanges = Self {
+            round: round.clone(),
+            partitions: BTreeSet::new(),
+            left: BTreeMap::new(),
+            request_at: view.now,
+            synced: view.own.synced.clone(),
+        };
         let Some(rings) = view.rings else { return exchanges };
         for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
             exchanges.partitions.insert(partition);

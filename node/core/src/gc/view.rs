@@ -1,5 +1,7 @@
 //! The parts of the node that `TombstoneGc` reads.
 
+use std::collections::BTreeSet;
+
 use shoal_gossip::Gossip;
 use shoal_protocol::id::{Actor, Lsn, NodeId};
 use shoal_protocol::time::{Day, Instant, WallTime};
@@ -17,6 +19,8 @@ pub(crate) struct GcView<'a> {
     /// The rings of the active layouts; `None` until there is a layout.
     pub(crate) rings: Option<&'a Rings>,
     pub(crate) gossip: &'a Gossip,
+    /// Nodes that can be reached.
+    pub(crate) alive: &'a BTreeSet<NodeId>,
     /// A time that the clocks of a majority have reached; `None` if too few are known.
     pub(crate) passed: Option<WallTime>,
     pub(crate) own: StoreReadiness,
@@ -36,6 +40,8 @@ pub(crate) struct StoreReadiness {
     pub(crate) is_flushed: bool,
     /// How far the rows of each store go.
     pub(crate) flushed: Vec<Lsn>,
+    /// How far each store is synced.
+    pub(crate) synced: Vec<Lsn>,
     /// The horizon of the last `Effect::Purge` that all stores have finished.
     pub(crate) purged: Day,
     /// When the oldest hint that is not delivered yet was stored.
@@ -50,6 +56,16 @@ impl GcView<'_> {
     /// Returns the members of the target layout.
     pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
         self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied()
+    }
+
+    pub(super) fn reaches(&self, node: NodeId) -> bool {
+        node == self.me || self.alive.contains(&node)
+    }
+
+    /// Returns whether this node reaches most members, or the cluster has none yet.
+    pub(super) fn has_majority(&self) -> bool {
+        let reached_count = self.members().filter(|node| self.reaches(*node)).count();
+        self.metadata.target().is_none_or(|layout| reached_count >= layout.majority())
     }
 
     pub(super) fn progress(&self, node: NodeId) -> MemberProgress {

@@ -205,6 +205,8 @@ impl Cells {
             repaired: Repaired::default(),
             keyspaces: BTreeMap::new(),
             purged: Amount::default(),
+            salvaged_count: self.replicas().map(|cell| cell.salvage.rows_count).sum(),
+            salvage_bytes: self.replicas().map(|cell| cell.store().salvage_bytes()).sum(),
             reclaimable_bytes: self.replicas().map(|cell| cell.store().row_stats().reclaimable_bytes).sum(),
         };
 

@@ -9,6 +9,7 @@ use shoal_storage::StoreBudget;
 use crate::cluster::metadata::JoinMode;
 use crate::gc::GcConfig;
 use crate::repair::{HandoffLimits, RepairConfig};
+use crate::replica::RecordLines;
 
 /// The identity of a node and its settings.
 #[derive(Clone, Debug)]
@@ -41,6 +42,10 @@ pub struct NodeConfig {
     pub workers_count: u8,
     /// Returns the number of allocations of this process, if the host counts them. The status shows it.
     pub allocations: Option<fn() -> u64>,
+    /// The path of the data directory, for messages to operators.
+    pub data_dir: String,
+    /// The format of salvage files.
+    pub record_lines: RecordLines,
     pub limits: NodeLimits,
 }
 

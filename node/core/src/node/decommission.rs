@@ -81,6 +81,7 @@ impl Node {
     fn own_data(&self) -> OwnData {
         OwnData {
             is_synced: self.is_synced(),
+            is_in_step: self.tombstone_gc.is_in_step(),
             is_searching_hints: self.repairs.handoff_calls.is_searching(),
             has_leftovers: self.has_leftovers(),
         }
@@ -95,6 +96,7 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data
         gossip: &cluster.peers.gossip,
         alive: &cluster.peers.alive,
         handoff,
+        horizon: &cluster.metadata.state().stability().horizon,
         data,
     }
 }

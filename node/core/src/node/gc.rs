@@ -6,6 +6,8 @@ use std::sync::Arc;
 use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::{Instant, Now};
+use shoal_storage::engine::cells::directory_name;
+use shoal_storage::engine::salvage_file;
 use shoal_storage::{CellId, PersistId, Store, StoreEffect};
 
 use super::cluster::ClusterState;
@@ -30,6 +32,9 @@ impl Node {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, cx.now.instant, self.own_stores());
         self.tombstone_gc.handle(&view, input, &mut effects);
+        for (cell, replica) in self.cells.iter_mut() {
+            replica.salvage.unshared = self.tombstone_gc.unshared(&view, cell);
+        }
         effects.into_iter().for_each(|effect| self.perform_gc(cx, effect));
     }
 
@@ -89,6 +94,23 @@ impl Node {
         self.tombstone_gc.report(&view_of(self.config.node, &self.cluster, now, self.own_stores()))
     }
 
+    pub(super) fn missing_sources(&self, now: Instant) -> BTreeSet<(NodeId, NodeId)> {
+        view_of(self.config.node, &self.cluster, now, self.own_stores()).missing_sources()
+    }
+
+    /// Returns the paths of the salvage files. They have wildcards, because not every client may know all keyspaces.
+    pub(super) fn salvage_paths(&self) -> Vec<String> {
+        let path = |cell: CellId| {
+            let inner = if cell.is_home() { String::new() } else { directory_name(cell) + "/" };
+            format!("{}/{inner}{}", self.config.data_dir, salvage_file("*"))
+        };
+        self.cells
+            .iter()
+            .filter(|(_, replica)| replica.store().salvage_bytes() > 0)
+            .map(|(cell, _)| path(cell))
+            .collect()
+    }
+
     fn each_store(&mut self, cx: &mut StepContext<'_>, run: impl Fn(&mut Store, &mut Vec<StoreEffect>)) {
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
@@ -107,6 +129,7 @@ impl Node {
             is_complete: self.leases.is_proven() && self.is_synced() && stores().all(Store::is_serving) && knows_hints,
             is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
+            synced: stores().map(Store::synced).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),
             oldest_hint: self.repairs.handoff.pending_hints().1,
         }
@@ -124,6 +147,7 @@ fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness
         metadata: &cluster.metadata,
         rings,
         gossip,
+        alive: &cluster.peers.alive,
         passed: cluster.passed(now),
         own,
     }

@@ -13,10 +13,9 @@ use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
 use shoal_protocol::member::Presence;
-use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Day, Instant, Now};
-use shoal_storage::rules::Rule;
+use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{
     CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey, ScanId,
     ScanPage, data_partition, hint_partition,
@@ -350,7 +349,7 @@ impl Node {
         let next = last.filter(|_| !page.finished).map(|place| (place.collection, place.key));
         let rows = page.rows.iter().filter_map(|row| {
             let place = HintKey::place_of(&row.key)?;
-            Some(HandoffRow { place, delta: sifted(&row.object, self.cluster.metadata.calendar().horizon) })
+            Some(HandoffRow { place, delta: row.object.clone(), is_hint: true })
         });
         let rows = rows.filter(|row| !self.cluster.metadata.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
@@ -404,21 +403,12 @@ fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
 
 /// Returns the request to apply a row, or to keep it as a hint for `hint_for`.
 fn delivery_request(row: HandoffRow, hint_for: Option<NodeId>) -> ReplicaRequest {
-    let HandoffRow { place, delta } = row;
+    let HandoffRow { place, delta, is_hint } = row;
+    let cause = if is_hint { ApplyCause::Hint } else { ApplyCause::Handoff };
     match hint_for {
         Some(target) => ReplicaRequest::StoreHint { target, place, delta },
-        None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
+        None => ReplicaRequest::Apply { place, delta, cause },
     }
-}
-
-/// Returns a hint without the content of the actors that have ended by the horizon. The holders have all of it that counts,
-/// and may have purged its removal.
-fn sifted(hint: &Bytes, horizon: Day) -> Bytes {
-    if horizon.is_none() || Rule::HintsAreSifted.is_broken() {
-        return hint.clone();
-    }
-    let late = Object::decode_shared(hint).ok().filter(|delta| delta.has_ended_content(horizon));
-    late.map_or_else(|| hint.clone(), |delta| delta.sifted(horizon).encode())
 }
 
 /// Rows of one page to deliver: as many as the receiver can easily write to its WAL at once.

@@ -15,8 +15,8 @@ use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
 use crate::cluster::metadata::MetadataInput;
 use crate::cluster::{leases, rebalancing};
-use crate::decommission;
 use crate::repair::RepairInput;
+use crate::{decommission, gc};
 
 impl Node {
     /// Handles a new connection to another node.
@@ -132,10 +132,12 @@ impl Node {
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);
             self.run_rebalancing(now, rebalancing::Input::Changed, out);
+            self.run_gc(now, gc::Input::Changed, out);
         } else if !is_alive && self.cluster.peers.alive.remove(&node) {
             self.run_decommission(now, decommission::Input::PeerUnreachable(node), out);
             self.lose(now, node, out);
             self.run_rebalancing(now, rebalancing::Input::Changed, out);
+            self.run_gc(now, gc::Input::Changed, out);
         }
     }
 

@@ -181,7 +181,10 @@ impl Node {
         let lww = keyspaces.filter(|info| info.spec.conflict == Conflict::Lww);
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
+        let keyspaces = Arc::new(self.cluster.metadata.keyspaces().clone());
         for (cell, replica) in self.cells.iter_mut() {
+            replica.salvage.keyspaces = Arc::clone(&keyspaces);
+            replica.salvage.record_lines = Some(self.config.record_lines);
             let mut effects = Vec::new();
             let store = replica.store_mut();
             store.set_lww(lww.clone());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{
     KeyspaceId, LayoutId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, ReplicationClass, RequestId,
 };
+use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
@@ -371,10 +372,17 @@ impl Node {
         cx: &mut StepContext<'_>,
         request_id: RequestId,
         partition: Partition,
-        rows: Vec<(RowKey, Bytes)>,
+        mut rows: Vec<(RowKey, Bytes)>,
     ) {
         let mut effects = Vec::new();
         let (cell, replica) = self.cells.of(partition);
+        if replica.salvage.guards(partition) {
+            // An ingest saves nothing. The exchange that follows each stream merges these rows one by one.
+            rows.retain(|(_, bytes)| Object::decode_shared(bytes).is_ok_and(|row| row.purged_through().is_none()));
+            if rows.is_empty() {
+                return self.notify_repair(cx, RepairInput::Ingested { request_id });
+            }
+        }
         let Some(id) = replica.store_mut().ingest(rows, &mut effects) else {
             return self.notify_repair(cx, RepairInput::Failed);
         };

@@ -101,6 +101,7 @@ impl Node {
             any_serves: self.cells.any_serves(),
             is_synced: self.is_synced(),
             presence: self.presence(),
+            salvage: self.salvage_paths(),
         }
     }
 
@@ -127,6 +128,7 @@ impl Node {
             handoff: &self.repairs.handoff,
             unconfirmed_notices_count: self.unconfirmed_notices_count(),
             tombstone_gc: self.gc_report(now),
+            missing_sources: self.missing_sources(now),
             allocations: self.config.allocations,
         }
     }

@@ -237,6 +237,8 @@ pub(super) fn config() -> NodeConfig {
         boot_nonce: 1,
         workers_count: 1,
         allocations: None,
+        data_dir: String::new(),
+        record_lines: |_, _| None,
         limits: NodeLimits::default(),
     }
 }

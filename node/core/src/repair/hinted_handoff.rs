@@ -275,7 +275,7 @@ impl Handoff {
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
             to,
             hint_for: None,
-            row: HandoffRow { place: change.key.place(), delta: change.object },
+            row: HandoffRow { place: change.key.place(), delta: change.object, is_hint: false },
         });
         job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
@@ -543,8 +543,12 @@ mod tests {
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         // A hint that does not fit into a frame is passed over.
-        let too_large = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
-        let rows = vec![too_large, HandoffRow { place, delta: Bytes::new() }];
+        let too_large = HandoffRow {
+            place: place.clone(),
+            delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into(),
+            is_hint: true,
+        };
+        let rows = vec![too_large, HandoffRow { place, delta: Bytes::new(), is_hint: true }];
         let receivers = vec![heir];
         let hint_for = Some(target);
         let page = HintsPage { rows, receivers, hint_for, next: None, is_damaged: false, at: Lsn(9) };

@@ -27,7 +27,7 @@ impl Repaired {
         let joined = match cause {
             ApplyCause::Write | ApplyCause::Restore | ApplyCause::Unused => return,
             ApplyCause::ReadRepair => &mut self.read_repair,
-            ApplyCause::Handoff => &mut self.handoff,
+            ApplyCause::Handoff | ApplyCause::Hint => &mut self.handoff,
             ApplyCause::AntiEntropy => &mut self.anti_entropy,
         };
         joined.keys += 1;

@@ -315,7 +315,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
-    /// if the object may be oversized, or while the replica checks dates.
+    /// if the object may be oversized, while the replica checks dates, or for salvage.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -327,7 +327,7 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::Overloaded.into());
         }
         let RequestContext { now, partition, principal, .. } = cx;
-        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        let mut delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
         // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && principal.is_some();
@@ -364,6 +364,12 @@ impl<T: Clone> Replica<T> {
                 self.last_space.remove(key, principal, visible.object(), &delta)?;
             }
         }
+        if cause == ApplyCause::Hint
+            && let Some(sifted) = self.sift_hint(&cx, key, &delta)?
+        {
+            (*bytes, delta) = (sifted.encode(), sifted);
+        }
+        self.salvage_row(&cx, key, &delta)?;
         // A hint is kept for another node, so it repairs nothing here.
         if !is_hint_partition(partition) {
             self.repaired.count(cause, bytes.len());

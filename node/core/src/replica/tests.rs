@@ -5,6 +5,7 @@ mod flush_debt;
 mod hints;
 mod minting;
 mod reading;
+mod salvage;
 mod voting;
 
 use shoal_protocol::causality::Dot;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
 use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{NodeRole, StoreMark};
-use shoal_protocol::member::{Liveness, Member};
+use shoal_protocol::member::{Liveness, Member, Presence};
 
 use super::OperatorView;
 
@@ -35,6 +35,19 @@ impl OperatorView<'_> {
                 .gossip
                 .round_trip(member.node)
                 .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
+            salvage: Vec::new(),
+        });
+        let unheard = self.unheard_members().map(|node| MemberStatus {
+            endpoint: self.endpoint(node),
+            liveness: Liveness::Down,
+            linked: false,
+            version: String::new(),
+            incarnation: None,
+            in_layout: true,
+            catching_up: self.replaced.contains_key(&node),
+            presence: Presence::Stays,
+            round_trip_us: None,
+            salvage: Vec::new(),
         });
 
         let me = MemberStatus {
@@ -47,8 +60,15 @@ impl OperatorView<'_> {
             catching_up: lists(self.own.node) && !self.state.is_synced,
             presence: self.state.presence,
             round_trip_us: None,
+            salvage: self.state.salvage.clone(),
         };
-        std::iter::once(me).chain(others).collect()
+        std::iter::once(me).chain(others).chain(unheard).collect()
+    }
+
+    /// Returns the members of the newest layout of which this process has heard no gossip.
+    fn unheard_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.metadata.target().into_iter().flat_map(|layout| layout.members()).copied();
+        members.filter(|node| *node != self.own.node && self.gossip.member(*node).is_none())
     }
 
     /// Returns the holders of each partition of a replication class; `None` until there is a layout.
@@ -70,14 +90,16 @@ impl OperatorView<'_> {
     /// Returns the names of all known nodes, including this one.
     pub(super) fn known_nodes(&self) -> BTreeMap<NodeId, String> {
         let others = self.gossip.members().map(|(member, _)| (member.node, member.name.clone()));
-        others.chain([(self.own.node, self.own.name.to_owned())]).collect()
+        let unheard = self.unheard_members().map(|node| (node, self.name_of(node)));
+        others.chain(unheard).chain([(self.own.node, self.own.name.to_owned())]).collect()
     }
 
     pub(super) fn name_of(&self, node: NodeId) -> String {
         if node == self.own.node {
             return self.own.name.to_owned();
         }
-        self.gossip.member(node).map(|member| member.name.clone()).unwrap_or_default()
+        let stored = self.metadata.state().stability().names.get(&node);
+        self.gossip.member(node).map(|member| &member.name).or(stored).cloned().unwrap_or_default()
     }
 
     /// Returns the role of a node in the newest layout. Its settings count only until it has one.
@@ -110,7 +132,7 @@ impl OperatorView<'_> {
             },
             None => NodeEndpoint {
                 node,
-                name: String::new(),
+                name: self.name_of(node),
                 zone: zone(""),
                 weight: listed.unwrap_or(0),
                 addresses: Vec::new(),

@@ -135,7 +135,7 @@ impl<T: Copy> ReportView<'_, T> {
         metrics
     }
 
-    fn gc_metrics(&self) -> [(&'static str, u64); 5] {
+    fn gc_metrics(&self) -> [(&'static str, u64); 7] {
         let GcReport { today, horizon, awaited, behind_partitions, .. } = &self.tombstone_gc;
         let late_days = if horizon.is_none() { 0 } else { today.previous().0.saturating_sub(horizon.0) };
         [
@@ -144,6 +144,8 @@ impl<T: Copy> ReportView<'_, T> {
             ("behind_partitions", *behind_partitions),
             ("gc_purged_rows", self.stores.purged.keys),
             ("gc_purged_bytes", self.stores.purged.bytes),
+            ("gc_salvaged_rows", self.stores.salvaged_count),
+            ("gc_salvage_bytes", self.stores.salvage_bytes),
         ]
     }
 

@@ -58,14 +58,7 @@ impl<T: Copy> ReportView<'_, T> {
 
     /// Returns warnings about limits that are near, and about work that does not go on.
     fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.tombstone_gc.behind_partitions > 0 {
-            let count = self.tombstone_gc.behind_partitions;
-            warnings.push(format!(
-                "this node has missed tombstone GC: it shows no row of {count} partitions before it has \
-                 taken them over from other nodes"
-            ));
-        }
+        let mut warnings = self.absence_warnings();
         if self.stores.pressure > 0.0 {
             warnings.push("memtables are more than half full: write backpressure is on".into());
         }
@@ -123,6 +116,34 @@ impl<T: Copy> ReportView<'_, T> {
         warnings
     }
 
+    /// Returns warnings about the consequences of a long absence, of this node or of another one.
+    fn absence_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(salvage_warning(self.view.own.name, &self.view.state.salvage));
+        if self.tombstone_gc.behind_partitions > 0 {
+            let count = self.tombstone_gc.behind_partitions;
+            warnings.push(format!(
+                "this node has missed tombstone GC: it shows no row of {count} partitions before it has \
+                 taken them over from other nodes"
+            ));
+        }
+        if self.tombstone_gc.isolated_days > 0 {
+            warnings.push(
+                "this node has reached no majority for more than a day: if tombstone GC goes on without it, writes with \
+                 fewer acks than their keyspace's `w` end up in salvage files; repair the network \
+                 (docs/runbooks/split-network.md)".into(),
+            );
+        }
+        for (node, source) in &self.missing_sources {
+            let (node, source) = (self.view.name_of(*node), self.view.name_of(*source));
+            warnings.push(format!(
+                "{node} has lost data and cannot catch up without {source}, which may have the only copy of acknowledged \
+                 writes: requests for the keys of both can fail, and tombstone GC waits; start {source}, or run \
+                 `shoal cluster remove {source} --accept-data-loss`"
+            ));
+        }
+        warnings
+    }
+
     /// Returns a warning if the setting `zone` has changed since this node joined. An operator would think it applied.
     fn ignored_zone(&self) -> Option<String> {
         let OwnSettings { node, name, zone, .. } = self.view.own;
@@ -132,6 +153,17 @@ impl<T: Copy> ReportView<'_, T> {
              change the setting, or run `shoal cluster set {name} --zone {zone}`"
         ))
     }
+}
+
+/// Returns the warning about a member's salvage files, if it has any.
+pub(super) fn salvage_warning(name: &str, paths: &[String]) -> Option<String> {
+    (!paths.is_empty()).then(|| {
+        format!(
+            "tombstone GC has dropped values that may be acknowledged writes, and {name} has saved them in {}: move the files \
+             away, review them, and run `shoal import KEYSPACE FILE --as-siblings` (docs/runbooks/away-node.md#salvage-files)",
+            paths.join(" and ")
+        )
+    })
 }
 
 /// Returns what the formation of the cluster waits for.

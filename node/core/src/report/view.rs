@@ -56,6 +56,8 @@ pub(crate) struct OwnState {
     /// Whether this node has all its data.
     pub(crate) is_synced: bool,
     pub(crate) presence: Presence,
+    /// The paths of the salvage files.
+    pub(crate) salvage: Vec<String>,
 }
 
 /// The sources of this node's status and metrics. `T` is the coordinator's name for a request.
@@ -72,6 +74,8 @@ pub(crate) struct ReportView<'a, T> {
     /// Notices of pending handoffs that other nodes have not confirmed.
     pub(crate) unconfirmed_notices_count: usize,
     pub(crate) tombstone_gc: GcReport,
+    /// Each member that cannot catch up, with each absent holder that it waits for.
+    pub(crate) missing_sources: BTreeSet<(NodeId, NodeId)>,
     /// Returns the number of allocations of this process, if the host counts them.
     pub(crate) allocations: Option<fn() -> u64>,
 }
@@ -124,4 +128,8 @@ pub(crate) struct StoreMetrics {
     pub(crate) reclaimable_bytes: u64,
     /// The rows that were purged since the process began, and the bytes that this has freed.
     pub(crate) purged: Amount,
+    /// The rows that were saved in salvage files since the process began.
+    pub(crate) salvaged_count: u64,
+    /// The size of the salvage files.
+    pub(crate) salvage_bytes: u64,
 }

@@ -243,6 +243,8 @@ const FAMILIES: &[Family] = &[
         "Bytes of rows that tombstone GC freed",
         &[(&[], "gc_purged_bytes")],
     ),
+    family("gc_salvaged_rows", MetricKind::Counter, "Rows saved in salvage files", &[(&[], "gc_salvaged_rows")]),
+    family("gc_salvage_bytes", MetricKind::Gauge, "Size of the salvage files", &[(&[], "gc_salvage_bytes")]),
     family(
         "pending_handoffs_lost",
         MetricKind::Counter,

@@ -35,6 +35,8 @@ pub(super) struct Applier<'a> {
     client: Client,
     keyspace: Keyspace,
     pub(super) counters: Counters,
+    /// Whether the present values of registers stay.
+    pub(super) as_siblings: bool,
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
     pub(super) without_expiry: bool,
@@ -72,6 +74,7 @@ impl<'a> Applier<'a> {
             client,
             keyspace,
             counters: Counters::Add,
+            as_siblings: false,
             condition: Condition::Always,
             without_expiry: false,
             restoring: None,
@@ -219,7 +222,8 @@ impl<'a> Applier<'a> {
             match steps(&open.line.record.view, there, conflict, self.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
-                    for step in steps {
+                    let keep = |step| if self.as_siblings { ImportStep::beside(step, there) } else { Some(step) };
+                    for step in steps.into_iter().filter_map(keep) {
                         match step.count_index {
                             None => batched.push((at, step)),
                             Some(index) => counts.push((at, open.count_id(index), step)),

@@ -25,6 +25,19 @@ impl ImportStep<'_> {
         let path: Path = self.path.iter().map(|field| (*field).to_owned()).collect();
         nested::wrap(&path, self.innermost.clone())
     }
+
+    /// Returns this step so that it replaces no sibling in `there`; `None` if its value is one of them.
+    pub(super) fn beside(self, there: &View) -> Option<Self> {
+        let (Operation::Replace { value } | Operation::AddSibling { value }) = &self.innermost else {
+            return Some(self);
+        };
+        let register = self.path.iter().try_fold(there, |view, field| {
+            if let View::Map(fields) = view { fields.get(&(*field).to_owned())?.first() } else { None }
+        });
+        let is_there = matches!(register, Some(View::Register { values }) if values.contains(value));
+        let innermost = Operation::AddSibling { value: value.clone() };
+        (!is_there).then_some(Self { innermost, ..self })
+    }
 }
 
 /// The effect of a record on an existing counter.

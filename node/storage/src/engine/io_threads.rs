@@ -7,6 +7,7 @@
 use super::free_space::FreeSpaceMonitor;
 use super::meta::Meta;
 use super::rows::{RowRules, RowsReader, RowsWriter};
+use super::salvage::SalvageFiles;
 use super::wal::Wal;
 use super::{Disk, guarded};
 use crate::effect::{
@@ -75,6 +76,7 @@ pub(super) struct WalWork<D: Disk> {
     pub(super) leases: StoreLeases,
     pub(super) wal_epoch: u64,
     pub(super) free_space: FreeSpaceMonitor,
+    pub(super) salvage: SalvageFiles,
     /// Length of the WAL when the last burst of writes was noticed.
     pub(super) burst_at: u64,
     /// How often the I/O thread was idle since then.
@@ -104,7 +106,7 @@ impl<D: Disk> WalThread<D> {
 impl<D: Disk> IoThread for WalThread<D> {
     type Effect = WalEffect;
 
-    /// Writes all `Append`s first, as one group.
+    /// Writes the salvaged lines first, and then all `Append`s as one group.
     fn perform(&mut self, effects: Vec<WalEffect>) -> Vec<StoreDone> {
         self.0.work(|work, done| work.perform(effects, done))
     }
@@ -130,11 +132,14 @@ impl<D: Disk> IoThread for WalThread<D> {
 
 impl<D: Disk> WalWork<D> {
     fn perform(&mut self, effects: Vec<WalEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        done.extend(self.salvage.append(&self.disk, &effects)?);
+
         let mut records: Vec<WalRecord> = Vec::with_capacity(effects.len());
         let mut others = Vec::new();
         for effect in effects {
             match effect {
                 WalEffect::Append(record) => records.push(record),
+                WalEffect::Salvage { .. } => {}
                 WalEffect::Trim { .. } | WalEffect::Lease(_) | WalEffect::Persist { .. } => others.push(effect),
             }
         }
@@ -153,7 +158,7 @@ impl<D: Disk> WalWork<D> {
 
         for effect in others {
             match effect {
-                WalEffect::Append(_) => {}
+                WalEffect::Append(_) | WalEffect::Salvage { .. } => {}
                 WalEffect::Trim { replay_from } => {
                     self.wal.release(&self.disk, replay_from)?;
                     self.free_space.flushed(replay_from);
@@ -183,6 +188,7 @@ impl<D: Disk> WalWork<D> {
     fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
         done.extend(self.free_space.take_spare().map(|bytes| StoreDone::Spare { bytes }));
+        done.extend(self.salvage.measure(&self.disk)?);
         Ok(())
     }
 }

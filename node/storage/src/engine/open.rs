@@ -192,6 +192,7 @@ impl<D: Disk> Engine<D> {
                 leases,
                 wal_epoch,
                 free_space,
+                salvage: Default::default(),
                 burst_at: 0,
                 idle_count: 0,
                 is_shrunk: false,

@@ -91,6 +91,12 @@ impl Store {
         self.sweeper.purger.freed
     }
 
+    /// Returns the size of the store's salvage files.
+    #[must_use]
+    pub const fn salvage_bytes(&self) -> u64 {
+        self.salvage_bytes
+    }
+
     /// Sets the barrier again after the store was reopened, if there was one.
     pub(crate) fn renew_barrier(&mut self, out: &mut Vec<StoreEffect>) {
         if self.sweeper.purger.barrier.is_some() {

@@ -1,7 +1,8 @@
 //! Histories of real nodes in which a day lasts seconds, so that the nodes purge tombstones while all faults happen.
 //!
 //! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the scenario, nodes stay away for
-//! days. Then the faults end, some keys are deleted, and all actors end.
+//! days, or the network is split for days while both sides take sloppy writes and writes with one ack.
+//! Then the faults end, some keys are deleted, and all actors end.
 //! Rules: those of the ledger. At the end the horizon moves again, the replicas are equal, and no tombstone is left.
 
 use std::time::Duration;
@@ -10,7 +11,7 @@ use shoal_client::session::{BoundOperation, Observed};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate, QuorumMode, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
@@ -41,9 +42,8 @@ impl Scenario {
             let node = dice.index(self.nodes);
             let from = dice.millis((2 * day_ms, (WORK_DAYS - 6) * day_ms));
             let until = from + dice.millis((2 * day_ms, 14 * day_ms));
-            let others = (0..self.hosts()).filter(|other| *other != node);
-            let links: Vec<_> = others.flat_map(|other| [(node, other), (other, node)]).collect();
-            self.script.extend(if dice.percent(50) {
+            let links = self.draw_split(dice, node);
+            self.script.extend(if dice.percent(30) {
                 [(from, Act::Lose(node)), (until, Act::Return(node))]
             } else {
                 [(from, Act::Stop(links.clone())), (until, Act::Free(links))]
@@ -51,10 +51,16 @@ impl Scenario {
         }
     }
 
-    /// Returns whether a write that fallbacks have acknowledged must survive: only one node is ever away for days, and no
-    /// node loses its disk or leaves.
-    fn keeps_hinted_writes(&self) -> bool {
-        self.faults.kinds.is_empty() && self.script.len() <= 2 && self.loser.is_none() && self.leavers.is_empty()
+    /// Returns the links that cut a node off, alone or with a second one.
+    fn draw_split(&self, dice: &mut Dice, node: usize) -> Vec<(usize, usize)> {
+        let side = [node, if dice.percent(50) { node } else { dice.index(self.nodes) }];
+        let pairs = (0..self.hosts()).flat_map(|one| (0..self.hosts()).map(move |other| (one, other)));
+        pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect()
+    }
+
+    /// Returns whether no disk loses data. Otherwise a write with one ack, or with the acks of fallbacks, can be lost.
+    const fn keeps_disks(&self) -> bool {
+        self.loser.is_none() && self.duplicates.is_empty()
     }
 }
 
@@ -109,9 +115,32 @@ impl Sim {
         true
     }
 
+    /// Splits the network for longer than the horizon waits. Among other faults, the horizon seldom moves that far.
+    /// Returns whether the horizon moves afterwards.
+    fn split_for_days(&mut self, users: &mut Users) -> bool {
+        let GcConfig { day_ms, away_days } = self.scenario.tombstone_gc;
+        let node = self.world.dice.index(self.scenario.nodes);
+        let links = self.scenario.draw_split(&mut self.world.dice, node);
+        self.world.act(Act::Stop(links.clone()));
+        for key in (0..users.keys.len()).cycle().take(SPLIT_WRITES_COUNT) {
+            users.add(self, key);
+        }
+        self.run_for(Duration::from_millis((day_ms * (away_days + 5)) as u64));
+        self.world.act(Act::Free(links));
+        (0..SPLIT_WRITES_COUNT / 2).for_each(|_| users.step(self));
+        self.await_horizon(1)
+    }
+
     fn end_days(&mut self, users: &mut Users) {
-        if self.scenario.keeps_hinted_writes() {
+        if self.scenario.keeps_disks() && self.world.dice.percent(50) && !self.split_for_days(users) {
+            return;
+        }
+        // A node that has left is in no round, although it may still have hints.
+        if self.scenario.keeps_disks() && self.scenario.leavers.is_empty() {
             users.hints_delivered();
+        }
+        if self.scenario.keeps_disks() {
+            self.check_salvage(users);
         }
         for key in (0..users.keys.len()).step_by(2) {
             (0..TRIES_MAX).any(|_| users.delete(self, key));
@@ -129,6 +158,17 @@ impl Sim {
         while let Some(fault) = self.unsettled(&users.keys) {
             if self.world.now > until {
                 return self.world.find("convergence", fault);
+            }
+        }
+    }
+
+    fn check_salvage(&mut self, users: &mut Users) {
+        for key in 0..users.keys.len() {
+            let Some(read) = (0..TRIES_MAX).find_map(|_| users.read(self, key)) else { continue };
+            match users.keys[key].check_salvage(&read.object, &self.world.salvaged("")) {
+                Ok(true) => self.world.count("keys with salvaged writes"),
+                Ok(false) => {}
+                Err(fault) => users.findings.push(fault),
             }
         }
     }
@@ -193,6 +233,7 @@ impl Sim {
 
     fn outcome(&mut self, response: Option<Result<ClientResponse, RequestError>>) -> Outcome {
         let (name, outcome) = match response {
+            Some(Ok(ClientResponse::Written(written))) if written.weak => ("weak acks", Outcome::Weak),
             Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => ("acks", Outcome::Acked),
             Some(Ok(_)) => ("acks of fallbacks", Outcome::Hinted),
             Some(Err(RequestError::SessionExpired)) => ("writes refused", Outcome::Expired),
@@ -227,6 +268,10 @@ impl Cluster for Sim {
         Some((Observed { object, contexts: vec![got.context] }, got.horizon))
     }
 
+    fn draw_quorum(&mut self) -> (Option<u8>, Option<QuorumMode>) {
+        (self.world.dice.percent(30).then_some(1), self.world.dice.percent(30).then_some(QuorumMode::Sloppy))
+    }
+
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome {
         let response = self.send_as(bound.grant, DataRequest::Write(bound.request()));
         self.outcome(response)
@@ -234,7 +279,8 @@ impl Cluster for Sim {
 
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
         let context = observed.and_then(|observed| observed.contexts.first().cloned());
-        let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
+        let (w, quorum) = if observed.is_some() { (None, None) } else { self.draw_quorum() };
+        let operate = Operate { place: place.clone(), operation, context, w, quorum };
         let response = self.send_any(DataRequest::Operate(operate));
         self.outcome(response)
     }
@@ -242,6 +288,8 @@ impl Cluster for Sim {
 
 /// Days on which users work.
 const WORK_DAYS: u64 = 24;
+/// Additions during the last split: enough for some with one ack on its smaller side.
+const SPLIT_WRITES_COUNT: usize = 40;
 /// Time for which a user waits for a response.
 const WAIT: Duration = Duration::from_millis(500);
 /// Time in which a cluster without faults ends a round, also with slow disks and links.

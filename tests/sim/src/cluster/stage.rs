@@ -12,7 +12,7 @@ use shoal_protocol::client::{
     ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
     Operate, QuorumMode,
 };
-use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::cluster::{LayoutChange, RoleChange};
 use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::GcReport;
@@ -23,6 +23,7 @@ use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Changes, Watch};
 
 use super::Sim;
+use super::disk::SimDisk;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::sweeps::place;
@@ -63,6 +64,27 @@ impl Stage {
     pub fn let_leave(&mut self, node: usize) {
         self.0.scenario.leavers = vec![node];
         assert!(self.0.see_leavers_off() && self.0.wait_until_serving(), "{:?}", self.0.world.findings);
+    }
+
+    /// Moves the nodes into these zones.
+    pub fn set_zones(&mut self, zones: &[&str]) {
+        for (node, zone) in zones.iter().enumerate() {
+            let change = RoleChange { zone: Some((*zone).to_owned()), ..RoleChange::default() };
+            let set = LayoutChange::Set { node: self.id(node), role: change, staged: false };
+            self.demand(&ClientRequest::Cluster(ClusterRequest::ChangeLayout(set)));
+            self.pause(2);
+        }
+    }
+
+    #[must_use]
+    pub fn copy_disk(&mut self, node: usize) -> SimDisk {
+        self.0.world.disk_mut(node).copy()
+    }
+
+    /// Cuts the power of a machine, and gives it another disk.
+    pub fn replace_disk(&mut self, node: usize, disk: SimDisk) {
+        self.act(Act::Crash(node));
+        *self.0.world.disk_mut(node) = disk;
     }
 
     /// Returns how far tombstone GC is on a running node.
@@ -128,6 +150,20 @@ impl Stage {
     ) -> Result<(), RequestError> {
         let operate = Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None };
         self.response_to(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
+    }
+
+    /// Sends a request for data to a node.
+    ///
+    /// # Errors
+    /// The node's response to the last of several attempts.
+    pub fn send(&mut self, node: usize, request: DataRequest) -> Result<ClientResponse, RequestError> {
+        self.response_to(node, &ClientRequest::Data(request))
+    }
+
+    /// Returns the number of rows in the salvage files of all nodes: those that are lost, and those that are unsure.
+    #[must_use]
+    pub fn salvaged_counts(&self) -> [usize; 2] {
+        [".lost", ".unsure"].map(|part| self.0.world.salvaged(part).lines().count())
     }
 
     /// Writes a key through a node.
@@ -219,7 +255,7 @@ impl Stage {
     /// Returns the warnings of a running node, as one text.
     #[must_use]
     pub fn warnings(&self, node: usize) -> String {
-        self.0.world.status(node).expect("the node runs").warnings.join("\n")
+        self.0.world.warnings(node).expect("the node runs").join("\n")
     }
 
     /// Returns the number of running replicas that have the bytes of a key's value.

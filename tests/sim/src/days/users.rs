@@ -79,7 +79,7 @@ impl Users {
         Some(observed)
     }
 
-    fn add(&mut self, cluster: &mut impl Cluster, key: usize) {
+    pub(crate) fn add(&mut self, cluster: &mut impl Cluster, key: usize) {
         if let Some(change) = self.keys[key].addition(cluster.dice()) {
             self.perform(cluster, key, change, None);
         }
@@ -116,7 +116,8 @@ impl Users {
         let Some(session) = slot else { return };
         let key = &mut self.keys[index];
         let (place, spec, operation) = (&key.place, &key.spec, &change.operation);
-        let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
+        let (w, quorum) = if change.adds == 0 { (None, None) } else { cluster.draw_quorum() };
+        let intent = Intent { place, spec, operation, observed, w, quorum };
         let Ok(bound) = session.bind(cluster.now(), &intent) else { return *slot = None };
 
         let outcome = if cluster.dice().percent(85) { cluster.write_bound(&bound) } else { Outcome::Unknown };

@@ -29,3 +29,8 @@ fn accepting_the_writes_of_ended_actors_is_seen() {
 fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
     is_seen(Rule::RemoversEnd);
 }
+
+#[test]
+fn dropping_a_weak_write_without_saving_it_is_seen() {
+    is_seen(Rule::Salvages);
+}

@@ -3,6 +3,7 @@
 //! More histories: `cargo run --release --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
 
+mod splits;
 mod year;
 
 use std::ops::Range;
@@ -127,7 +128,10 @@ fn one_dead_node_of_five_is_named_and_then_left_out() {
     }
     let report = stage.gc(0);
     assert!(report.horizon < last_day, "{report:?}");
-    assert_eq!(report.awaited, [AwaitedMember { node: stage.id(4), away_days: 1, left_out_in_days: Some(2) }]);
+    assert_eq!(
+        report.awaited,
+        [AwaitedMember { node: stage.id(4), away_days: 1, left_out_in_days: Some(2), is_needed: false }]
+    );
 
     while stage.gc(0).horizon < last_day {
         stage.pause(1);
@@ -292,6 +296,8 @@ macro_rules! scripts {
         }
     )* };
 }
+
+use scripts;
 
 scripts! {
     a_node_that_was_left_out_shows_nothing_until_it_has_taken_over:

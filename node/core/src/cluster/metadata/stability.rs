@@ -16,6 +16,8 @@ pub struct Stability {
     pub today: Day,
     pub horizon: Horizon,
     pub members: BTreeMap<NodeId, MemberProgress>,
+    /// The names of the members. After a restart, gossip knows only those that have run since.
+    pub names: BTreeMap<NodeId, String>,
     /// The date on which the cluster was formed.
     pub formed_on: Day,
     /// A recent trusted time, from which a process goes on at its start.
@@ -37,6 +39,9 @@ pub struct Horizon {
     pub stores: BTreeSet<Actor>,
     /// The replication classes of the round. Other classes have no writes from before it.
     pub classes: BTreeSet<ReplicationClass>,
+    /// For each member, its last round among those that have led to this horizon. Stores that run from old copies know
+    /// nothing of the rounds after the copy.
+    pub last_rounds: BTreeMap<NodeId, (Day, RoundId)>,
 }
 
 /// How far one member has come.
@@ -77,6 +82,11 @@ impl Stability {
             mine.ready = mine.ready.max(theirs.ready);
             mine.closed = mine.closed.max(theirs.closed);
             mine.settled = mine.settled.max(theirs.settled);
+        }
+        for (node, theirs) in &other.names {
+            if self.names.get(node) < Some(theirs) {
+                self.names.insert(*node, theirs.clone());
+            }
         }
         *self != before
     }

@@ -10,7 +10,10 @@ use time::{Duration, OffsetDateTime};
 pub(super) fn document(status: &Status) -> Json {
     let report = &status.tombstone_gc;
     let awaited = report.awaited.iter().map(|member| {
-        json!({ "name": name(status, member.node), "away_days": member.away_days, "left_out_in_days": member.left_out_in_days })
+        json!({
+            "name": name(status, member.node), "away_days": member.away_days, "left_out_in_days": member.left_out_in_days,
+            "needed": member.is_needed,
+        })
     });
     json!({
         "today": date(report.today), "horizon": date(report.horizon), "awaited": awaited.collect::<Vec<_>>(),
@@ -26,11 +29,13 @@ pub fn purged(status: &Status) -> String {
         None if report.today.is_none() => "nothing yet; it begins when all members have run for a day".to_owned(),
         None => "nothing yet".to_owned(),
     };
-    let awaited = |member: &AwaitedMember| match (name(status, member.node), member.away_days, member.left_out_in_days)
+    let awaited = |member: &AwaitedMember| match (name(status, member.node), member.is_needed, member.left_out_in_days)
     {
-        (name, 0, None) => name,
-        (name, away, None) => format!("{name} (away for {}; too few nodes are left to go on)", days(away)),
-        (name, _, Some(left)) => format!("{name} (does not run; tombstone GC goes on without it in {})", days(left)),
+        (name, false, None) => name,
+        (name, true, _) => format!("{name} (unreachable; may have the only copy of acknowledged writes)"),
+        (name, false, Some(left)) => {
+            format!("{name} (does not run; tombstone GC goes on without it in {})", days(left))
+        }
     };
     let awaited: Vec<String> = report.awaited.iter().map(awaited).collect();
     let list = |words: &str, names: Vec<String>| (!names.is_empty()).then(|| format!("{words} {}", names.join(", ")));
@@ -48,7 +53,7 @@ pub fn date(day: Day) -> Option<String> {
 }
 
 fn name(status: &Status, node: NodeId) -> String {
-    let known = status.members.iter().find(|known| known.endpoint.node == node);
+    let known = status.members.iter().find(|known| known.endpoint.node == node && !known.endpoint.name.is_empty());
     known.map_or_else(|| node.to_string(), |known| known.endpoint.name.clone())
 }
 

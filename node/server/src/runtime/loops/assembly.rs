@@ -164,6 +164,10 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64) -> NodeConf
         boot_nonce,
         workers_count: config.processors,
         allocations: crate::ALLOCATIONS.get().copied(),
+        data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
+        record_lines: |place, view| {
+            Some(crate::json::record::lines(&place.collection, &place.key, view).ok()?.join("\n") + "\n")
+        },
         limits: config.limits.node,
     }
 }

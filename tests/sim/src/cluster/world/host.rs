@@ -87,6 +87,28 @@ impl Host {
     }
 }
 
+impl super::World {
+    /// Returns the warnings of a running node, at the time of its own clock.
+    pub(in crate::cluster) fn warnings(&self, node: usize) -> Option<Vec<String>> {
+        let host = &self.hosts[node];
+        Some(host.process.as_ref()?.node.status(host.clock(self.now).instant).warnings)
+    }
+
+    pub(in crate::cluster) fn disk_mut(&mut self, node: usize) -> &mut SimDisk {
+        &mut self.hosts[node].disk
+    }
+
+    /// Returns the lines of all salvage files whose names contain `part`.
+    pub(in crate::cluster) fn salvaged(&self, part: &str) -> String {
+        let of_host = |host: &Host| {
+            let files =
+                host.disk.files().into_iter().filter(|(name, _)| name.contains("salvage-") && name.contains(part));
+            files.map(|(name, _)| String::from_utf8_lossy(&host.disk.bytes(&name)).into_owned()).collect::<String>()
+        };
+        self.hosts.iter().map(of_host).collect()
+    }
+}
+
 impl ClientConnections {
     /// Returns the open connection of a client's session.
     pub(super) fn connection(&self, client: usize, session: Actor) -> Option<ConnectionId> {
@@ -157,6 +179,8 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         boot_nonce: 0,
         workers_count: scenario.workers,
         allocations: None,
+        data_dir: "data".into(),
+        record_lines: crate::days::record_lines,
         limits: NodeLimits {
             objects: scenario.limits,
             handoff: scenario.handoff,

@@ -100,7 +100,7 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Repair(RepairEvent::Digests { .. }) => 9,
         StoreDone::Ingested { .. } => 10,
         StoreDone::PartlyVerified { .. } | StoreDone::Repair(RepairEvent::Verified { .. }) => 11,
-        StoreDone::Space(_) | StoreDone::Spare { .. } => 12,
+        StoreDone::Space(_) | StoreDone::Spare { .. } | StoreDone::Salvage { .. } => 12,
         StoreDone::Repair(RepairEvent::Partitions { .. }) => 13,
         StoreDone::Repair(_) => 14,
         StoreDone::Dropped { .. } => 15,
@@ -132,6 +132,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Swept(swept) => format!("swept {:?} {}", swept.purged, swept.expired.len()),
         StoreDone::PartlyVerified { partition } => format!("partly verified {partition:?}"),
         StoreDone::Weighed { weight } => format!("weighed {weight}"),
+        StoreDone::Salvage { bytes } => format!("salvaged {bytes}"),
         StoreDone::Spare { bytes } => format!("spare {bytes}"),
         StoreDone::Space(free_space) => format!("space {free_space:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
@@ -144,6 +145,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
 pub(super) fn describe_effect(effect: &StoreEffect) -> String {
     match effect {
         StoreEffect::Wal(WalEffect::Append(record)) => format!("append {}", record.lsn.0),
+        StoreEffect::Wal(WalEffect::Salvage { name, lines }) => format!("salvage {name} {lines:?}"),
         StoreEffect::Wal(WalEffect::Trim { replay_from }) => format!("trim {}", replay_from.0),
         StoreEffect::Wal(WalEffect::Lease(leases)) => format!("lease {leases:?}"),
         StoreEffect::Wal(WalEffect::Persist { persist_id, bytes, .. }) => {

@@ -1,0 +1,94 @@
+//! Content that is saved before tombstone GC drops it.
+
+use std::sync::Arc;
+
+use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::causality::Context;
+use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::object::{Conflict, Totals, merge};
+use shoal_protocol::time::Day;
+use shoal_storage::WalEffect;
+
+use super::*;
+
+/// Returns a replica that is behind the horizon of day 5, and has made all its changes without a majority.
+fn behind(conflict: Conflict) -> Bench {
+    let (class, layout, quorum) = (PARTITION.class, KeyspaceLayout::Key, QuorumMode::Strict);
+    let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
+    let info = KeyspaceInfo { id: KeyspaceId(1), name: KeyspaceName::new("app").unwrap(), spec };
+    let mut bench = Bench::new();
+    bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(5) });
+    let salvage = &mut bench.replica.salvage;
+    salvage.keyspaces = Arc::new([(info.id, info)].into());
+    salvage.record_lines = Some(|_, view| Some(format!("{view:?}")));
+    salvage.unshared.partitions = Arc::new([(PARTITION, false)].into());
+    salvage.unshared.isolated = Lsn(0)..Lsn(u64::MAX);
+    bench
+}
+
+/// Returns the write of an actor that ends on day 3. Its number is also the date.
+fn written(number: u64, operation: &Operation) -> Object {
+    let dot = Dot { actor: Actor::incarnation(number << 32).until(Day(3)), n: 1 };
+    let total = operation.counter_by().and_then(|by| Totals::default().plus(by));
+    bind(operation, &Mint { dot, prev: 0, hlc: Hlc(number), total }, &Object::default()).unwrap()
+}
+
+fn added(number: u64, by: i64) -> Object {
+    written(number, &Operation::CounterAdd { by })
+}
+
+fn purged(mut object: Object) -> Object {
+    object.purge(Day(5));
+    object
+}
+
+/// Applies a delta, and returns what the WAL's thread is to write.
+fn apply(bench: &mut Bench, delta: &Object, cause: ApplyCause) -> Vec<String> {
+    bench.get(HOG, 0);
+    bench.complete(&Object::default());
+    bench.request(HOG, ReplicaRequest::Apply { place: place(0), delta: delta.encode(), cause });
+    let describe = |effect| {
+        if let StoreEffect::Wal(WalEffect::Salvage { name, lines }) = &effect {
+            return Some(format!("{name} {}", String::from_utf8_lossy(lines)));
+        }
+        matches!(effect, StoreEffect::Wal(WalEffect::Append(_))).then(|| "append".to_owned())
+    };
+    bench.replica.store_effects().filter_map(describe).collect()
+}
+
+fn take_over(conflict: Conflict, ours: &Object, theirs: Object) -> Vec<String> {
+    let mut bench = behind(conflict);
+    apply(&mut bench, ours, ApplyCause::AntiEntropy);
+    apply(&mut bench, &purged(theirs), ApplyCause::AntiEntropy)
+}
+
+#[test]
+fn an_addition_is_unsure_if_a_sum_may_contain_it() {
+    let saved = |theirs| take_over(Conflict::Siblings, &added(1, 7), theirs);
+    assert_eq!(saved(Object::default()), ["app.lost Counter(7)", "append"]);
+    assert_eq!(saved(added(2, 7)), ["app.unsure Counter(7)", "append"]);
+}
+
+#[test]
+fn under_lww_only_a_value_that_would_have_won_is_saved() {
+    let put = |number| written(number, &Operation::Put { value: Value::json("1") });
+    assert_eq!([1, 3].map(|number| take_over(Conflict::Lww, &put(2), put(number)).len()), [2, 1]);
+}
+
+#[test]
+fn nothing_is_dropped_while_there_is_no_space_to_save_it() {
+    let (mut bench, floor) = (behind(Conflict::Siblings), Object::of_context(Context::of_floor(Day(5))));
+    apply(&mut bench, &added(1, 7), ApplyCause::AntiEntropy);
+    bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);
+    assert_eq!(apply(&mut bench, &floor, ApplyCause::AntiEntropy), [""; 0]);
+    bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Enough), &mut bench.out);
+    assert_eq!(apply(&mut bench, &floor, ApplyCause::AntiEntropy), ["app.lost Counter(7)", "append"]);
+}
+
+#[test]
+fn the_part_of_a_late_hint_that_its_holder_lacks_is_saved_once() {
+    let (mut bench, hint) = (behind(Conflict::Siblings), merge(&added(1, 7), &added(2, 5)));
+    apply(&mut bench, &added(1, 7), ApplyCause::AntiEntropy);
+    assert_eq!(apply(&mut bench, &hint, ApplyCause::Hint), ["app.unsure Counter(5)", "append"]);
+    assert_eq!(apply(&mut bench, &hint, ApplyCause::Hint), ["append"]);
+}
