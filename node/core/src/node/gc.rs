@@ -122,11 +122,13 @@ impl Node {
     fn own_stores(&self) -> StoreReadiness {
         let stores = || self.cells.iter().map(|(_, replica)| replica.store());
         let knows_hints = !self.repairs.handoff_calls.is_searching();
+        // While the cluster waits for lost disks, the horizon must not pass the writes that only they have.
+        let has_all = self.is_synced() && self.rebalancing.lost_votes().nodes.is_empty();
         StoreReadiness {
             incarnation: self.cells.incarnation(),
             cells_count: self.cells.count(),
             is_proven: self.leases.is_proven(),
-            is_complete: self.leases.is_proven() && self.is_synced() && stores().all(Store::is_serving) && knows_hints,
+            is_complete: self.leases.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
             is_flushed: stores().all(Store::is_past_barrier),
             flushed: stores().map(Store::flushed_through).collect(),
             synced: stores().map(Store::synced).collect(),

@@ -44,16 +44,9 @@ impl OperatorView<'_> {
 
         let recovering = self.listed(self.replaced.keys().filter(|node| !lost.nodes.contains(node)));
         if !recovering.is_empty() && self.metadata.keyspaces().values().any(|info| info.spec.is_consistent()) {
-            let members = self.metadata.target().into_iter().flat_map(|layout| layout.members());
-            let remedy = match self.listed(members.filter(|node| !self.alive.contains(node))).as_str() {
-                "" => "this needs no operator".to_owned(),
-                down => {
-                    format!("start {down}, which that may need, or `shoal cluster remove` a node that will not return")
-                }
-            };
             warnings.push(format!(
                 "{recovering} lost data, and cannot vote on consistent keys before the votes are recovered from other \
-                 replicas: {remedy}"
+                 replicas, which needs no command"
             ));
         }
         warnings

@@ -2,6 +2,7 @@
 //!
 //! In each test, nodes 1 and 2 give out the first number of some sequences while node 0 is down.
 
+use shoal_core::gc::GcConfig;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::conditional::Change;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
@@ -95,6 +96,19 @@ fn of_five_replicas_the_empty_ones_recover_from_the_disk_that_has_returned() {
     sequences.after(&[Unmount(1), Unmount(2), Unmount(3), Boot(0), Boot(4), Boot(1), Boot(2), Boot(3)]);
     assert_eq!(sequences.next(0), None);
     assert_eq!(sequences.after(&[Mount(3), Boot(3)]).after(&[Crash(3)]).next(0), Some(2));
+}
+
+#[test]
+fn tombstone_gc_waits_for_the_disks_with_the_votes() {
+    let mut stage = Stage::with_days(3, GcConfig { day_ms: 5_000, away_days: 100 });
+    let (core, app) = (stage.create_as("core", CONSISTENT), stage.create_as("app", USUAL));
+    stage.purge(1);
+    stage.act(Crash(0));
+    stage.write_through(1, app, 0).unwrap();
+
+    let mut sequences = Sequences { stage, core, app };
+    sequences.after(TWO_EMPTY).after(&[]).after(&[Mount(1), Mount(2), Boot(1), Boot(2)]);
+    assert!(!sequences.stage.read_through(0, app, 0).unwrap().is_vacant());
 }
 
 #[test]
