@@ -104,7 +104,9 @@ impl Batch {
             |verdict: &mut Result<_, _>| matches!(verdict, Err(Error::Request(RequestError::SessionExpired)));
         if verdicts.iter_mut().filter_map(|verdict| verdict.take_if(has_ended)).count() > 0 {
             self.client.engine.renounce(&session);
-            self.send_open(&mut verdicts).await?;
+            if let Err(error) = self.send_open(&mut verdicts).await {
+                verdicts.iter_mut().for_each(|verdict| _ = verdict.get_or_insert_with(|| Err(error.clone())));
+            }
         }
         let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
@@ -214,9 +216,16 @@ impl Batch {
             .collect();
         let Reply { response: responses, has_rival } =
             self.send_request(&session, requests, Repeat::CountsOnce, deadline).await;
-        let mut crowded = Vec::new();
+        let (mut crowded, mut superseded) = (Vec::new(), Vec::new());
         for ((at, mut open), response) in sent.into_iter().zip(open).zip(responses) {
-            if matches!(response, Err(Error::Request(RequestError::Crowded | RequestError::Superseded { .. }))) {
+            let Item { key, operation, .. } = &self.items[at];
+            // A put that is dated again would win over the later ones of its key, so they are repeated after it.
+            let must_follow = response.is_ok()
+                && superseded.contains(&&key.place)
+                && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
+            let is_superseded = matches!(response, Err(Error::Request(RequestError::Superseded { .. })));
+            superseded.extend(is_superseded.then_some(&key.place));
+            if must_follow || is_superseded || matches!(response, Err(Error::Request(RequestError::Crowded))) {
                 crowded.push(at);
             }
             verdicts[at] = Some(close(&mut open, response, has_rival));

@@ -112,7 +112,8 @@ impl Engine {
 
     /// Marks the write of a restoring client as such.
     pub(super) fn marked(&self, write: Write) -> Write {
-        Write { is_restore: self.settings.restoring, ..write }
+        let is_restore = self.settings.restoring;
+        Write { is_restore, must_win: write.must_win && !is_restore, ..write }
     }
 
     /// Applies a counter operation when the earlier ones on its key have a verdict.

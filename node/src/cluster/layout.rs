@@ -108,6 +108,8 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Join(args) => (set(&client, &args, Some(false)).await?, args.wait.wait),
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
+            // Salvage files do not move with the data, and their warning leaves with the node.
+            client.status().await?.warnings.iter().filter(|warning| warning.contains("#salvage-files")).for_each(note);
             let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
             let node = find(&client, &args.node).await?;
             (LayoutChange::Set { node, role, staged: args.stage }, args.wait.wait)

@@ -238,7 +238,7 @@ pub(super) fn config() -> NodeConfig {
         workers_count: 1,
         allocations: None,
         data_dir: String::new(),
-        record_lines: |_, _| None,
+        record_lines: |_, _, _| None,
         limits: NodeLimits::default(),
     }
 }

@@ -18,13 +18,14 @@ use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::{Day, WallTime};
 use shoal_storage::rules::Rule;
 use shoal_storage::{DiskSpace, HintKey, RowKey, StoreEffect, WalEffect, is_hint_partition};
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::Replica;
 use super::serving::{RequestContext, Unserved};
 
-/// Returns the content of a key as lines that `shoal import` reads, each with its line end; `None` if that fails.
-pub type RecordLines = fn(&Place, &View) -> Option<String>;
+/// Returns the content of a key as lines that `shoal import` reads, each with its line end; `None` if that fails. The number
+/// identifies the writes behind the content, so that two equal additions do not look like one that was saved twice.
+pub type RecordLines = fn(&Place, &View, u64) -> Option<String>;
 
 /// The part of a store that the other holders may never have had.
 #[derive(Clone, Debug, Default)]
@@ -121,7 +122,9 @@ impl<T: Clone> Replica<T> {
         let DroppedContent { place, content, is_lost } = dropped;
         let Salvage { keyspaces, record_lines, rows_count, recent, .. } = &mut self.salvage;
         let Some(info) = keyspaces.get(&place.keyspace) else { return Ok(()) };
-        let view = content.view(info.spec.conflict, wall);
+        // A clock that is wrong must not make a value look expired.
+        let passed = self.calendar.trusted.map_or(wall, |day| wall.min(WallTime(u64::from(day.0) * WallTime::DAY_MS)));
+        let view = content.view(info.spec.conflict, passed);
         if view == View::Absent || Rule::Salvages.is_broken() {
             return Ok(());
         }
@@ -129,11 +132,12 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::Full.into());
         }
 
-        let lines = record_lines.and_then(|lines| lines(place, &view)).ok_or(Refusal::Storage)?;
+        let bytes = content.encode();
+        let lines = record_lines.and_then(|lines| lines(place, &view, xxh3_64(&bytes))).ok_or(Refusal::Storage)?;
         if recent.len() >= RECENT_COUNT_MAX {
             recent.clear();
         }
-        if recent.insert(xxh3_128_with_seed(&[lines.as_bytes(), &content.encode()].concat(), place.keyspace.0)) {
+        if recent.insert(xxh3_128_with_seed(&[lines.as_bytes(), &bytes].concat(), place.keyspace.0)) {
             *rows_count += 1;
             let name = format!("{}.{}", info.name, if *is_lost { "lost" } else { "unsure" });
             self.store_effects.push(StoreEffect::Wal(WalEffect::Salvage { name, lines: lines.into() }));

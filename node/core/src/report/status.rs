@@ -137,7 +137,7 @@ impl<T: Copy> ReportView<'_, T> {
             let (node, source) = (self.view.name_of(*node), self.view.name_of(*source));
             warnings.push(format!(
                 "{node} has lost data and cannot catch up without {source}, which may have the only copy of acknowledged \
-                 writes: requests for the keys of both can fail, and tombstone GC waits; start {source}, or run \
+                 writes: requests for the keys of both can fail, and tombstone GC waits; start {source}; if it will not return, run \
                  `shoal cluster remove {source} --accept-data-loss`"
             ));
         }

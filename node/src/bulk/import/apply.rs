@@ -298,6 +298,7 @@ impl<'a> Applier<'a> {
                     },
                 }
             }
+            let fresh_ids: Vec<CountId> = fresh.iter().map(|(id, _)| *id).collect();
             self.ledger().bind(fresh)?;
 
             let responses = join_all(sending.iter().map(|(_, _, bound)| client.offer(bound))).await;
@@ -311,6 +312,12 @@ impl<'a> Applier<'a> {
                 }
                 match response {
                     Ok(_) => done.push(id),
+                    // A session ends early when the calendar catches up after an outage. This first attempt has stored nothing.
+                    Err(error @ Error::Request(RequestError::SessionExpired)) if fresh_ids.contains(&id) => {
+                        self.ledger().refused(id)?;
+                        self.renew(Some(bound.grant)).await?;
+                        tried[at] = Some(Tried::Again(error));
+                    }
                     Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
                         return Err(foreign_session());
                     }
@@ -445,7 +452,15 @@ fn coded(error: &Error) -> String {
 /// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
 fn is_the_lines(error: &Error) -> bool {
     let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
-    let of_the_key = ["context_lost", "context_invalid", "context_mismatch", "forged_context", "crowded"];
+    let of_the_key = [
+        "context_lost",
+        "context_invalid",
+        "context_mismatch",
+        "forged_context",
+        "crowded",
+        "superseded",
+        "counter_changed",
+    ];
     of_the_record.contains(&error.code()) || of_the_key.contains(&error.code())
 }
 

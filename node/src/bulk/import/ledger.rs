@@ -67,6 +67,7 @@ enum LedgerEntry {
     Done(CountId),
     Settled(ImportProgress),
     Finished,
+    Refused(CountId),
 }
 
 /// The file with an import's progress.
@@ -144,6 +145,12 @@ impl Ledger {
         Ok(())
     }
 
+    /// Forgets an operation that no node has stored, so that it is bound again.
+    pub(super) fn refused(&mut self, id: CountId) -> Result<(), Failure> {
+        self.counted.remove(&id);
+        self.write(&[LedgerEntry::Refused(id)])
+    }
+
     /// Stores the position up to which everything is processed.
     pub(super) fn advance(&mut self, progress: &ImportProgress) -> Result<(), Failure> {
         self.write(&[LedgerEntry::Settled(*progress)])
@@ -167,6 +174,7 @@ impl Ledger {
             (LedgerEntry::Done(id), None) => {
                 self.counted.insert(id, Counted::Done);
             }
+            (LedgerEntry::Refused(id), None) => _ = self.counted.remove(&id),
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
         }

@@ -172,7 +172,7 @@ impl Key {
 }
 
 /// Returns the line of a salvage file: the key and its items.
-pub(crate) fn record_lines(place: &Place, view: &View) -> Option<String> {
+pub(crate) fn record_lines(place: &Place, view: &View, _: u64) -> Option<String> {
     Some(format!("{place:?} {}\n", items(view)))
 }
 

@@ -17,10 +17,10 @@ fn behind(conflict: Conflict) -> Bench {
     let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
     let info = KeyspaceInfo { id: KeyspaceId(1), name: KeyspaceName::new("app").unwrap(), spec };
     let mut bench = Bench::new();
-    bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(5) });
+    bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(5), trusted: Some(Day(6)) });
     let salvage = &mut bench.replica.salvage;
     salvage.keyspaces = Arc::new([(info.id, info)].into());
-    salvage.record_lines = Some(|_, view| Some(format!("{view:?}")));
+    salvage.record_lines = Some(|_, view, _| Some(format!("{view:?}")));
     salvage.unshared.partitions = Arc::new([(PARTITION, false)].into());
     salvage.unshared.isolated = Lsn(0)..Lsn(u64::MAX);
     bench
@@ -73,6 +73,18 @@ fn an_addition_is_unsure_if_a_sum_may_contain_it() {
 fn under_lww_only_a_value_that_would_have_won_is_saved() {
     let put = |number| written(number, &Operation::Put { value: Value::json("1") });
     assert_eq!([1, 3].map(|number| take_over(Conflict::Lww, &put(2), put(number)).len()), [2, 1]);
+}
+
+#[test]
+fn a_value_that_only_a_wrong_clock_takes_for_expired_is_saved() {
+    let saved_count = |last_day: u64| {
+        let mut bench = behind(Conflict::Siblings);
+        bench.now.wall = WallTime(365 * WallTime::DAY_MS);
+        let value = Value { expires_at: Some(WallTime(last_day * WallTime::DAY_MS)), ..Value::json("1") };
+        apply(&mut bench, &written(1, &Operation::Put { value }), ApplyCause::AntiEntropy);
+        apply(&mut bench, &purged(Object::default()), ApplyCause::AntiEntropy).len() - 1
+    };
+    assert_eq!([4, 90].map(saved_count), [0, 1]);
 }
 
 #[test]

@@ -165,8 +165,9 @@ fn node_config(config: ServerConfig, facts: &Facts, boot_nonce: u64) -> NodeConf
         workers_count: config.processors,
         allocations: crate::ALLOCATIONS.get().copied(),
         data_dir: std::path::absolute(&config.data_dir).unwrap_or(config.data_dir).display().to_string(),
-        record_lines: |place, view| {
-            Some(crate::json::record::lines(&place.collection, &place.key, view).ok()?.join("\n") + "\n")
+        record_lines: |place, view, version| {
+            let lines = crate::json::record::lines(&place.collection, &place.key, view).ok()?;
+            lines.iter().map(|line| Some(format!("{},\"version\":{version}}}\n", line.strip_suffix('}')?))).collect()
         },
         limits: config.limits.node,
     }
