@@ -8,8 +8,8 @@ import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from unittest import mock
 
-from shoal_client import AsyncClient, Client
-from shoal_client._calls import Request
+from shoal_client import AsyncClient, Client, ShoalError
+from shoal_client._calls import Cluster, Request
 
 
 class Routes(unittest.TestCase):
@@ -30,6 +30,12 @@ class Routes(unittest.TestCase):
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
         self.port = server.server_port
+
+    def test_a_request_that_gets_its_connection_too_late_gives_it_back(self) -> None:
+        call, release = Cluster("http://a", None, 1).request(Request("GET", "keyspaces"), 0, list), mock.Mock()
+        next(call)
+        self.assertRaisesRegex(ShoalError, "timeout", call.send, release)
+        release.assert_called_once()
 
     def test_a_proxy_gets_no_request_for_loopback_and_no_plain_token(self) -> None:
         async def request(urls: list[str], token: str | None) -> None:

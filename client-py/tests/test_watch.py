@@ -39,5 +39,15 @@ class Watching(unittest.TestCase):
     def test_an_error_is_raised_if_it_is_final_or_every_node_has_it(self) -> None:
         for code, attempts_count in ("keyspace_gone", 1), ("limit", 2), ("unavailable", 3):
             with self.assertRaisesRegex(ShoalError, code):
-                next(self.watch(":\n\n", *["id: 1\n\n" + error(code)] * 9))
+                list(self.watch(f"{CHANGE}\n", *["id: 1\n\n" + error(code)] * 9))
             self.assertEqual(len(self.requests), 1 + attempts_count)
+
+    def test_a_watch_stays_at_a_node_whose_stream_ends_as_usual(self) -> None:
+        changes = self.watch(f"{CHANGE}\n", f"{CHANGE}\n")
+        self.assertEqual(next(changes), next(changes))
+        self.assertEqual(self.requests[0].url, self.requests[1].url)
+
+    def test_streams_that_are_always_cut_short_or_malformed_are_an_error(self) -> None:
+        for code, stream in ("connect", "id: 1\n\n"), ("protocol", "event: changed\ndata: {\n\n"):
+            with self.assertRaisesRegex(ShoalError, code):
+                next(self.watch(*[stream] * 9))

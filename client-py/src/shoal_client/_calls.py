@@ -182,6 +182,7 @@ class Cluster:
         error = ShoalError("timeout", "no response before the deadline")
         while release := _nothing if request.lease_seconds else (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
+                release()
                 break
             node, seconds = self.node, min(seconds, ATTEMPT_PART * min(self.timeout, request.lease_seconds or self.timeout))
             failure = None

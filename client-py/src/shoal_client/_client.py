@@ -331,7 +331,7 @@ class AsyncClient(Methods):
                 return await self._http.send(step.request)
             except httpx.RequestError as error:
                 return error
-        # Calls wait in order, and each ends at its deadline. So the earlier ones end before this one's time is up.
+        # Calls wait in order, and each holds a lock until its deadline at most. So this wait is bounded by the timeout.
         lock = self._locks.setdefault(step.name, asyncio.Semaphore(step.count))
         await lock.acquire()
         return _release(lock, held)

@@ -6,7 +6,7 @@ from typing import Any
 
 import httpx
 
-from ._calls import Cluster, Failure, Request, error_of
+from ._calls import MALFORMED, Cluster, Failure, Request, error_of
 from ._data import Change, Entry, decode_json
 from ._errors import ShoalError
 
@@ -27,6 +27,7 @@ class Watch:
         #: When the first bytes of the current stream arrived, and the error that it has reported.
         self.opened_at: float | None = None
         self.reported: Failure | None = None
+        self.has_delivered = False
         self.event: dict[str, Any] = {}
         self.rest = bytearray()
         self.failures_count = 0
@@ -36,6 +37,7 @@ class Watch:
         """Returns the request for the next stream."""
         self.node, self.event, self.rest = self.cluster.node, {}, bytearray()
         self.opened_at = self.reported = None
+        self.has_delivered = False
         headers = {"Accept": "text/event-stream", "Last-Event-ID": self.position}
         request = self.cluster.prepare(Request("GET", self.path, headers=headers), self.node, self.cluster.timeout)
         request.extensions["timeout"]["read"] = SILENCE_SECONDS
@@ -43,6 +45,12 @@ class Watch:
 
     def read(self, chunk: bytes) -> list[Change]:
         """Returns the changes that end in these bytes. Only a line feed ends a line; other line breaks can be in values."""
+        try:
+            return self._changes(chunk)
+        except MALFORMED as error:
+            raise ShoalError("protocol", f"the stream has a malformed event: {error}") from error
+
+    def _changes(self, chunk: bytes) -> list[Change]:
         self.opened_at = self.opened_at or time.monotonic()
         self.rest += chunk
         if b"\n" not in chunk:
@@ -60,6 +68,7 @@ class Watch:
                     self.reported = Failure(error_of(problem), pause_seconds=problem.get("retry_after_ms", 0) / 1000)
                 elif "event" in event:
                     changes.append(Change(event["event"], Entry.of(decode_json(event["data"])), self.position))
+        self.has_delivered |= bool(changes)
         return changes
 
     def pause_after(self, response: httpx.Response | httpx.RequestError) -> float:
@@ -67,11 +76,11 @@ class Watch:
 
         Raises the error if it is final, or if every node has failed and the client's timeout has passed.
         """
-        if self.opened_at and not self.reported:
+        now = time.monotonic()
+        if not self.reported and (self.has_delivered or now - (self.opened_at or now) > SILENCE_SECONDS):
             # Every stream ends after a while, so this is no failure yet.
             self.failures_count = 0
-            return self.cluster.pause_after(self.node, 1)
-        now = time.monotonic()
+            return 0 if isinstance(response, httpx.Response) else self.cluster.pause_after(self.node, 1)
         if self.failures_count == 0 or now - (self.opened_at or now) > PROVEN_SECONDS:
             self.failures_count, self.failing_since = 0, now
         self.failures_count += 1
