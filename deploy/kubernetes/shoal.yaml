@@ -93,7 +93,8 @@ spec:
             - { name: http, containerPort: 7400, protocol: TCP }
           startupProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2, failureThreshold: 150 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
-          readinessProbe: { httpGet: { path: /readyz, port: http }, periodSeconds: 5, timeoutSeconds: 5 }
+          # The last node stays in the Service, for the status and for requests that need one replica.
+          readinessProbe: { httpGet: { path: "/readyz?exclude=peers", port: http }, periodSeconds: 5, timeoutSeconds: 5 }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
             limits: { memory: 2Gi }

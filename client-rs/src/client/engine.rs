@@ -186,8 +186,9 @@ impl Engine {
             attempts = attempts.again();
         }
         let request = &call.request;
-        if matches!(request, ClientRequest::Data(DataRequest::Watch(_))) {
-            attempts = attempts.one_by_one();
+        if let ClientRequest::Data(DataRequest::Watch(watch)) = request {
+            // Only a watch with a cursor waits on purpose.
+            attempts = if watch.cursor.is_some() { attempts.one_by_one() } else { attempts.once_each() };
         }
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall { deadline_ms: self.deadline_ms(call.deadline), request: request.clone() };

@@ -134,7 +134,13 @@ impl Attempts {
     /// away to report a failure only then.
     #[must_use]
     pub fn one_by_one(self) -> Self {
-        Self { hedge_after: Duration::MAX, failures_max: self.nodes_count, ..self }
+        Self { hedge_after: Duration::MAX, ..self.once_each() }
+    }
+
+    /// Gives up when as many attempts have failed as there are nodes.
+    #[must_use]
+    pub fn once_each(self) -> Self {
+        Self { failures_max: self.nodes_count, ..self }
     }
 
     /// Lets a silent attempt be hedged after this time at the latest.

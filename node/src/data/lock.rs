@@ -135,7 +135,9 @@ async fn run_command(args: &Args, lease: &Lease, signals: &mut Signals) -> Resul
         () = lease.ending_within(margin) => {}
     }
 
-    family.stop(grace(lease.remaining(), margin)).await;
+    if !family.stop(grace(lease.remaining(), margin)).await {
+        note("warning: a process of the command cannot be killed, and will run without the lock");
+    }
     Ok(None)
 }
 

@@ -71,7 +71,11 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let mut stop = pin!(stop_ordered());
     let (mut lines, mut passed) = (Vec::new(), None);
     loop {
-        args.deliver(std::mem::take(&mut lines), out).await?;
+        // A stop kills the command. The position stays before its batch.
+        match select(pin!(args.deliver(std::mem::take(&mut lines), out)), stop.as_mut()).await {
+            Either::Left((delivered, _)) => delivered?,
+            Either::Right(_) => return Ok(()),
+        }
         let position = changes.position();
         if passed.as_ref() != Some(&position) {
             args.pass(passed.insert(position), out)?;
@@ -120,7 +124,7 @@ impl Args {
         let mut input = tempfile::tempfile()?;
         writeln!(input, "{}", lines.join("\n"))?;
         input.rewind()?;
-        let status = Command::new(program).args(words).stdin(input).status().await;
+        let status = Command::new(program).args(words).stdin(input).kill_on_drop(true).status().await;
         let status = status.map_err(|error| Failure::file(Path::new(program), &error))?;
         if status.success() {
             return Ok(());

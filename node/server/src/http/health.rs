@@ -36,7 +36,7 @@ pub(super) async fn ready(
 }
 
 /// Checks that the node reaches at least half of the layout. Of two sides of a split, one thus stays ready.
-fn check_peers(members: &[MemberStatus]) -> Result<(), String> {
+pub(super) fn check_peers(members: &[MemberStatus]) -> Result<(), String> {
     let holders = members.iter().filter(|member| member.in_layout);
     let (count, reached_count) = (holders.clone().count(), holders.filter(|member| member.is_reachable()).count());
     if 2 * reached_count >= count {

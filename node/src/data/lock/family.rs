@@ -20,6 +20,7 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::terminal::output::note;
 use crate::terminal::signals::is_ignored;
 
 /// The way to all processes of a command.
@@ -89,14 +90,14 @@ impl ProcessFamily {
                 _ = timeout(LOOK_AT_JOBS_EVERY, self.exits.recv()) => {}
             }
         }
-        if is_stopping {
-            self.stop(CLEAN_UP_WITHIN).await;
+        while is_stopping && !self.stop(CLEAN_UP_WITHIN).await {
+            note("waiting: a process of the command cannot be killed, so the lock is kept");
         }
         Ok(status)
     }
 
-    /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL.
-    pub(super) async fn stop(&mut self, grace: Duration) {
+    /// Ends all processes: by SIGTERM, and after `grace` by SIGKILL. Returns whether all have ended.
+    pub(super) async fn stop(&mut self, grace: Duration) -> bool {
         let kill_at = Instant::now() + grace;
         if !self.has_got_sigterm && !grace.is_zero() {
             self.signal_all(Signal::TERM);
@@ -108,7 +109,7 @@ impl ProcessFamily {
             }
             let runs = matches!(self.command.try_wait(), Ok(None)) || self.has_process(|_| true);
             if !runs || Instant::now() >= kill_at + KILL_WITHIN {
-                return;
+                return !runs;
             }
             sleep(LOOK_EVERY).await;
         }
@@ -222,7 +223,7 @@ fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
 
 /// Time in which the children of a command that was asked to stop can end, while the lock is kept.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
-/// Time after which a process that survives SIGKILL is given up: it belongs to another user, or hangs in the kernel.
+/// Time after which a process that survives SIGKILL is reported: it belongs to another user, or hangs in the kernel.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// No signal tells that a job has become a daemon.

@@ -21,8 +21,8 @@ impl SingleProcess {
         self.0.wait().await
     }
 
-    pub(super) async fn stop(&mut self, _: Duration) {
-        let _ = self.0.kill().await;
+    pub(super) async fn stop(&mut self, _: Duration) -> bool {
+        self.0.kill().await.is_ok()
     }
 }
 

@@ -95,11 +95,12 @@ fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
     let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "holds");
 
-    signal("-HUP", holder.id());
+    // Like SIGHUP, it ends only the command. But tests do not inherit it as ignored.
+    signal("-ALRM", holder.id());
     assert_eq!(lines.next().unwrap(), "cleans");
     dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).fails("held", 5);
     // This closes the standard input, for which the child waits.
-    assert_eq!(holder.wait().unwrap().code(), Some(129));
+    assert_eq!(holder.wait().unwrap().code(), Some(142));
     dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).ok();
 }
 
