@@ -32,5 +32,7 @@ fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
 
 #[test]
 fn dropping_a_weak_write_without_saving_it_is_seen() {
-    is_seen(Rule::Salvages);
+    let options = Options { days: true, mix: true, mutant: Some(Mutant::Breaks(Rule::Salvages)), ..Options::default() };
+    let loses_write = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("nor saved"));
+    crate::search(Rule::Salvages, 200, loses_write);
 }
