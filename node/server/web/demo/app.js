@@ -14,11 +14,13 @@ find('login').addEventListener('submit', (event) => {
   location.reload();
 });
 const shoal = await connect({ token: sessionStorage.getItem('shoal-token') ?? undefined });
+let groceries;
 shoal.subscribe(showStatus);
 showStatus();
 
 const app = await shoal.keyspace('app');
-const groceries = app.collection('groceries');
+groceries = app.collection('groceries');
+groceries.subscribe(showStatus);
 const items = groceries.live({ prefix: 'item/' });
 const note = groceries.register('note');
 items.subscribe(showItems);
@@ -40,12 +42,17 @@ async function keepFiles() {
 }
 
 function showStatus() {
-  const { state, node, transport, pending, problem } = shoal.status;
-  find('login').hidden = !problem?.startsWith('not authenticated');
-  const where = state === 'online' ? `Connected to ${node} by ${transport}` : 'Offline: changes are kept in this browser';
+  const { state, auth, storage, node, transport, pending } = shoal.status;
+  find('login').hidden = auth === 'ok' && groceries?.state !== 'forbidden';
+  const trouble =
+    (auth !== 'ok' && 'Not logged in') ||
+    (storage !== 'ok' && 'This browser cannot store changes') ||
+    (state !== 'online' && 'Offline: changes are kept in this browser') ||
+    (groceries?.error && `Not up to date: ${groceries.error.message}`);
+  const where = trouble || `Connected to ${node} by ${transport}`;
   const waiting = pending === 0 ? '' : ` · ${pending} waiting to be sent`;
   find('status').textContent = where + waiting;
-  find('status').className = state;
+  find('status').className = trouble ? '' : 'online';
 }
 
 find('new').addEventListener('submit', (event) => {
