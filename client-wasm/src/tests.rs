@@ -43,7 +43,7 @@ fn every_data_type_has_a_view_and_a_handle_in_collections_and_maps() {
         for (source, start) in [
             (VIEWS, "const VALUES"),
             (COLLECTION, "class Collection"),
-            (DECLARATIONS, "interface Collection {"),
+            (DECLARATIONS, "interface Collection "),
             (DECLARATIONS, "interface MapHandle"),
         ] {
             assert!(members(source, start).contains(&*name), "`{start}` lacks `{name}`");
@@ -58,7 +58,7 @@ fn every_data_type_has_a_view_and_a_handle_in_collections_and_maps() {
 
 #[test]
 fn every_operation_of_a_handle_is_declared() {
-    let collection = between(DECLARATIONS, "interface Collection {", "\n}");
+    let collection = between(DECLARATIONS, "interface Collection ", "\n}");
     for name in TypeTag::ALL.map(|tag| tag.to_string()) {
         let signature = between(collection, &format!("\n  {name}"), ";");
         let interface = format!("interface {}", first_word(signature.rsplit(": ").next().unwrap()));

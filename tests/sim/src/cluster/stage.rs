@@ -238,6 +238,7 @@ impl Stage {
     /// # Errors
     /// The node's response.
     pub fn remove(&mut self, node: usize, accept_data_loss: bool) -> Result<(), RequestError> {
+        self.0.admin.forget_session();
         let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
         let response =
             self.0.request(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));

@@ -8,6 +8,7 @@ use super::*;
 scripts! {
     the_horizon_waits_for_fallbacks_on_the_far_side_of_a_split: sloppy_writes_survive needs EnoughFallbacks;
     weak_writes_are_saved_apart_from_values_that_were_deleted: weak_writes_are_saved needs Salvages;
+    an_intact_node_that_recognizes_old_copies_keeps_its_rows: rows_of_the_intact_node_stay needs PositionsAreStored;
     an_intact_node_saves_what_old_copies_make_it_drop: rows_of_the_intact_node_are_saved needs Salvages;
     a_context_from_the_far_side_drops_no_weak_write: a_later_floor_is_refused needs FloorsAreKnown;
     a_take_over_does_not_wait_for_hinted_handoff: a_take_over_begins_at_once needs TakesOverAtOnce;
@@ -72,8 +73,9 @@ fn weak_writes_are_saved() -> bool {
     stage.salvaged_counts() == [7, 0] && stage.warnings(2).contains("salvage-*.ndjson")
 }
 
-/// Two nodes run from old copies for longer than the horizon waits for the third.
-fn rows_of_the_intact_node_are_saved() -> bool {
+/// Two nodes run from old copies for longer than the horizon waits for the third. After writes and a restart, it no longer
+/// recognizes them.
+fn after_old_copies(are_restarted: bool) -> (Stage, KeyspaceId) {
     let (mut stage, keyspace) = cluster(3, USUAL);
     let copies = [0, 1].map(|node| stage.copy_disk(node));
     stage.write(keyspace, KEYS, None);
@@ -82,9 +84,24 @@ fn rows_of_the_intact_node_are_saved() -> bool {
     copies.into_iter().enumerate().for_each(|(node, disk)| stage.replace_disk(node, disk));
     act_on(&mut stage, Act::Boot, &[0, 1]);
     stage.pause(12 * DAY_S);
+    if are_restarted {
+        (1_000..1_020).for_each(|key| stage.write_through(0, keyspace, key).unwrap());
+        act_on(&mut stage, Act::Crash, &[0, 1]);
+        act_on(&mut stage, Act::Boot, &[0, 1]);
+    }
 
     stage.act(Act::Boot(2));
     stage.pause(6 * DAY_S);
+    (stage, keyspace)
+}
+
+fn rows_of_the_intact_node_stay() -> bool {
+    let (mut stage, keyspace) = after_old_copies(false);
+    shown_count(&mut stage, keyspace) == KEYS.len()
+}
+
+fn rows_of_the_intact_node_are_saved() -> bool {
+    let (stage, _) = after_old_copies(true);
     stage.salvaged_counts() == [0, KEYS.len()] && stage.warnings(2).contains("has saved them")
 }
 
