@@ -125,10 +125,17 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         let unit = input.form.unit;
         note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
+    } else if import.applier.ledger().has_counted() {
+        note(
+            "note: this input was imported before, so its counters are not added again; `--resume NEW_FILE` adds them",
+        );
     }
     import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
     let counts = import.run(input.lines).await?;
     import.finish()?;
+    if counts.failed > 0 && import.applier.ledger().has_counted() {
+        note("note: import only the corrected rows; a changed file would add all its counters again");
+    }
     if let Some(survey) = &import.survey {
         survey.borrow().notes().iter().for_each(note);
     }

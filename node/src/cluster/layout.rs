@@ -138,15 +138,16 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 async fn accept_data_loss(client: &Client, yes: bool, out: &mut Output) -> Result<(), Failure> {
     let losses = unaccepted_losses(client.status().await?);
     losses.iter().for_each(note);
-    if !losses.is_empty() && !yes && !confirms("Accept this loss? This cannot be undone.")? {
-        return Err(Failure::usage("nothing was accepted").hint("--yes accepts the loss without confirmation"));
+    let risk = "consistent keys that are unavailable can go back to older values, and held locks be granted again";
+    if !losses.is_empty() && !yes && !confirms(format_args!("Accept this loss for good? Then {risk}."))? {
+        return Err(Failure::usage("nothing was accepted").hint(format_args!("--yes accepts the loss; then {risk}")));
     }
     client.change_layout(LayoutChange::AcceptDataLoss).await?;
     if out.is_json() { out.document(&json!({ "accepted": losses })) } else { out.line("accepted the loss") }
 }
 
 /// Returns the warnings that `accept-data-loss` would end.
-fn unaccepted_losses(status: Status) -> Vec<String> {
+pub(crate) fn unaccepted_losses(status: Status) -> Vec<String> {
     status.warnings.into_iter().filter(|warning| warning.contains("`shoal cluster accept-data-loss`")).collect()
 }
 

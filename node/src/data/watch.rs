@@ -4,6 +4,7 @@
 //! line in a pipe may never be handled.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -66,6 +67,7 @@ struct WatchAddress {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let _lock = args.position_file.as_deref().map(lock_position).transpose()?;
     let client = connect.open().await?;
     let mut changes = args.watch(&client).await?;
     let mut stop = pin!(stop_ordered());
@@ -90,6 +92,23 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             return args.deliver(lines, out).await.and(gathered);
         }
     }
+}
+
+/// Waits until no other watch uses a position file. Commands inherit the lock, because one that has outlived its watch would
+/// otherwise write its older batch last.
+fn lock_position(position_file: &Path) -> Result<File, Failure> {
+    let path = position_file.with_added_extension("lock");
+    let lock = || -> std::io::Result<File> {
+        let file = private_files::options().write(true).truncate(false).open(&path)?;
+        if file.try_lock().is_err() {
+            note(format_args!("waiting: another watch or its command holds {}", path.display()));
+            file.lock()?;
+        }
+        #[cfg(unix)]
+        rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty())?;
+        Ok(file)
+    };
+    lock().map_err(|error| Failure::file(&path, &error))
 }
 
 impl Args {

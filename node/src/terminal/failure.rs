@@ -135,6 +135,7 @@ impl From<shoal_client::Error> for Failure {
             "unauthenticated" => {
                 failure.hint("set SHOAL_TOKEN to a valid token; operators set SHOAL_SECRET_FILE instead")
             }
+            "unavailable" => failure.hint("`shoal status` shows which nodes are down or have lost data"),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
             "wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
             _ => failure,

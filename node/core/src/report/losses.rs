@@ -33,8 +33,7 @@ impl OperatorView<'_> {
             ));
         }
 
-        let unaccepted = self.unaccepted_losses();
-        let partial = self.listed(unaccepted.keys().filter(|node| !self.replaced.contains_key(node)));
+        let partial = self.listed(self.unaccepted_losses().keys());
         if !partial.is_empty() {
             warnings.push(format!(
                 "{partial} lost data when too few other replicas were complete: if only lost disks had acknowledged some \

@@ -57,7 +57,8 @@ impl OperatorView<'_> {
             version: self.own.version.to_owned(),
             incarnation: Some(self.state.incarnation),
             in_layout: lists(self.own.node),
-            catching_up: lists(self.own.node) && !self.state.is_synced,
+            catching_up: lists(self.own.node) && !self.state.is_synced
+                || self.rebalancing.lost_votes().nodes.contains(&self.own.node),
             presence: self.state.presence,
             round_trip_us: None,
             salvage: self.state.salvage.clone(),

@@ -20,6 +20,7 @@ use super::print;
 use crate::bulk::export::note_left_out;
 use crate::bulk::whole_scan::WholeScan;
 use crate::cluster::keyspace::name;
+use crate::cluster::layout::unaccepted_losses;
 use crate::connection::Connect;
 use crate::terminal::failure::{BACKUP, Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural, plural_as};
@@ -50,6 +51,12 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         None => Manifest::new(&args.chosen(&client).await?, wall_time()),
     };
     directory.keep(&manifest)?;
+
+    if client.status().await.is_ok_and(|status| !unaccepted_losses(status).is_empty()) {
+        note(
+            "warning: `shoal status` reports lost data, which this backup can lack; begin a new one if the disks return",
+        );
+    }
 
     // A keyspace that is missing from the start may be a sign of the wrong cluster, so it is never left out.
     let at_start = if args.keyspaces.is_empty() { keyspace_ids(&client).await? } else { BTreeSet::new() };

@@ -122,6 +122,10 @@ impl Ledger {
         self.progress
     }
 
+    pub(super) fn has_counted(&self) -> bool {
+        !self.counted.is_empty()
+    }
+
     /// Returns the state of an operation.
     pub(super) fn counted(&self, id: &CountId) -> Option<&Counted> {
         self.counted.get(id)

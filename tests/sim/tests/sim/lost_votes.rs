@@ -72,6 +72,7 @@ fn only_consistent_keys_wait_until_an_operator_accepts_the_loss() {
     let Sequences { stage, app, .. } = &mut sequences;
     for node in 0..3 {
         assert!(stage.warnings(node).contains("256 partitions are unavailable, because node-1, node-2 lost data"));
+        assert!(stage.warnings(node).contains("keyspaces that merge"));
         assert!(!stage.read_through(node, *app, 0).unwrap().is_vacant());
         stage.write_through(node, *app, 1).unwrap();
     }

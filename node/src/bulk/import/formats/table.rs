@@ -160,6 +160,11 @@ impl<R: BufRead> TableReader<R> {
                 return Ok(None);
             }
 
+            // PostgreSQL ends its data with this line.
+            if self.escape == Some(Escape::Backslash) && self.row.trim_ascii_end() == b"\\." {
+                continue;
+            }
+
             let (line, mut cells) = (self.line, Vec::new());
             loop {
                 let column = cells.len() + 1;

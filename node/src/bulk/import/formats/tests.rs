@@ -99,6 +99,7 @@ fn escapes_and_collection_literals_are_read() {
         (r#""a\"b\\""#, "--escape backslash", r#""a\"b\\""#),
         ("a\\\"\\n\\\n\\d", "--escape backslash", r#""a\"\n\n\\d""#),
         (r"\N", "--escape backslash --type a=text", "null"),
+        ("t\n\\.", "--escape backslash --type a=bool", "true"),
         (r"\N", "--escape none", r#""\\N""#),
         (r#""C:\new\""#, "", r#""C:\\new\\""#),
         (r#""a" b"#, "--quote none", r#""\"a\" b""#),

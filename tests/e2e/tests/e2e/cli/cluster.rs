@@ -157,6 +157,26 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     assert_eq!(filled(&servers, 3), 3_000);
 }
 
+#[test]
+fn consistent_keys_return_after_two_lost_disks_only_when_the_loss_is_confirmed() {
+    let mut servers = Servers::start_first(3);
+    servers.until_held_by(&[0, 1, 2]);
+    servers.run(0, &["keyspace", "create", "core", "--consistent"]).ok();
+    servers.run(0, &["cluster", "accept-data-loss", "--yes"]).fails("layout_refused", 5);
+    [1, 2].into_iter().for_each(|node| servers.kill(node));
+    for node in [1, 2] {
+        servers.wipe(node);
+        servers.start_again(node);
+    }
+
+    servers.until_says(0, &["status"], |status| status["metrics"]["lost_votes_partitions"] == 256);
+    let unconfirmed = servers.run(0, &["cluster", "accept-data-loss"]);
+    assert!(unconfirmed.code == Some(2) && unconfirmed.err.contains("node1, node2 lost data"), "{unconfirmed:?}");
+    assert_eq!(servers.run(0, &["put", "core/c/k", "1"]).code, Some(4));
+    servers.run(0, &["cluster", "accept-data-loss", "--yes"]).ok();
+    servers.until_says(0, &["put", "core/c/k", "1"], |_| true);
+}
+
 /// The loss of the second node blocks the rebalancing that began with the loss of the first one.
 #[test]
 fn two_lost_nodes_can_be_removed_only_by_accepting_a_loss_and_the_others_have_all_data() {

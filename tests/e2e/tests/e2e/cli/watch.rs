@@ -106,3 +106,18 @@ fn a_watch_of_a_keyspace_of_either_layout_continues_after_the_last_batch_that_wa
     dev.run(&["watch", "app", "--position", &position]).fails("config", 2);
     assert_eq!(dev.run(&["watch", "app", "--position-file", "at"]).code, Some(2), "a pipe cannot confirm its lines");
 }
+
+#[test]
+fn a_watch_waits_for_the_command_of_a_killed_one() {
+    let dev = Dev::start_one();
+    let script = "echo $$; exec sleep 600";
+    let arguments = ["watch", "app/users", "--from", "current", "--position-file", "at", "--", "sh", "-c", script];
+    let orphan = Watching::start(&dev, &arguments).next().parse().unwrap();
+
+    let mut command = dev.place.command(&[&arguments[..7], &["false"]].concat());
+    let mut second = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(second.stderr.take().unwrap()).lines();
+    let has_waited = notes.any(|note| note.unwrap().starts_with("waiting"));
+    signal("-KILL", orphan);
+    assert_eq!((has_waited, second.wait().unwrap().code()), (true, Some(1)));
+}
