@@ -74,6 +74,7 @@ pub struct SessionGrant {
     /// Keyed hash over the actor and the name of the credential that it was granted to.
     pub mac: [u8; 16],
     /// Days by which the calendar was behind the node's clock at the grant, as it is for a while after a long outage.
+    #[serde(default)]
     pub lag_days: u16,
 }
 
@@ -513,4 +514,4 @@ pub const BATCH_COUNT_MAX: usize = 1_000;
 pub const SCAN_LIMIT_MAX: u32 = 10_000;
 /// Lowest and highest protocol version that this build supports. Messages can grow without a
 /// new version (docs/formats/evolution.md).
-pub const PROTOCOL_VERSIONS: (u16, u16) = (3, 3);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (4, 4);

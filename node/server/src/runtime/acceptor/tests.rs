@@ -98,8 +98,13 @@ impl Rig {
     /// Opens a stream that begins with `prefix` and a hello. Returns the stream, and the event that keeps the hello waiting.
     async fn say_hello(&mut self, connection: &Connection, prefix: &[u8]) -> (SendStream, RecvStream, Event) {
         let software = String::new();
-        let hello =
-            ClientHello { versions: (3, 3), session: None, access_token: None, software, features: Features::OWN };
+        let hello = ClientHello {
+            versions: shoal_protocol::client::PROTOCOL_VERSIONS,
+            session: None,
+            access_token: None,
+            software,
+            features: Features::OWN,
+        };
         let mut bytes = BytesMut::from(prefix);
         write_frame(&mut bytes, FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out));
         let (mut send, receive) = connection.open_bi().await.unwrap();
