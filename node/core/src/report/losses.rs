@@ -53,7 +53,7 @@ impl OperatorView<'_> {
 
     /// Returns the names of nodes in alphabetical order.
     fn listed<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> String {
-        let name = |&node: &NodeId| Some(self.endpoint(node).name).filter(|name| !name.is_empty());
+        let name = |&node: &NodeId| Some(self.name_of(node)).filter(|name| !name.is_empty());
         let mut names: Vec<String> = nodes.map(|node| name(node).unwrap_or_else(|| node.to_string())).collect();
         names.sort();
         names.join(", ")

@@ -23,7 +23,6 @@ use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Changes, Watch};
 
 use super::Sim;
-use super::disk::SimDisk;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::sweeps::place;
@@ -74,17 +73,6 @@ impl Stage {
             self.demand(&ClientRequest::Cluster(ClusterRequest::ChangeLayout(set)));
             self.pause(2);
         }
-    }
-
-    #[must_use]
-    pub fn copy_disk(&mut self, node: usize) -> SimDisk {
-        self.0.world.disk_mut(node).copy()
-    }
-
-    /// Cuts the power of a machine, and gives it another disk.
-    pub fn replace_disk(&mut self, node: usize, disk: SimDisk) {
-        self.act(Act::Crash(node));
-        *self.0.world.disk_mut(node) = disk;
     }
 
     /// Returns how far tombstone GC is on a running node.

@@ -94,10 +94,6 @@ impl super::World {
         Some(host.process.as_ref()?.node.status(host.clock(self.now).instant).warnings)
     }
 
-    pub(in crate::cluster) fn disk_mut(&mut self, node: usize) -> &mut SimDisk {
-        &mut self.hosts[node].disk
-    }
-
     /// Returns the lines of all salvage files whose names contain `part`.
     pub(in crate::cluster) fn salvaged(&self, part: &str) -> String {
         let of_host = |host: &Host| {

@@ -77,11 +77,11 @@ fn weak_writes_are_saved() -> bool {
 /// recognizes them.
 fn after_old_copies(are_restarted: bool) -> (Stage, KeyspaceId) {
     let (mut stage, keyspace) = cluster(3, USUAL);
-    let copies = [0, 1].map(|node| stage.copy_disk(node));
+    act_on(&mut stage, Act::Snapshot, &[0, 1]);
     stage.write(keyspace, KEYS, None);
     stage.purge(2);
     stage.act(Act::Crash(2));
-    copies.into_iter().enumerate().for_each(|(node, disk)| stage.replace_disk(node, disk));
+    act_on(&mut stage, Act::Mount, &[0, 1]);
     act_on(&mut stage, Act::Boot, &[0, 1]);
     stage.pause(12 * DAY_S);
     if are_restarted {
