@@ -40,7 +40,7 @@ pub(crate) enum Act {
     ApplyThenSilence,
     /// Does not apply the request and responds with this error.
     Say(RequestError),
-    /// Responds to a batch of one item with this error for the item.
+    /// Responds to the first item of a batch with this error, and applies the others.
     SayForItem(RequestError),
     /// Applies the request and responds with this error.
     ApplyThenSay(RequestError),
@@ -205,7 +205,7 @@ impl FakeCluster {
                     continue;
                 }
                 Act::Say(error) => Err(error),
-                Act::SayForItem(error) => Ok(ClientResponse::Batch(vec![Err(error)])),
+                Act::SayForItem(error) => self.refuse_first(session, call.request, error),
                 Act::ApplyThenSay(error) => {
                     let _unheard = self.respond(session, call.request);
                     Err(error)
@@ -246,6 +246,18 @@ impl FakeCluster {
         };
         let node = world.nodes[name].id;
         Ok(Welcome { version: 1, cluster: ClusterId(1), node, session, wall: WallTime(0), features: Features::OWN })
+    }
+
+    fn refuse_first(
+        &self,
+        session: Actor,
+        request: ClientRequest,
+        error: RequestError,
+    ) -> Result<ClientResponse, RequestError> {
+        let ClientRequest::Batch(items) = request else { panic!("{request:?} is no batch") };
+        let others = self.respond(session, ClientRequest::Batch(items[1..].to_vec()))?;
+        let ClientResponse::Batch(others) = others else { panic!("{others:?} to a batch") };
+        Ok(ClientResponse::Batch([vec![Err(error)], others].concat()))
     }
 
     fn respond(&self, session: Actor, request: ClientRequest) -> Result<ClientResponse, RequestError> {
