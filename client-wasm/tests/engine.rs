@@ -156,11 +156,13 @@ fn a_write_from_javascript_reaches_the_node_with_its_place() {
 fn a_loaded_store_continues_its_session_and_sends_the_same_bytes() {
     let mut first = page();
     first.add("milk", "1");
-    let (_, sent) = first.request();
+    let (_, ClientRequest::Data(DataRequest::Write(mut sent))) = first.request() else { panic!("no write") };
     let mut second = Page::open(first.records, first.witness);
     assert_eq!(second.engine.pending(), 1);
     assert!(second.connect().is_some());
-    assert_eq!(second.request().1, sent);
+    // A repetition is ordered by its date, because other values may be newer by now.
+    sent.must_win = false;
+    assert_eq!(second.request().1, ClientRequest::Data(DataRequest::Write(sent)));
 }
 
 #[wasm_bindgen_test]
