@@ -171,7 +171,11 @@ impl Write {
                 continue;
             }
             self.primaries.push(node);
-            if !is_validated {
+            // A node has one role in a write, because a response does not say whether it is for a hint.
+            self.fallbacks.exclude(node);
+            if self.fallbacks.primary_of(node).is_some() {
+                self.tally.lose(node);
+            } else if !is_validated {
                 self.others.insert(node);
             } else if cx.around.alive.contains(&node) {
                 self.send(cx, node);

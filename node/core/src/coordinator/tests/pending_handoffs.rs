@@ -115,6 +115,26 @@ fn a_sloppy_write_uses_one_fallback_for_each_primary_it_cannot_do_without() {
     assert_eq!((scene.trace.matches("store hint for").count(), scene.handoffs_count()), (1, 1), "{}", scene.trace);
 }
 
+/// Its ack as a primary would count for the hint, too.
+#[test]
+fn a_fallback_that_becomes_a_primary_during_a_write_gets_one_request() {
+    for is_chosen_first in [false, true] {
+        let mut scene = scene_of(4, QuorumMode::Sloppy);
+        let (primaries, fallbacks) = scene.preference();
+        scene.start(write(None));
+        scene.respond(primaries[0], PeerResponse::Validated);
+        primaries[1..].iter().filter(|_| is_chosen_first).for_each(|node| scene.down(*node));
+
+        let old = scene.rings.target().layout().clone();
+        let mut intent = old.intent().clone();
+        intent.nodes.remove(&NodeId(primaries[2]));
+        scene.rings = Rings::new(&[Layout::new(intent, old.stores().clone()), old], None).unwrap();
+        scene.run(|coordinator, around, out| coordinator.view_changed(around, out));
+        primaries[1..].iter().for_each(|node| scene.down(*node));
+        assert_eq!(scene.trace.matches(&format!("request {} ", fallbacks[0])).count(), 1, "{}", scene.trace);
+    }
+}
+
 #[test]
 fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     let mut scene = scene_of(6, QuorumMode::Strict);

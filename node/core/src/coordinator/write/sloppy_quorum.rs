@@ -43,6 +43,11 @@ impl Fallbacks {
         }
     }
 
+    /// Keeps a node from being chosen, because it has become a primary.
+    pub(crate) fn exclude(&mut self, node: NodeId) {
+        self.fallbacks.retain(|fallback| *fallback != node);
+    }
+
     /// Returns the number of fallbacks that were not asked yet.
     pub(crate) fn left(&self) -> usize {
         self.fallbacks.len()
