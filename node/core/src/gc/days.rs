@@ -57,7 +57,7 @@ impl Days {
     }
 }
 
-/// Returns whether this node has known the present day for the length of a day. After a large step of the time it counts anew.
+/// Returns whether this node has known the present day for the length of a day. After a large step of the time it restarts.
 fn has_known_for_a_day(view: &GcView<'_>, config: GcConfig, record: &mut Record) -> bool {
     let (today, day_ms) = (view.stability().today, config.day_ms as u64);
     let age_ms = |since: WallTime| view.wall.0.saturating_sub(since.0);
