@@ -3,18 +3,16 @@
 //! Shape: gzip and zstd are recognized by their first bytes, UTF-16 by its byte order mark. Everything else passes
 //! unchanged. Damaged or truncated input is an error of the read, never a shorter text.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, Cursor, Read};
 
 use flate2::read::MultiGzDecoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// Returns the text of an input.
 pub(super) fn text(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     let (head, input) = peek(input)?;
     let input: Box<dyn Read> = match head[..] {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(pieces(zstd(BufReader::new(input)))),
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(zstd::Decoder::new(input)?),
         _ => input,
     };
 
@@ -73,36 +71,6 @@ fn peek(mut input: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
-/// Decodes block by block. The library's own reader ends after the first frame, and compares no checksum.
-fn zstd(mut input: impl BufRead) -> impl FnMut() -> io::Result<Option<Vec<u8>>> {
-    let damaged = |error: FrameDecoderError| invalid(format!("the zstd data is damaged or incomplete: {error}"));
-    let mut decoder = FrameDecoder::new();
-    let mut is_in_frame = false;
-    move || {
-        while !is_in_frame {
-            if input.fill_buf()?.is_empty() {
-                return Ok(None);
-            }
-            match decoder.reset(&mut input) {
-                Ok(()) => is_in_frame = true,
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
-                    io::copy(&mut input.by_ref().take(length.into()), &mut io::sink())?;
-                }
-                Err(error) => return Err(damaged(error)),
-            }
-        }
-
-        decoder.decode_blocks(&mut input, BlockDecodingStrategy::UptoBlocks(1)).map_err(damaged)?;
-        let piece = decoder.collect().unwrap_or_default();
-        is_in_frame = !decoder.is_finished();
-        let stored = decoder.get_checksum_from_data().filter(|_| !is_in_frame);
-        if stored.is_some() && stored != decoder.get_calculated_checksum() {
-            return Err(invalid("the zstd data is damaged: its checksum differs"));
-        }
-        Ok(Some(piece))
-    }
-}
-
 fn utf16(mut input: impl Read, unit: Utf16Unit) -> impl FnMut() -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     let mut buffer = vec![0; 1 << 16];
@@ -125,7 +93,6 @@ fn utf16(mut input: impl Read, unit: Utf16Unit) -> impl FnMut() -> io::Result<Op
 mod tests {
     use flate2::Compression;
     use flate2::read::GzEncoder;
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
     use super::*;
 
@@ -142,7 +109,7 @@ mod tests {
         GzEncoder::new(marked.as_bytes(), Compression::default()).read_to_end(&mut gzip).unwrap();
         let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let frames = little.chunks(5).flat_map(|part| compress_to_vec(part, CompressionLevel::Fastest)).collect();
+        let frames = little.chunks(5).flat_map(|part| zstd::encode_all(part, 1).unwrap()).collect();
 
         assert_eq!(decoded(marked.as_bytes()).unwrap(), "a,ü\n🐟");
         for bytes in [gzip, little, big, frames] {
