@@ -10,7 +10,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getsid, kill_process, kill_process_group, test_kill_process_group, waitpid,
+    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, test_kill_process_group, waitpid,
 };
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
@@ -84,7 +84,9 @@ impl ProcessFamily {
 
         // Jobs in the background keep the lock. A daemon does not: it has a session of its own, and may never end.
         is_stopping |= status.signal().is_some();
-        while !is_stopping && self.has_process(|process| process.session == getsid(None).ok()) {
+        // Not `getsid`, whose binding cannot represent a session that began outside of this PID namespace.
+        let session = ProcessEntry::read(getpid()).and_then(|own| own.session);
+        while !is_stopping && self.has_process(|process| process.session == session) {
             tokio::select! {
                 received = signals.next() => is_stopping = self.forward(received),
                 _ = timeout(LOOK_AT_JOBS_EVERY, self.exits.recv()) => {}
@@ -189,6 +191,21 @@ impl ReceivedSignal {
     }
 }
 
+impl ProcessEntry {
+    fn read(id: Pid) -> Option<Self> {
+        // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain anything.
+        let stat = std::fs::read(format!("/proc/{}/stat", id.as_raw_nonzero())).ok()?;
+        let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
+        let is_zombie = fields.next()? == "Z";
+        let [parent, group, session] = [(); 3].map(|()| fields.next().and_then(parse_id));
+        Some(Self { id, is_zombie, parent, group, session })
+    }
+}
+
+fn parse_id(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok().filter(|id| *id > 0)?)
+}
+
 /// Returns the id of a child; `None` once it was waited for.
 fn id_of(child: &Child) -> Option<Pid> {
     Pid::from_raw(child.id()?.cast_signed())
@@ -200,17 +217,9 @@ fn has_proc() -> bool {
 
 /// Returns the descendants of this process, parents first, without `excluded` and theirs. Without `/proc` there are none.
 fn descendants(excluded: &[Pid]) -> Vec<ProcessEntry> {
-    // The file has the form `ID (NAME) STATE PARENT GROUP SESSION ...`, and a name can contain anything.
-    let read = |entry: std::fs::DirEntry| {
-        let pid = |text: &str| Pid::from_raw(text.parse().ok().filter(|id| *id > 0)?);
-        let id = pid(entry.file_name().to_str()?).filter(|id| !excluded.contains(id))?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        let mut fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?.split_whitespace();
-        let is_zombie = fields.next()? == "Z";
-        let [parent, group, session] = [(); 3].map(|()| fields.next().and_then(pid));
-        Some(ProcessEntry { id, is_zombie, parent, group, session })
-    };
-    let mut others: Vec<_> = std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let ids = entries.filter_map(|entry| parse_id(entry.file_name().to_str()?));
+    let mut others: Vec<_> = ids.filter(|id| !excluded.contains(id)).filter_map(ProcessEntry::read).collect();
 
     let (mut found, mut parent, mut at) = (Vec::new(), Some(getpid()), 0);
     while parent.is_some() {
