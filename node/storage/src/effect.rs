@@ -163,8 +163,23 @@ pub struct FeedRequest {
     /// Return only changes after this.
     pub after: Lsn,
     pub rows_max: usize,
-    /// The page ends after the change with which it has this many bytes of objects.
+    /// The page ends after the change with which it has this many bytes of keys and objects.
     pub bytes_max: usize,
+    pub content: FeedContent,
+}
+
+/// What the reader of a change feed needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FeedContent {
+    /// The last change of each key, with its object. Rows that were removed are left out.
+    Objects,
+    /// Every changed key, at least once, also if its row was removed. No row is read, and the objects are empty.
+    ///
+    /// A key that changes again can move to the end of the feed. So a reader has all changes up to some
+    /// `Store::feed_limit` only when it has reached a finished page after that.
+    Keys,
+    /// The last change of each key in a watch's scope, with an empty object. A row of the scope that was removed is a gap.
+    Watched { scope: Vec<u8> },
 }
 
 /// Identifies a scan of one store.

@@ -5,7 +5,7 @@
 //! lsn, and joins all later changes of the key, has the current object.
 //! Source: docs/design/storage.md#change-feed.
 //! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch, so a reader that continues from `next`
-//! misses nothing. Below `floor`, entries were removed, and the reader must compare digests instead.
+//! misses nothing. (A page of keys goes on to `Store::feed_end`.) Below `floor`, entries were removed, and the reader must compare digests instead.
 
 pub(crate) mod watching;
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 
-use crate::effect::{FeedId, FeedPage, FeedRequest};
+use crate::effect::{FeedContent, FeedId, FeedPage, FeedRequest, RepairEvent, StoreEvent};
 use crate::key::{RowKey, partition_bounds};
 use crate::memtable::pair::Parts;
 use crate::memtable::{Memtable, MemtableEntry};
@@ -28,6 +28,8 @@ use crate::rowset::{FeedRow, FeedRows};
 pub(crate) struct Feeds {
     next: u64,
     running: BTreeMap<FeedId, (FeedRequest, Freshness)>,
+    /// Pages that wait until an lsn is synced.
+    held: Vec<(Lsn, FeedId, FeedPage)>,
 }
 
 impl Feeds {
@@ -61,27 +63,24 @@ impl Feeds {
         self.running.remove(&id);
     }
 
+    pub(crate) fn hold(&mut self, until: Lsn, id: FeedId, page: FeedPage) {
+        self.held.push((until, id, page));
+    }
+
+    /// Removes and returns the pages that have waited for `synced`.
+    pub(crate) fn release(&mut self, synced: Lsn) -> impl Iterator<Item = StoreEvent> {
+        let released = self.held.extract_if(.., move |(until, ..)| *until <= synced);
+        released.map(|(_, id, page)| StoreEvent::Repair(RepairEvent::Feed { id, page }))
+    }
+
     pub(crate) fn clear(&mut self) {
+        self.held.clear();
         self.running.clear();
     }
 }
 
-/// What the reader of a page needs of each change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FeedContent {
-    Objects,
-    /// Only the key and the lsn. The object may be left empty.
-    Keys,
-}
-
 /// Builds the page from `read` and the memtables, with changes up to `limit`.
-pub(crate) fn join_feed(
-    request: &FeedRequest,
-    read: FeedRows,
-    memtables: Parts<&Memtable>,
-    limit: Lsn,
-    content: FeedContent,
-) -> FeedPage {
+pub(crate) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<&Memtable>, limit: Lsn) -> FeedPage {
     // If the page of rows is unfinished, later rows were not read yet.
     let horizon = if read.finished { limit } else { read.through.min(limit) };
     let mut changes: BTreeMap<Lsn, FeedChange<'_>> = BTreeMap::new();
@@ -106,7 +105,7 @@ pub(crate) fn join_feed(
         let change = match change {
             FeedChange::Row(change) => change.clone(),
             FeedChange::Held(key, entry) => {
-                let object = if content == FeedContent::Keys {
+                let object = if request.content != FeedContent::Objects {
                     Bytes::new()
                 } else if entry.swells_when_encoded() {
                     // The reader must compare digests, which gets it the whole object.
@@ -118,14 +117,14 @@ pub(crate) fn join_feed(
                 FeedRow { key: (*key).clone(), lsn: entry.lsn, object }
             }
         };
-        bytes += change.object.len();
+        bytes += change.key.as_bytes().len() + change.object.len();
         page.changes.push(change);
     }
 
-    page.finished &= horizon == limit;
     if let Some(last) = page.changes.last().filter(|_| !page.finished) {
         page.next = last.lsn;
     }
+    page.finished &= horizon == limit;
     page
 }
 

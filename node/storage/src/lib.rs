@@ -63,9 +63,9 @@ use read::scan::{ScanMemtables, Scans, join_page};
 pub use budget::{StoreBudget, slowdown};
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use effect::{
-    DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId, ReadEffect, Recovered, RepairEvent,
-    RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure, WalEffect,
-    WalRecord,
+    DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId, ReadEffect, Recovered,
+    RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure,
+    WalEffect, WalRecord,
 };
 pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
@@ -435,6 +435,7 @@ impl Store {
     fn reveal(&mut self, events: &mut Vec<StoreEvent>) {
         let synced = self.synced();
         events.push(StoreEvent::Synced);
+        events.extend(self.feeds.release(synced));
         events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
     }
 

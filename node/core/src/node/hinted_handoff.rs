@@ -17,8 +17,8 @@ use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{
-    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey, ScanId,
-    ScanPage, data_partition, hint_partition,
+    CellId, CellPlace, DiskSpace, DropId, FeedContent, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey,
+    ScanId, ScanPage, data_partition, hint_partition,
 };
 
 use super::calls::{Owner, ReceivedResponse};
@@ -327,7 +327,14 @@ impl Node {
             return self.repairs.handoff.failed(cx.now.instant, job);
         }
         let mut effects = Vec::new();
-        let request = FeedRequest { id: FeedId(0), partition, after, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
+        let request = FeedRequest {
+            id: FeedId(0),
+            partition,
+            after,
+            rows_max: PAGE_ROWS,
+            bytes_max: PAGE_BYTES,
+            content: FeedContent::Objects,
+        };
         let id = replica.store_mut().feed(request, &mut effects);
         self.repairs.handoff_calls.feeds.insert((cell, id), job);
         cx.store(cell, effects);

@@ -316,7 +316,7 @@ impl IoThread for ReadThread {
                         rows.load(keys)?
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
-                    ReadEffect::Feed(FeedRequest { id, partition, after, rows_max, bytes_max }) => {
+                    ReadEffect::Feed(FeedRequest { id, partition, after, rows_max, bytes_max, .. }) => {
                         StoreDone::FeedRead { id, read: rows.feed(partition, after, rows_max, bytes_max)? }
                     }
                     ReadEffect::Digests { partition, limit } => {

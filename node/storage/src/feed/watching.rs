@@ -16,7 +16,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 
 use crate::Store;
-use crate::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
+use crate::effect::{FeedContent, FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
 use crate::key::RowKey;
 use crate::rowset::IngestRow;
 
@@ -319,11 +319,15 @@ impl Store {
         let synced = self.synced();
         while self.watches.reading.len() < READING_MAX {
             let Some(id) = self.watches.take_next(synced) else { return };
-            let Some(after) = self.watches.by_id.get(&id).map(|watch| watch.through) else { continue };
-            let partition = id.partition;
-            let rows_max = KEYS_MAX;
-            let bytes_max = PAGE_BYTES;
-            let request = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max };
+            let Some(watch) = self.watches.by_id.get(&id) else { continue };
+            let request = FeedRequest {
+                id: FeedId(0),
+                partition: id.partition,
+                after: watch.through,
+                rows_max: KEYS_MAX,
+                bytes_max: PAGE_BYTES,
+                content: FeedContent::Watched { scope: watch.scope.clone() },
+            };
             let feed = self.feed(request, out);
             self.watches.reading.insert(feed, id);
         }

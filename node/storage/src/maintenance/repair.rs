@@ -15,10 +15,10 @@ use shoal_protocol::repair::KeyPaging;
 use super::dropping::{DropId, DropRows};
 use crate::Store;
 use crate::effect::{
-    FeedId, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId, ScanRequest, StoreEffect,
-    StoreEvent,
+    FeedContent, FeedId, FeedPage, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId,
+    ScanRequest, StoreEffect, StoreEvent,
 };
-use crate::feed::{FeedContent, join_feed};
+use crate::feed::join_feed;
 use crate::hint::all_hints;
 use crate::key::{Extent, RowKey};
 use crate::read::freshness::Committed;
@@ -172,10 +172,7 @@ impl Store {
         out: &mut Vec<StoreEffect>,
         events: &mut Vec<StoreEvent>,
     ) {
-        let (limit, content) = match self.watches.page_limit(id, self.synced()) {
-            Some(limit) => (limit, FeedContent::Keys),
-            None => (self.feed_limit(), FeedContent::Objects),
-        };
+        let (end, limit) = (self.feed_end(), self.watches.page_limit(id, self.synced()).unwrap_or(self.feed_limit()));
         let Some((request, freshness)) = self.feeds.running(id) else { return };
         if self.watches.drop_orphan(id) {
             return self.feeds.finish(id);
@@ -185,8 +182,16 @@ impl Store {
             return;
         }
         self.memtables.put_in_order(request.partition);
+        if request.content == FeedContent::Keys {
+            let page = join_feed(request, read, self.memtables.tables(), end);
+            let floor = if request.after > end { Lsn(u64::MAX) } else { page.floor };
+            self.feeds.finish(id);
+            // An unsynced delta hides an earlier one of its key, which a crash would bring back behind the reader.
+            self.feeds.hold(self.progress.visible(), id, FeedPage { floor, ..page });
+            return events.extend(self.feeds.release(self.synced()));
+        }
         let ended = read.at.ended;
-        let mut page = join_feed(request, read, self.memtables.tables(), limit, content);
+        let mut page = join_feed(request, read, self.memtables.tables(), limit);
         // A sweep removes the rows of a dropped keyspace before their entries in the feed.
         page.damaged.retain(|key| !self.sweeper.is_dropped(key));
         self.feeds.finish(id);

@@ -143,6 +143,7 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
         after: Lsn(0),
         rows_max: 10,
         bytes_max: 1_000,
+        content: shoal_storage::FeedContent::Objects,
     };
     rig.store.feed(request, &mut rig.out);
     rig.settle();

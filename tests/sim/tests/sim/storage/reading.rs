@@ -7,8 +7,8 @@ use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, LWW, Rig, SIBLINGS, key, partition};
 use shoal_storage::{
-    DiskSpace, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect,
-    Sweep, Visible,
+    DiskSpace, FeedContent, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, RowsEffect, StoreDone,
+    StoreEffect, Sweep, Visible,
 };
 
 #[test]
@@ -55,7 +55,14 @@ fn searches_for_absent_keys_next_to_large_rows_count_what_they_fetch() {
 #[test]
 fn a_page_of_the_feed_ends_after_few_small_rows_that_share_the_pages_of_large_ones() {
     let mut rig = with_small_rows_beside_large_ones();
-    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let request = FeedRequest {
+        id: FeedId(0),
+        partition: partition(),
+        after: Lsn(0),
+        rows_max: 8,
+        bytes_max: 1 << 20,
+        content: FeedContent::Objects,
+    };
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
     let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
     assert!((1..5).contains(&read.rows.len()) && !read.finished, "{} rows", read.rows.len());
@@ -71,7 +78,14 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
         rig.settle();
     }
 
-    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let request = FeedRequest {
+        id: FeedId(0),
+        partition: partition(),
+        after: Lsn(0),
+        rows_max: 8,
+        bytes_max: 1 << 20,
+        content: FeedContent::Objects,
+    };
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
     let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
     assert!(read.rows.is_empty() && !read.finished && read.through > Lsn(0), "{} rows", read.rows.len());

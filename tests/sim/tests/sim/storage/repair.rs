@@ -10,7 +10,8 @@ use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, bucket_of};
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{DIGEST_KEY, History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
 use shoal_storage::{
-    BucketKeys, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
+    BucketKeys, FeedContent, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey,
+    StoreEvent,
 };
 use shoal_testkit::tier;
 
@@ -24,7 +25,14 @@ struct Follower {
 impl Follower {
     /// Reads one page and returns whether it was the last for now.
     fn read(&mut self, rig: &mut Rig, rows_max: usize, bytes_max: usize) -> bool {
-        let request = FeedRequest { id: FeedId(0), partition: partition(), after: self.after, rows_max, bytes_max };
+        let request = FeedRequest {
+            id: FeedId(0),
+            partition: partition(),
+            after: self.after,
+            rows_max,
+            bytes_max,
+            content: FeedContent::Objects,
+        };
         let wanted = rig.store.feed(request, &mut rig.out);
         rig.settle();
         let page = page(rig, wanted);
