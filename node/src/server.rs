@@ -50,9 +50,11 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     // Before the server starts, so that no signal is missed.
     let mut renewal = renewals()?;
     let mut stop = server_stops()?;
+    let (storage, page_cache_bytes_max) = (config.limits.node.storage, config.limits.disk.page_cache_bytes);
     let server = Server::start(config).await?;
     let facts = server.facts();
     tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");
+    tracing::info!(memory_bytes_max = storage.bytes, page_cache_bytes_max, wal_bytes_max = storage.wal_bytes, "limits");
 
     let stopper = server.stopper();
     let ready = async {

@@ -28,7 +28,7 @@ use self::traces::{TraceConfig, TraceSettings};
 use crate::auth::origins::is_origin;
 use crate::auth::secret::{ClusterSecrets, node_id};
 use crate::auth::{AccessConfig, Auth};
-use crate::os::{memory, private_files};
+use crate::os::{disk, memory, private_files};
 use crate::tls::https_certificate::HttpsFiles;
 use crate::tls::{CertificateFiles, NodeIdentity, TlsError};
 use shoal_core::cluster::metadata::JoinMode;
@@ -222,6 +222,7 @@ impl Settings {
         let listen = self.listen.unwrap_or(LISTEN_DEFAULT);
         let auth = self.auth.unwrap_or(if secrets.is_some() { Auth::On } else { Auth::Off });
         let trusted_proxies = self.trusted_proxies.unwrap_or_default();
+        let disk_bytes = self.data_dir.as_deref().and_then(disk::total_bytes);
 
         let config = ServerConfig {
             data_dir: self.data_dir.ok_or(ConfigError::Missing { setting: "data_dir" })?,
@@ -244,7 +245,7 @@ impl Settings {
             processors: self.processors.unwrap_or(1),
             web: WebConfig { dir: self.web_dir, origins: self.web_origins.unwrap_or_default(), certificate: https },
             access: AccessConfig { auth, trusted_proxies, token_audience: self.token_audience },
-            limits: self.limits.resolve(ServerLimits::for_memory(memory::available_bytes())),
+            limits: self.limits.resolve(ServerLimits::for_machine(memory::available_bytes(), disk_bytes)),
             traces: self.traces.resolve()?,
         };
         config.check()?;

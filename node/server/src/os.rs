@@ -5,4 +5,5 @@ pub mod disk;
 pub(crate) mod memory;
 pub(crate) mod open_files;
 pub mod private_files;
+mod readers;
 pub mod storage_threads;

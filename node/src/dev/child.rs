@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use shoal_server::config::limits::ServerLimits;
 use shoal_server::os::private_files;
 use tokio::process::{ChildStdin, Command};
 use tokio::time::{Instant, timeout};
@@ -76,6 +77,9 @@ impl Child {
         }
         command.args(&self.arguments).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         command.args(["--expect", &addresses.len().to_string()]);
+        let limits = ServerLimits::for_shared_machine(addresses.len());
+        command.args(["--memory-bytes-max", &limits.node.storage.bytes.to_string()]);
+        command.args(["--page-cache-bytes-max", &limits.disk.page_cache_bytes.to_string()]);
         match addresses {
             [] | [_] => command.arg("--found-alone"),
             [first, second, ..] => command.args(["--seeds", &format!("{first},{second}")]),

@@ -45,9 +45,15 @@ impl StoreBudget {
         self.bytes.max(FLUSH_DEBT_MIN)
     }
 
-    /// Size of a flushed piece, which is also the memory that its flush frees.
-    pub(crate) const fn piece_bytes_max(self) -> usize {
-        self.bytes / 16
+    /// Size of a flushed piece, which is also the memory that its flush frees. The event loop frees it in one step.
+    pub(crate) fn piece_bytes_max(self) -> usize {
+        self.bytes.min(Self::default().bytes) / 16
+    }
+
+    /// The size from which the limits of the WAL follow while disk space is scarce. They must fit the disk's reserve, which
+    /// does not grow with the memory.
+    pub(crate) fn scarce_wal_bytes(self) -> usize {
+        self.wal_bytes.min(Self::default().wal_bytes)
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Rule: each effect belongs to an I/O thread. An I/O thread performs its effects in order; the I/O threads work in
 //! parallel. Completions of one kind arrive in the order of their effects. Completions of different kinds may arrive in
-//! any order and with any delay.
+//! any order and with any delay. Reads are the exception: they are performed and completed in any order. Each sees at least
+//! the commits that were reported before it was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -100,6 +101,14 @@ pub enum ReadEffect {
     Keys(KeysRequest),
     /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
+}
+
+impl ReadEffect {
+    /// Returns whether the read serves maintenance, so that no client waits for it.
+    #[must_use]
+    pub const fn is_background(&self) -> bool {
+        !matches!(self, Self::Load { .. } | Self::Scan(_) | Self::Feed(_))
+    }
 }
 
 /// One delta in the WAL, as received.

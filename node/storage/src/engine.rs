@@ -17,6 +17,7 @@ mod io_threads;
 mod meta;
 mod metered;
 mod open;
+pub mod read_ahead;
 mod rows;
 mod rows_files;
 mod salvage;

@@ -416,7 +416,7 @@ impl Store {
     }
 
     fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Some((request, freshness)) = self.scans.running(read.id) else { return };
+        let Some((request, freshness)) = self.scans.running(read) else { return };
         if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
             return;

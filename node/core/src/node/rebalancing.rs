@@ -24,19 +24,12 @@ pub(super) enum ListedFor {
     Gc,
 }
 
-/// The lists of partitions that each store was asked for. A store responds in order.
+/// The modules that wait for each store's list of partitions. Only the first one's is being read: reads end in any order, and a
+/// list that is older than its request could lack a partition.
 #[derive(Debug, Default)]
 pub(super) struct PendingLists(BTreeMap<CellId, VecDeque<ListedFor>>);
 
 impl PendingLists {
-    pub(super) fn push(&mut self, cell: CellId, requester: ListedFor) {
-        self.0.entry(cell).or_default().push_back(requester);
-    }
-
-    pub(super) fn pop(&mut self, cell: CellId) -> Option<ListedFor> {
-        self.0.get_mut(&cell)?.pop_front()
-    }
-
     pub(super) fn clear(&mut self, cell: CellId) {
         self.0.remove(&cell);
     }
@@ -99,11 +92,28 @@ impl Node {
 
     /// Asks a store for the partitions that have rows. A store that has failed does not respond.
     pub(super) fn list_partitions_of(&mut self, cell: CellId, requester: ListedFor, out: &mut Vec<Effect>) {
+        if self.cells.get(cell).store().is_serving() {
+            let waiting = self.routing.lists.0.entry(cell).or_default();
+            waiting.push_back(requester);
+            if waiting.len() == 1 {
+                self.read_partitions(cell, out);
+            }
+        }
+    }
+
+    /// Returns the module for which a store has listed its partitions, and requests the next list.
+    pub(super) fn take_listed_for(&mut self, cell: CellId, out: &mut Vec<Effect>) -> Option<ListedFor> {
+        let waiting = self.routing.lists.0.get_mut(&cell)?;
+        let requester = waiting.pop_front();
+        if !waiting.is_empty() {
+            self.read_partitions(cell, out);
+        }
+        requester
+    }
+
+    fn read_partitions(&mut self, cell: CellId, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         self.cells.get(cell).store().list_partitions(&mut effects);
-        if !effects.is_empty() {
-            self.routing.lists.push(cell, requester);
-        }
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
@@ -130,5 +140,22 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Le
         suspects: &cluster.peers.suspects,
         is_renewing: cells.is_renewing(),
         is_proven: leases.is_proven(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::rig::Rig;
+
+    #[test]
+    fn a_store_reads_one_list_of_partitions_at_a_time() {
+        let (mut node, mut out) = (Rig::start(1).node, Vec::new());
+        node.list_partitions_of(CellId::HOME, ListedFor::Gc, &mut out);
+        node.list_partitions_of(CellId::HOME, ListedFor::Repair, &mut out);
+        assert_eq!(out.len(), 1);
+        for requester in [ListedFor::Gc, ListedFor::Repair] {
+            assert_eq!((node.take_listed_for(CellId::HOME, &mut out), out.len()), (Some(requester), 2));
+        }
     }
 }

@@ -171,13 +171,7 @@ impl Node {
         let cell = match effect {
             ServeEffect::Respond { to, response } => return self.respond_to(cx, to, response),
             ServeEffect::Flush { query_id, partitions } => return self.flush_for(cx, query_id, &partitions),
-            ServeEffect::List(cell) => {
-                self.cells.get(cell).store().list_partitions(&mut effects);
-                if !effects.is_empty() {
-                    self.routing.lists.push(cell, ListedFor::Repair);
-                }
-                cell
-            }
+            ServeEffect::List(cell) => return self.list_partitions_of(cell, ListedFor::Repair, cx.out),
             ServeEffect::Digests(partition) => {
                 let (cell, replica) = self.cells.of(partition);
                 replica.store().read_digests(partition, &mut effects);
@@ -248,12 +242,12 @@ impl Node {
         let mut effects = Vec::new();
         match event {
             RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
-            RepairEvent::Partitions { partitions } => match self.routing.lists.pop(cell) {
+            RepairEvent::Partitions { partitions } => match self.take_listed_for(cell, cx.out) {
                 Some(ListedFor::Rebalancing) => {
                     self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.into_keys().collect()));
                 }
                 Some(ListedFor::Gc) => self.listed_at_horizon(cx, cell, &partitions),
-                Some(ListedFor::Repair) | None => server.listed(cell, partitions, &mut effects),
+                Some(ListedFor::Repair) | None => self.repairs.server.listed(cell, partitions, &mut effects),
             },
             RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
             RepairEvent::Dropped { id, partition } => {

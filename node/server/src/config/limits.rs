@@ -14,6 +14,7 @@ use shoal_protocol::object::DEPTH_MAX;
 
 use super::ConfigError;
 pub use crate::limits::rates::RateLimits;
+use crate::os::memory;
 
 /// All limits of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,17 +45,33 @@ pub struct LinkLimits {
 }
 
 impl ServerLimits {
-    /// Returns the defaults for a process that can use `bytes` of memory. Below 6 GiB, some parts get less.
+    /// Returns the defaults for a process that can use `memory_bytes`, with its data on a filesystem of `disk_bytes`. `None` stands
+    /// for an unknown size. Objects and pages together take 5/16 of a small memory and 3/32 of a large one. The rest is for
+    /// the kernel's page cache, and for other nodes on the same machine (docs/tuning.md#memory).
     #[must_use]
-    pub fn for_memory(bytes: u64) -> Self {
+    pub fn for_machine(memory_bytes: Option<u64>, disk_bytes: Option<u64>) -> Self {
+        let mut limits = memory_bytes.map_or_else(Self::default, Self::for_memory);
+        let fitting = disk_bytes.and_then(|bytes| usize::try_from(bytes / 16).ok()).unwrap_or(usize::MAX);
+        let storage = &mut limits.node.storage;
+        storage.wal_bytes = storage.wal_bytes.max(storage.bytes).min(fitting.max(4 * limits.disk.wal_segment_bytes));
+        limits
+    }
+
+    /// Returns the defaults for each of `nodes_count` nodes that share the memory of this machine.
+    #[must_use]
+    pub fn for_shared_machine(nodes_count: usize) -> Self {
+        Self::for_machine(memory::available_bytes().map(|bytes| bytes / nodes_count.max(1) as u64), None)
+    }
+
+    fn for_memory(bytes: u64) -> Self {
         let part = |most: usize, of: u64| most.min(usize::try_from(bytes / of).unwrap_or(usize::MAX)).max(1 << 20);
         let mut limits = Self::default();
-        limits.node.storage.bytes = part(limits.node.storage.bytes, 4);
+        limits.node.storage.bytes = part(limits.node.storage.bytes, 4).max(part(GROWN_BYTES_MAX, 16));
         limits.node.client_bytes_max = part(limits.node.client_bytes_max, 8);
         limits.load.replica_request_bytes_max = part(limits.load.replica_request_bytes_max, 8);
         let connections = usize::try_from(bytes / MEMORY_PER_CONNECTION).unwrap_or(usize::MAX);
         limits.load.connections_max = connections.clamp(64, limits.load.connections_max);
-        limits.disk.page_cache_bytes = part(limits.disk.page_cache_bytes, 16);
+        limits.disk.page_cache_bytes = part(limits.disk.page_cache_bytes, 16).max(part(GROWN_BYTES_MAX, 32));
         limits
     }
 }
@@ -226,6 +243,9 @@ limits! {
     gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
 }
 
+/// Largest default of the memory for objects, of that for pages, and of the WAL. It allows memtables of 1 GiB, and bounds the
+/// replay at a start.
+const GROWN_BYTES_MAX: usize = 2 << 30;
 /// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of three kinds, and
 /// the buffers of a WebSocket alone can take a quarter of this. They count in no share.
 const MEMORY_PER_CONNECTION: u64 = 2 << 20;
@@ -252,8 +272,22 @@ mod tests {
     }
 
     #[test]
-    fn a_small_machine_gives_each_part_less_and_a_large_one_no_more() {
-        assert_eq!(ServerLimits::for_memory(64 << 30), ServerLimits::default());
+    fn objects_pages_and_wal_grow_with_the_machine_up_to_a_bound() {
+        let mib = |memory_mib: u64, disk_gib: u64| {
+            let limits = ServerLimits::for_machine(Some(memory_mib << 20), Some(disk_gib << 30));
+            [limits.node.storage.bytes, limits.disk.page_cache_bytes, limits.node.storage.wal_bytes].map(|b| b >> 20)
+        };
+        assert_eq!(
+            [mib(512, 100), mib(1 << 10, 100), mib(8 << 10, 100)],
+            [[128, 32, 512], [256, 64, 512], [512, 256, 512]]
+        );
+        assert_eq!([mib(32 << 10, 100), mib(1 << 20, 100)], [[2_048, 1_024, 2_048], [2_048; 3]]);
+        assert_eq!([mib(32 << 10, 10)[2], mib(32 << 10, 1)[2]], [640, 128]);
+        assert_eq!(ServerLimits::for_machine(None, None), ServerLimits::default());
+    }
+
+    #[test]
+    fn a_small_machine_gives_each_part_less() {
         let small = ServerLimits::for_memory(256 << 20);
         let parts = [small.node.storage.bytes, small.node.client_bytes_max, small.disk.page_cache_bytes];
         assert_eq!(parts, [64 << 20, 32 << 20, 16 << 20]);

@@ -8,6 +8,8 @@
 //! durable when the call returns. The first sync of a WAL file is a real one in either mode, because an
 //! earlier process may have left data in the page cache.
 
+mod paged;
+
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ use shoal_storage::engine::{Disk, META_FILE, OpenError, WalMode, check_format};
 use shoal_storage::{CellId, StoreFailure};
 use tracing::info;
 
+pub use self::paged::PagedFile;
 use super::private_files;
 
 /// The locked data directory of a node, or the directory of one of its further stores (cells) inside it. Clones refer
@@ -67,7 +70,7 @@ impl DirectoryDisk {
 }
 
 impl Disk for DirectoryDisk {
-    type File = FileBackend;
+    type File = PagedFile;
     type WalFile = WalFile;
 
     fn exists(&self, name: &str) -> io::Result<bool> {
@@ -87,8 +90,8 @@ impl Disk for DirectoryDisk {
         Ok(fs::metadata(self.path.join(name))?.len())
     }
 
-    fn open(&self, name: &str) -> io::Result<FileBackend> {
-        FileBackend::new(writable(&self.path.join(name))?).map_err(io::Error::other)
+    fn open(&self, name: &str) -> io::Result<PagedFile> {
+        PagedFile::new(writable(&self.path.join(name))?)
     }
 
     fn open_wal(&self, name: &str) -> io::Result<WalFile> {
@@ -131,6 +134,18 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
 #[cfg(not(unix))]
 pub(crate) fn free_bytes(_: &Path) -> io::Result<u64> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Returns the size of the filesystem that holds `path`, or will hold it once it is created.
+#[cfg(unix)]
+pub(crate) fn total_bytes(path: &Path) -> Option<u64> {
+    let space = std::path::absolute(path).ok()?.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    Some(space.f_blocks.saturating_mul(space.f_frsize)).filter(|bytes| *bytes > 0)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn total_bytes(_: &Path) -> Option<u64> {
+    None
 }
 
 #[derive(Debug)]

@@ -1,17 +1,16 @@
 //! Finds out how much memory this process can use: that of the machine, or less in a container.
 //!
-//! Source: the Linux kernel's documentation of control groups (`memory.max` in version 2, `memory.limit_in_bytes`
-//! in version 1) and of /proc/meminfo. Units: bytes.
+//! Source: the Linux kernel's documentation of control groups (`memory.max` and `memory.high` in version 2, `memory.limit_in_bytes`
+//! and `memory.stat` in version 1) and of /proc/meminfo. Units: bytes.
 
 use std::fs;
 use std::path::Path;
 
-/// Returns the memory that this process can use. If the system does not tell, as without Linux, the result is the
-/// largest number.
-pub(crate) fn available_bytes() -> u64 {
+/// Returns the memory that this process can use; `None` if the system does not tell, as without Linux.
+pub(crate) fn available_bytes() -> Option<u64> {
     let root = Path::new("/");
     let limits = [address_space(), machine(root)].into_iter().flatten().chain(groups(root));
-    limits.min().unwrap_or(u64::MAX)
+    limits.min()
 }
 
 /// Returns the limit of `ulimit -v`, without the address space that the program, its threads and its allocator
@@ -35,25 +34,27 @@ fn machine(root: &Path) -> Option<u64> {
 }
 
 /// Returns the limits of the process's control group and of all groups above it. In a container, only the group
-/// of the container is visible.
+/// of the container is visible, but version 1 reports the limit that it inherits.
 fn groups(root: &Path) -> Vec<u64> {
     let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limit = own.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (tree, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
+        let (tree, files) = match controllers {
+            "" => ("sys/fs/cgroup", ["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"])
             }
             _ => return None,
         };
-        Some((root.join(tree), group.trim_start_matches('/'), file))
+        Some((root.join(tree), group.trim_start_matches('/'), files))
     });
-    let limits = limit.flat_map(|(tree, group, file)| {
-        let above: Vec<_> = Path::new(group).ancestors().map(|group| tree.join(group).join(file)).collect();
-        above
+    let paths = limit.flat_map(|(tree, group, files)| {
+        Path::new(group).ancestors().flat_map(move |group| files.map(|file| tree.join(group).join(file)))
     });
-    limits.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok()).collect()
+    let limit_in = |text: String| {
+        text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit ").parse::<u64>().ok())
+    };
+    paths.filter_map(|path| limit_in(fs::read_to_string(path).ok()?)).collect()
 }
 
 /// Address space that is reserved and not used: stacks, heaps of threads, and the program itself. Guess, from
@@ -83,7 +84,10 @@ mod tests {
             write(&format!("{tree}/pod/{file}"), "4096\n");
             write(&format!("{tree}/{file}"), "8192\n");
             assert_eq!(groups(root.path()), [4_096, 8_192]);
+            write("sys/fs/cgroup/memory.high", "1024\n");
+            write("sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 1024\n");
+            assert_eq!(groups(root.path()), [4_096, 8_192, 1_024]);
         }
-        assert!(available_bytes() > 0);
+        assert_ne!(available_bytes(), Some(0));
     }
 }

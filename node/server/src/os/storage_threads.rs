@@ -1,9 +1,8 @@
-//! The threads of one store: one each for the WAL, the rows, the reads of clients, and the reads that no client waits
-//! for (*lists*).
+//! The threads of one store: one for the WAL, one for the rows, a pool for the reads of clients, and one for background reads.
 //!
-//! Shape: each thread has an inbox. It takes all work in it at once, performs it, and sends the results as
+//! Shape: the two writers each have an inbox. They take all work in it at once, perform it, and send the results as
 //! one batch. WAL records that arrive during a sync therefore form the next group, without any artificial
-//! delay. Reads and syncs never wait for a flush or for a list, which may read a whole partition. A flush pauses between its chunks of rows, if there is
+//! delay. Clients' reads and syncs never wait for a flush or a background read. A flush pauses between its chunks of rows, if there is
 //! other work and enough memory left.
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
@@ -26,6 +25,7 @@ use shoal_storage::{CellId, ReadEffect, Recovered, RowsEffect, StoreDone, StoreE
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::inbox::{Inbox, Taken};
+use super::readers::{PoolSize, Reader, ReaderPool};
 
 /// Receives the results, in batches, each with the cell of its store.
 pub type Completions = UnboundedSender<(CellId, Vec<StoreDone>)>;
@@ -47,7 +47,7 @@ impl CommitTimes {
     }
 }
 
-/// The threads of one store. Dropping this value finishes the submitted work, then closes the files.
+/// The threads of one store. Dropping this value finishes the submitted writes, then closes the files.
 #[derive(Debug)]
 pub struct StorageThreads {
     inboxes: Arc<Inboxes>,
@@ -61,15 +61,16 @@ struct Added {
     wal: Vec<WalEffect>,
     rows: Vec<RowsEffect>,
     reads: Vec<ReadEffect>,
-    lists: Vec<ReadEffect>,
+    background: Vec<ReadEffect>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Inboxes {
     wal: Inbox<WalEffect>,
     rows: Inbox<RowsEffect>,
-    reads: Inbox<ReadEffect>,
-    lists: Inbox<ReadEffect>,
+    reads: Arc<ReaderPool>,
+    /// It also reads ahead for the thread that writes rows.
+    background: Arc<ReaderPool>,
     /// The store's pressure as the bits of an `f32`.
     pressure: AtomicU32,
     /// How often work for the WAL or for reads was submitted.
@@ -85,13 +86,39 @@ struct ThreadState<D: Disk> {
     /// a failed engine arrives after those of the next one.
     wal: Mutex<Option<WalThread<D>>>,
     rows: Mutex<Option<RowsThread>>,
-    reads: Mutex<Option<ReadThread>>,
-    lists: Mutex<Option<ReadThread>>,
     /// How much of the files must be distrusted at the next opening, because of the failures since the last
     /// one.
     doubt: Mutex<Doubt>,
     done: Completions,
     commits: CommitTimes,
+}
+
+/// The reader of an open engine.
+struct OpenReader<D: Disk> {
+    reads: ReadThread,
+    shared: Arc<ThreadState<D>>,
+}
+
+impl<D: Disk> Reader for OpenReader<D> {
+    fn perform(&self, effect: ReadEffect) -> Vec<StoreDone> {
+        self.reads.clone().perform(vec![effect])
+    }
+
+    fn deliver(&self, done: Vec<StoreDone>) {
+        self.shared.report(done);
+    }
+}
+
+impl Inboxes {
+    fn new(cell: CellId, cache_bytes: usize) -> Self {
+        let reading_max = (cache_bytes / CACHE_BYTES_PER_READ).clamp(READERS_MAX / 4, READERS_MAX / 4 * 3);
+        let pool = |name: &str, part: usize| {
+            let size = PoolSize { threads_max: READERS_MAX / part, reading_max: reading_max / part };
+            ReaderPool::start(format!("shoal-{name}-{}", cell.0), size)
+        };
+        let (wal, rows, pressure, foreground_count) = Default::default();
+        Self { wal, rows, reads: pool("reads", 1), background: pool("backgr", 2), pressure, foreground_count }
+    }
 }
 
 impl StorageThreads {
@@ -106,7 +133,7 @@ impl StorageThreads {
         commits: CommitTimes,
     ) -> Result<(Self, Recovered), OpenError> {
         let (engine, recovered) = Engine::open(&disk, &options)?;
-        let inboxes = Arc::new(Inboxes::default());
+        let inboxes = Arc::new(Inboxes::new(options.place.cell, options.cache_bytes));
         let (wal, rows, reads) = io_threads(engine, &inboxes);
         let shared = Arc::new(ThreadState {
             disk,
@@ -114,24 +141,16 @@ impl StorageThreads {
             inboxes: Arc::clone(&inboxes),
             wal: Mutex::new(Some(wal)),
             rows: Mutex::new(Some(rows)),
-            lists: Mutex::new(Some(reads.clone())),
-            reads: Mutex::new(Some(reads)),
             doubt: Mutex::new(options.doubt),
             done,
             commits,
         });
 
-        let for_wal = Arc::clone(&shared);
-        let for_rows = Arc::clone(&shared);
-        let for_lists = Arc::clone(&shared);
-        let for_reads = shared;
+        shared.open_pools(reads);
+        let (for_wal, for_rows) = (Arc::clone(&shared), shared);
         let name = |io_thread: &str| format!("shoal-{io_thread}-{}", options.place.cell.0);
-        let threads = vec![
-            spawn(name("wal"), move || for_wal.run_wal()),
-            spawn(name("rows"), move || for_rows.run(&for_rows.inboxes.rows, &for_rows.rows)),
-            spawn(name("reads"), move || for_reads.run(&for_reads.inboxes.reads, &for_reads.reads)),
-            spawn(name("lists"), move || for_lists.run(&for_lists.inboxes.lists, &for_lists.lists)),
-        ];
+        let threads =
+            vec![spawn(name("wal"), move || for_wal.run_wal()), spawn(name("rows"), move || for_rows.run_rows())];
         Ok((Self { inboxes, threads, added: Added::default() }, recovered))
     }
 
@@ -140,15 +159,13 @@ impl StorageThreads {
         match effect {
             StoreEffect::Wal(effect) => self.added.wal.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
-            StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Partitions | ReadEffect::Weigh { .. })) => {
-                self.added.lists.push(effect)
-            }
+            StoreEffect::Reads(effect) if effect.is_background() => self.added.background.push(effect),
             StoreEffect::Reads(effect) => self.added.reads.push(effect),
             StoreEffect::Reopen => {
                 self.added = Added::default();
                 self.inboxes.rows.clear();
                 self.inboxes.reads.clear();
-                self.inboxes.lists.clear();
+                self.inboxes.background.clear();
                 self.inboxes.wal.reopen();
             }
         }
@@ -158,14 +175,14 @@ impl StorageThreads {
     /// a flush may pause.
     pub fn submit(&mut self, pressure: f32) {
         self.inboxes.pressure.store(pressure.to_bits(), Ordering::Relaxed);
-        let Added { wal, rows, reads, lists } = &mut self.added;
+        let Added { wal, rows, reads, background } = &mut self.added;
         if !wal.is_empty() || !reads.is_empty() {
             self.inboxes.foreground_count.fetch_add(1, Ordering::Relaxed);
         }
         self.inboxes.wal.push(wal);
         self.inboxes.rows.push(rows);
         self.inboxes.reads.push(reads);
-        self.inboxes.lists.push(lists);
+        self.inboxes.background.push(background);
     }
 
     /// Drops all work that has not begun, as if the process had been killed. Work that has begun may still be
@@ -173,15 +190,13 @@ impl StorageThreads {
     pub fn abandon(&self) {
         self.inboxes.wal.forget();
         self.inboxes.rows.forget();
-        self.inboxes.reads.forget();
-        self.inboxes.lists.forget();
+        self.inboxes.reads.clear();
+        self.inboxes.background.clear();
     }
 }
 
 impl Drop for StorageThreads {
     fn drop(&mut self) {
-        self.inboxes.lists.stop();
-        self.inboxes.reads.stop();
         self.inboxes.rows.stop();
         self.inboxes.wal.stop();
         for thread in self.threads.drain(..) {
@@ -189,11 +204,14 @@ impl Drop for StorageThreads {
                 tracing::error!("a storage thread panicked");
             }
         }
+        // Last, because the WAL thread can open the pools again.
+        self.inboxes.reads.stop();
+        self.inboxes.background.stop();
     }
 }
 
 impl<D: Disk> ThreadState<D> {
-    fn run_wal(&self) {
+    fn run_wal(self: &Arc<Self>) {
         let mut looked_at = Instant::now();
         loop {
             let idle_after = Some(IDLE_AFTER);
@@ -228,9 +246,16 @@ impl<D: Disk> ThreadState<D> {
         }
     }
 
-    fn run<L: IoThread>(&self, inbox: &Inbox<L::Effect>, io_thread: &Mutex<Option<L>>) {
-        while let Taken::Work(effects) = inbox.take(None) {
-            if !self.work(io_thread, |io_thread| io_thread.perform(effects)) {
+    fn open_pools(self: &Arc<Self>, reads: ReadThread) {
+        let reader: Arc<dyn Reader> = Arc::new(OpenReader { reads, shared: Arc::clone(self) });
+        self.inboxes.reads.open(Arc::clone(&reader));
+        self.inboxes.background.open(reader);
+    }
+
+    fn run_rows(&self) {
+        self.inboxes.background.attach();
+        while let Taken::Work(effects) = self.inboxes.rows.take(None) {
+            if !self.work(&self.rows, |io_thread| io_thread.perform(effects)) {
                 return;
             }
         }
@@ -240,7 +265,11 @@ impl<D: Disk> ThreadState<D> {
     /// files are not open, the work is dropped, because the store has failed and does not expect results.
     fn work<L>(&self, io_thread: &Mutex<Option<L>>, work: impl FnOnce(&mut L) -> Vec<StoreDone>) -> bool {
         let mut io_thread = locked(io_thread);
-        let done = io_thread.as_mut().map(work).unwrap_or_default();
+        self.report(io_thread.as_mut().map(work).unwrap_or_default())
+    }
+
+    /// Notes a failure, and sends the results. Returns `false` if they have no receiver any more.
+    fn report(&self, done: Vec<StoreDone>) -> bool {
         if let Some(StoreDone::Failed(failure)) = done.last() {
             tracing::error!(store = %self.options.place, %failure, "storage stopped");
             self.doubt(failure);
@@ -249,12 +278,12 @@ impl<D: Disk> ThreadState<D> {
     }
 
     /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
-    fn reopen(&self) -> bool {
+    fn reopen(self: &Arc<Self>) -> bool {
         let mut wal = locked(&self.wal);
         let mut rows = locked(&self.rows);
-        let mut reads = locked(&self.reads);
-        let mut lists = locked(&self.lists);
-        (*wal, *rows, *reads, *lists) = (None, None, None, None);
+        self.inboxes.reads.close();
+        self.inboxes.background.close();
+        (*wal, *rows) = (None, None);
 
         let mut wait = REOPEN_WAIT_MIN;
         loop {
@@ -264,8 +293,8 @@ impl<D: Disk> ThreadState<D> {
                     tracing::info!(store = %self.options.place, "storage reopened");
                     *locked(&self.doubt) = self.options.doubt;
                     let (wal_thread, rows_thread, read_thread) = io_threads(engine, &self.inboxes);
-                    *lists = Some(read_thread.clone());
-                    (*wal, *rows, *reads) = (Some(wal_thread), Some(rows_thread), Some(read_thread));
+                    self.open_pools(read_thread);
+                    (*wal, *rows) = (Some(wal_thread), Some(rows_thread));
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {
@@ -329,6 +358,10 @@ fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     thread::Builder::new().name(name).spawn(run).expect("a process that just started can start a few threads")
 }
 
+/// Most threads for the reads of clients. Background reads have half as many. Guess: the queue depth that fills an SSD.
+const READERS_MAX: usize = 32;
+/// Page cache for each read that may run at once, as a measure of the store's memory: the size of the largest object.
+const CACHE_BYTES_PER_READ: usize = 4 << 20;
 const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
 /// After this time without work, the WAL thread completes the last group of the WAL and checks the free disk
@@ -340,22 +373,15 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{Partition, ReplicationClass};
-    use shoal_protocol::repair::KeyPaging;
-    use shoal_storage::{KeysId, KeysRequest};
-
     use super::*;
 
     #[test]
-    fn a_list_of_keys_or_partitions_does_not_use_the_thread_for_reads() {
-        let mut threads = StorageThreads { inboxes: Arc::default(), threads: Vec::new(), added: Added::default() };
-        let (partition, paging) =
-            (Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
-        let list = KeysRequest { id: KeysId(1), partition, buckets: [0].into(), after: None, paging, bytes_max: 1 };
-        threads.add(StoreEffect::Reads(ReadEffect::Keys(list)));
+    fn background_reads_do_not_use_the_readers_of_clients() {
+        let inboxes = Arc::new(Inboxes::new(CellId::HOME, 0));
+        let mut threads = StorageThreads { inboxes, threads: Vec::new(), added: Added::default() };
         threads.add(StoreEffect::Reads(ReadEffect::Partitions));
         threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
         assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));
-        assert!(matches!(threads.added.lists[..], [ReadEffect::Keys(_), ReadEffect::Partitions]));
+        assert!(matches!(threads.added.background[..], [ReadEffect::Partitions]));
     }
 }

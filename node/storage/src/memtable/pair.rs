@@ -211,7 +211,7 @@ impl Memtables {
     pub(crate) fn is_big(&self, free_space: DiskSpace) -> bool {
         let wal_bytes_max = match free_space {
             DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
-            DiskSpace::Scarce | DiskSpace::Low => self.budget.wal_bytes / 64,
+            DiskSpace::Scarce | DiskSpace::Low => self.budget.scarce_wal_bytes() / 64,
         };
         self.active.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
@@ -294,6 +294,7 @@ impl Memtables {
         let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
             DiskSpace::Scarce | DiskSpace::Low => {
+                let wal = wal * (self.budget.wal_bytes as f32 / self.budget.scarce_wal_bytes() as f32);
                 (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(LOW_SPACE_WAL_PRESSURE_MAX)
             }
         };

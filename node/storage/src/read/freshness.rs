@@ -59,6 +59,13 @@ impl Committed<'_> {
             Self::Any => true,
         }
     }
+
+    /// Returns the first changed key of a range in the order of a scan; `None` if that is unknown or there is none.
+    pub(crate) fn first_between(&self, bounds: KeyBounds, reverse: bool) -> Option<RowKey> {
+        let Self::Keys(keys) = self else { return None };
+        let mut keys = keys.range::<RowKey, _>(bounds).copied();
+        if reverse { keys.next_back() } else { keys.next() }.cloned()
+    }
 }
 
 impl Store {

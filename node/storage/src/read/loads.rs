@@ -1,7 +1,8 @@
 //! Reads of rows for requests that need their objects.
 //!
 //! Invariant: the number of simultaneous reads is limited so that objects of the largest size still fit into
-//! the store's memory. Other reads wait in order.
+//! the store's memory, unless that would leave a disk idle. Other reads wait in order. A key has one read at a time, so
+//! reads can end in any order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,8 +23,8 @@ pub(crate) struct Loads {
 }
 
 impl Loads {
-    pub(crate) const fn new(budget: StoreBudget) -> Self {
-        let reading_count_max = budget.bytes / OBJECT_BYTES + 1;
+    pub(crate) fn new(budget: StoreBudget) -> Self {
+        let reading_count_max = (budget.bytes / OBJECT_BYTES).max((budget.bytes / USUAL_BYTES).min(QUEUE_DEPTH)) + 1;
         Self {
             wanted: BTreeSet::new(),
             waiting: VecDeque::new(),
@@ -87,6 +88,10 @@ impl Loads {
 
 /// Largest size of one object by default.
 const OBJECT_BYTES: usize = 4 << 20;
+/// Reads that keep a disk busy. A small store allows them if objects of `USUAL_BYTES` fit. Larger ones do not arrive all at once,
+/// because a load returns only one of them and the host runs few loads.
+const QUEUE_DEPTH: usize = 32;
+const USUAL_BYTES: usize = 128 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -110,7 +115,7 @@ mod tests {
             _ => Vec::new(),
         };
 
-        let mut loads = Loads::new(StoreBudget { bytes: OBJECT_BYTES, wal_bytes: 1 });
+        let mut loads = Loads::new(StoreBudget { bytes: USUAL_BYTES, wal_bytes: 1 });
         let mut out = Vec::new();
         (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
@@ -124,6 +129,12 @@ mod tests {
         loads.clear();
         loads.want(&key(4), &mut out);
         assert_eq!(read(&mut out), [key(4)]);
+    }
+
+    #[test]
+    fn a_store_with_little_memory_can_keep_a_disk_busy() {
+        let count_max = |mib: usize| Loads::new(StoreBudget { bytes: mib << 20, wal_bytes: 1 }).reading_count_max;
+        assert_eq!([4, 128, 256].map(count_max), [33, 33, 65]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Scans: pages of rows joined with the memtables.
 //!
 //! Shape: the engine reads a page of rows, and the core joins it with the memtables' entries in the same key
-//! range. A page that was read before the last flush is read again: the flushed deltas are neither in the
+//! range. A page that was read before a flush of its keys is read again: the flushed deltas are neither in the
 //! page nor in the memtables.
 //! Invariants: a page is in scan order, has every visible object of its range, and is returned only when
 //! everything in it is synced. An object that lies in one place only keeps its canonical bytes unchanged.
@@ -26,6 +26,8 @@ use crate::rowset::{ScannedRow, ScannedRows};
 pub(crate) struct Scans {
     next: u64,
     running: BTreeMap<ScanId, (ScanRequest, Freshness)>,
+    /// For running scans: the first key of the range that a commit has changed meanwhile. Most pages end before it.
+    first_changed: BTreeMap<ScanId, RowKey>,
     /// Finished pages that may still have unsynced content.
     held: Vec<(Lsn, ScanId, ScanPage)>,
 }
@@ -40,8 +42,14 @@ impl Scans {
     }
 
     /// Returns the request of a page, if it is still pending.
-    pub(crate) fn running(&mut self, id: ScanId) -> Option<(&ScanRequest, &mut Freshness)> {
-        self.running.get_mut(&id).map(|(request, freshness)| (&*request, freshness))
+    pub(crate) fn running(&mut self, read: &ScannedRows) -> Option<(&ScanRequest, &mut Freshness)> {
+        let (request, freshness) = self.running.get_mut(&read.id)?;
+        if let Some(changed) = self.first_changed.remove(&read.id) {
+            let last = read.rows.last().filter(|_| !read.finished);
+            freshness
+                .touch(last.is_none_or(|last| if request.reverse { changed >= last.key } else { changed <= last.key }));
+        }
+        Some((request, freshness))
     }
 
     pub(crate) fn is_reading(&self) -> bool {
@@ -53,8 +61,12 @@ impl Scans {
     }
 
     pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
-        for (request, freshness) in self.running.values_mut() {
-            freshness.touch(!request.range.is_empty() && committed.has_between(request.range.bounds()));
+        for (id, (request, freshness)) in self.running.iter_mut().filter(|(_, (request, _))| !request.range.is_empty())
+        {
+            freshness.touch(matches!(committed, Committed::Any));
+            let changed = committed.first_between(request.range.bounds(), request.reverse);
+            let first = nearer(request.reverse, self.first_changed.remove(id), changed);
+            self.first_changed.extend(first.map(|key| (*id, key)));
         }
     }
 
@@ -71,6 +83,7 @@ impl Scans {
 
     pub(crate) fn clear(&mut self) {
         self.running.clear();
+        self.first_changed.clear();
         self.held.clear();
     }
 }
@@ -212,3 +225,34 @@ fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes,
 
 /// Memory of the objects after which the event loop joins no more rows for one completion. Joining them can take 20 ms.
 pub(crate) const JOINED_BYTES_MAX: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Bound;
+
+    use shoal_protocol::address::Place;
+    use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
+
+    use super::*;
+    use crate::key::RowRange;
+
+    #[test]
+    fn a_page_is_read_again_only_after_a_commit_within_it() {
+        let (partition, keyspace) =
+            (Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, KeyspaceId(1));
+        let key =
+            |number| RowKey::new(partition, &Place { keyspace, collection: Bytes::new(), key: vec![number].into() });
+        let is_repeated = |reverse, finished, commits: &[u8]| {
+            let mut scans = Scans::default();
+            let range = RowRange { keyspace, from: Bound::Unbounded, to: Bound::Unbounded, key_prefix: Bytes::new() };
+            let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
+            commits.iter().for_each(|number| scans.touch(&Committed::Keys([&key(*number)].into())));
+            let rows = vec![ScannedRow { key: key(5), object: None, damaged: true }];
+            let read = ScannedRows { id, rows, nameless_count: 0, wasted_bytes: 0, finished, at: Default::default() };
+            scans.running(&read).unwrap().1.must_repeat(true)
+        };
+        assert!(!is_repeated(false, false, &[6, 9]) && !is_repeated(true, false, &[4, 1]));
+        assert!(is_repeated(false, false, &[9, 5, 6]) && is_repeated(true, false, &[1, 5, 4]));
+        assert!(is_repeated(false, true, &[9]), "the last page covers the rest of the range");
+    }
+}

@@ -364,6 +364,9 @@ impl World {
         let Some(process) = &mut self.hosts[node].process else { return };
         let storage = &mut process.storage[usize::from(cell.0)];
         let queue = storage.io_thread(io_thread);
+        if io_thread == IoThread::Reads && !all {
+            queue.effects = self.dice.shuffled(std::mem::take(&mut queue.effects));
+        }
         let count = if all { queue.effects.len() } else { self.dice.index(queue.effects.len()) + 1 };
         let batch: Vec<StoreEffect> = queue.effects.drain(..count.min(queue.effects.len())).collect();
         let again = !queue.effects.is_empty();

@@ -1,7 +1,7 @@
 //! The storage threads of one cell, in virtual time.
 //!
 //! Shape: each I/O thread of the real engine has its own queue, and performs all or some of its effects at once (group
-//! commit). Completions of one kind arrive in order. Those of different kinds can overtake each other, as the
+//! commit). Completions of one kind arrive in order. Reads, and completions of different kinds, can overtake each other, as the
 //! contract of `StoreEffect` allows. `Failed` is the last completion of its engine.
 
 use std::collections::BTreeMap;
@@ -82,30 +82,30 @@ impl Storage {
             if kind == FAILED { self.last_done.values().max().copied() } else { self.last_done.get(&kind).copied() };
         let at = earliest.max(before.unwrap_or_default());
         self.last_done.insert(kind, at);
-        at
+        if kind == READ { earliest } else { at }
     }
 }
 
 fn kind(done: &StoreDone) -> u8 {
     match done {
         StoreDone::Synced { .. } => 0,
-        StoreDone::Loaded { .. } => 1,
-        StoreDone::Scanned(_) => 2,
+        StoreDone::Loaded { .. } => READ,
+        StoreDone::Scanned(_) => READ,
         StoreDone::Flushed { .. } => 3,
         StoreDone::Leased(_) => 4,
         StoreDone::Persisted { .. } => 5,
         StoreDone::Failed(_) => FAILED,
         StoreDone::Reopened(_) => 7,
-        StoreDone::FeedRead { .. } => 8,
+        StoreDone::FeedRead { .. } => READ,
         StoreDone::Repair(RepairEvent::Digests { .. }) => 9,
         StoreDone::Ingested { .. } => 10,
         StoreDone::PartlyVerified { .. } | StoreDone::Repair(RepairEvent::Verified { .. }) => 11,
         StoreDone::Space(_) | StoreDone::Spare { .. } | StoreDone::Salvage { .. } => 12,
-        StoreDone::Repair(RepairEvent::Partitions { .. }) => 13,
-        StoreDone::Repair(_) => 14,
+        StoreDone::Repair(RepairEvent::Partitions { .. }) => READ,
+        StoreDone::Repair(_) => READ,
         StoreDone::Dropped { .. } => 15,
         StoreDone::Swept(_) => 16,
-        StoreDone::Weighed { .. } => 17,
+        StoreDone::Weighed { .. } => READ,
     }
 }
 
@@ -167,4 +167,5 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
     }
 }
 
+const READ: u8 = 1;
 const FAILED: u8 = 6;

@@ -29,7 +29,7 @@ struct World {
     wal_effects: VecDeque<StoreEffect>,
     rows: VecDeque<StoreEffect>,
     reads: VecDeque<StoreEffect>,
-    /// Responses by kind; responses of one kind arrive in order.
+    /// Responses by kind; responses of one kind arrive in order, unless they are reads.
     done: BTreeMap<u8, VecDeque<StoreDone>>,
     /// The last durable record of the engine.
     appended: Lsn,
@@ -242,7 +242,9 @@ impl World {
                 StoreDone::Repair(_) => 12,
                 StoreDone::Failed(_) | StoreDone::Reopened(_) => unreachable!("this disk has no errors"),
             };
-            self.done.entry(kind).or_default().push_back(done);
+            let overtakes = matches!(kind, 1 | 2 | 6) && below(&mut self.random, 2) == 0;
+            let queue = self.done.entry(kind).or_default();
+            if overtakes { queue.push_front(done) } else { queue.push_back(done) }
         }
     }
 
