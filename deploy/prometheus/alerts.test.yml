@@ -139,6 +139,30 @@ tests:
               summary: "no tombstone was removed for 6 days; `shoal status` names the nodes that are waited for"
               runbook: docs/runbooks/away-node.md
 
+  - name: a stalled repair is reported when it lasts, and a large collection once for all its replicas
+    interval: 1m
+    input_series:
+      - { series: 'shoal_repair_stalled_partitions{instance="n1"}', values: "0 2x10" }
+      - { series: 'shoal_large_collections{instance="n1"}', values: "0 1" }
+      - { series: 'shoal_large_collections{instance="n2"}', values: "0 1" }
+    alert_rule_test:
+      - { alertname: ShoalRepairStalled, eval_time: 4m }
+      - alertname: ShoalRepairStalled
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: n1 }
+            exp_annotations:
+              summary: "repair makes no progress on n1; `shoal repair status` names partition, peer and cause"
+              runbook: docs/runbooks/stalled-repair.md
+      - { alertname: ShoalCollectionTooLarge, eval_time: 0m }
+      - alertname: ShoalCollectionTooLarge
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: "a collection outgrows its nodes; `shoal status` names it"
+              runbook: docs/runbooks/growing.md
+
   - name: salvage files are reported
     interval: 1m
     input_series:

@@ -84,6 +84,21 @@ groups:
           summary: "{{ $labels.instance }} has kept writes for a lost node for {{ $value | humanizeDuration }}"
           runbook: docs/runbooks/lost-node.md
 
+      - alert: ShoalRepairStalled
+        expr: shoal_repair_stalled_partitions > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "repair makes no progress on {{ $labels.instance }}; `shoal repair status` names partition, peer and cause"
+          runbook: docs/runbooks/stalled-repair.md
+
+      - alert: ShoalCollectionTooLarge
+        expr: max(shoal_large_collections) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "a collection outgrows its nodes; `shoal status` names it"
+          runbook: docs/runbooks/growing.md
+
       - alert: ShoalAntiEntropyLate
         expr: shoal_repair_clean_age_seconds > 6 * 3600
         labels: { severity: ticket }

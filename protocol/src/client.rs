@@ -21,7 +21,7 @@ use crate::cluster::Layouts;
 use crate::conditional::Outcome;
 use crate::error::RequestError;
 use crate::feature::Features;
-use crate::healing::{Explanation, GcReport, RepairView};
+use crate::healing::{Explanation, GcReport, RateOverride, RepairProgress, RepairView};
 use crate::id::{Actor, ClusterId, KeyspaceId, LayoutId, NodeId, ReplicationClass, ViewId};
 use crate::member::{Liveness, Presence};
 use crate::object::{Conflict, Operation};
@@ -236,6 +236,8 @@ pub enum ClientResponse {
     Credentials(Vec<Credential>),
     /// The outcome of a conditional write.
     Decided(Outcome),
+    /// The rate limit of repair that the cluster has now.
+    RepairRate(RateOverride),
 }
 
 impl ClientResponse {
@@ -485,8 +487,10 @@ pub struct MemberStatus {
     /// Smoothed time that the member takes to respond to probes of the responding node, in µs; `None` before the
     /// first response.
     pub round_trip_us: Option<u32>,
-    /// The member's salvage files, as one path with a wildcard for each store that has some. Empty if it was not asked.
-    pub salvage: Vec<String>,
+    /// The member's warnings that concern the whole cluster. Only its own `MemberView` has them.
+    pub warnings: Vec<String>,
+    /// Progress of the partitions that the member receives or repairs; all zero if it was not asked.
+    pub progress: RepairProgress,
 }
 
 impl MemberStatus {

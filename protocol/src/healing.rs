@@ -74,8 +74,14 @@ pub struct RepairReport {
     pub unsettled_count: u64,
     /// Missing data that was joined here, by cause. Every cause is listed once.
     pub repaired: Vec<(RepairCause, Amount)>,
-    /// Partitions that the node is taking over.
-    pub pulls: Pulls,
+    /// Progress of the partitions that it receives or repairs.
+    pub progress: RepairProgress,
+    /// Exchanges with reachable peers whose last attempt has failed.
+    pub failing: Vec<FailingRepair>,
+    /// Most objects and bytes that it moves in a second, for anti-entropy and transfers together.
+    pub rate: Amount,
+    /// The parts of `rate` that an operator has set for the whole cluster.
+    pub rate_override: RateOverride,
     /// Its unreadable rows that are not repaired yet.
     pub damaged_rows: u64,
 }
@@ -123,17 +129,48 @@ pub enum RepairCause {
     Heal,
 }
 
-/// Progress of taking over partitions, since the start of the rebalancing.
+/// Progress of the partitions that a node receives or repairs, since it last had none. All zero if it has none now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulls {
-    /// Partitions still to be pulled, each counted once for every source.
+pub struct RepairProgress {
+    /// Partitions that are not finished, including those that were not begun.
     pub left: u64,
-    /// Partitions pulled.
+    /// Finished partitions.
     pub done: u64,
-    /// Amount of data moved.
-    pub moved: Amount,
-    /// How long the node has been pulling without a pause, in ms.
-    pub running_ms: u64,
+    /// Uncompressed bytes that have arrived.
+    pub bytes_done: u64,
+    /// Uncompressed bytes by which the unfinished partitions are larger on other nodes. Rows that are only outdated do
+    /// not count.
+    pub bytes_left: u64,
+    /// Mean speed in the last minute.
+    pub bytes_per_s: u64,
+    /// Time left at that speed; `None` if nothing has advanced in that minute.
+    pub seconds_left: Option<u64>,
+    /// Whether the node joins or catches up. Otherwise this is routine anti-entropy.
+    pub is_transfer: bool,
+}
+
+/// Partitions whose exchanges with one peer fail for the same reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingRepair {
+    /// The other holder.
+    pub peer: NodeId,
+    /// The partitions in ascending order; at least one.
+    pub partitions: Vec<Partition>,
+    /// The reason of the last failure, for people.
+    pub cause: String,
+    /// Longest time for which one of them has made no progress.
+    pub for_s: u64,
+    /// Whether attempts have failed for so long that the node warns of it.
+    pub is_stalled: bool,
+}
+
+/// The rate limit of anti-entropy and transfers for each node of a cluster. `None` leaves a limit to each node's settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RateOverride {
+    /// Replaces `repair_bytes_per_s`; from 1,024 to 2^40.
+    pub bytes_per_s: Option<u64>,
+    /// Replaces `repair_objects_per_s`; from 1 to 2^40.
+    pub objects_per_s: Option<u64>,
 }
 
 /// The state of one key on every node.

@@ -9,7 +9,7 @@ use shoal_protocol::client::{
     KeyspaceSpec, MemberView, Routes, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, Layouts};
-use shoal_protocol::healing::{Explanation, RepairView};
+use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
 use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::time::WallTime;
 
@@ -125,6 +125,18 @@ impl Client {
         let response =
             self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Repair), Repeat::Reads).await?;
         if let ClientResponse::Repair(views) = response { Ok(views) } else { Err(not_a("report on repair")) }
+    }
+
+    /// Replaces the rate limit of anti-entropy and transfers on all nodes; the default value returns to their settings.
+    /// Returns the cluster's limit once a majority has stored the change.
+    ///
+    /// # Errors
+    /// `bad_request` (a rate is out of range), `forbidden`, `unavailable`, `unknown` (then call `repair`), or no node
+    /// responded.
+    pub async fn set_repair_rate(&self, rate: RateOverride) -> Result<RateOverride, Error> {
+        let request = ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate));
+        let response = self.engine.cluster_request(request, Repeat::CountsAgain).await?;
+        if let ClientResponse::RepairRate(rate) = response { Ok(rate) } else { Err(not_a("rate")) }
     }
 
     /// Returns the state of a key on every replica, and the hints kept for replicas.

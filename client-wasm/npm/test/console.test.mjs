@@ -292,6 +292,22 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
   await pictures(empty, 'overview-0');
 });
 
+test('a transfer shows its bytes and time left, and a stalled repair its cause and runbook', async (t) => {
+  const [status, layouts, [own, ...others]] = await Promise.all(['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)));
+  const progress = { left: 3, done: 1, bytes_done: 2 ** 30, bytes_left: 3 * 2 ** 30, bytes_per_s: 2 ** 20, seconds_left: 3072, is_transfer: true };
+  const failing = [{ with: 'n9', partitions: [{ index: 17 }], cause: 'n9 does not respond in time', for_s: 240, stalled: true }];
+  const responses = {
+    '/v1/status': () => ({ json: { ...status, warnings: ['repair is stalled (docs/runbooks/stalled-repair.md)'] } }),
+    '/v1/layouts': () => ({ json: { ...layouts, transfer: progress } }),
+    '/v1/repair': () => ({ json: [{ ...own, report: { ...own.report, progress, failing } }, ...others] }),
+  };
+  const page = await tab(t, 'nodes', { responses });
+  await page.locator('#health', { hasText: '1 GiB done, 3 GiB left, about 51 min at 1 MiB/s' }).waitFor();
+  await page.locator('#running', { hasText: 'Stalled for 4 min with n9 in partition 17: n9 does not respond in time' }).waitFor();
+  await page.waitForSelector('#health a[href="#/runbooks/stalled-repair"]');
+  await pictures(page, 'nodes-transfer');
+});
+
 test('the console has every runbook', async (t) => {
   const page = await tab(t, 'runbooks');
   for (const file of readdirSync(join(ROOT, 'docs/runbooks'))) {

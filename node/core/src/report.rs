@@ -5,6 +5,7 @@
 //! reports are pure functions of an `OperatorView` or a `ReportView`.
 //! Invariant: a node that did not respond is listed without a response, never left out.
 
+mod collections;
 mod explain;
 mod key_reads;
 mod layouts;
@@ -12,6 +13,7 @@ mod losses;
 mod members;
 mod metrics;
 mod removal;
+mod repair;
 mod status;
 mod topic;
 mod view;
@@ -26,7 +28,7 @@ use shoal_protocol::time::Instant;
 
 use self::key_reads::KeyReads;
 pub use self::metrics::NodeMetrics;
-pub(crate) use self::status::formation_progress;
+pub(crate) use self::status::{Audience, formation_progress};
 pub(crate) use self::topic::{NodeQuery, Topic};
 use self::topic::{Respondent, Responses};
 pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreMetrics};

@@ -1,7 +1,7 @@
 //! `shoal cluster`: chooses the nodes that hold data, and follows the rebalancing.
 //!
 //! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while all requests
-//! are served. `--wait` waits for that, with a bar on a terminal. Source: docs/cli.md#members.
+//! are served. `--wait` waits for that, and shows the progress. Source: docs/cli.md#members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,18 +11,17 @@ use serde_json::json;
 use shoal_client::Client;
 use shoal_protocol::client::{MemberStatus, Status};
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
-use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::layout::{NodeRole, NodeState};
 use shoal_protocol::member::Liveness;
 use shoal_server::auth::secret::node_id;
-use shoal_server::json::reports::{self, Transfer};
+use shoal_server::json::reports;
 
-use super::transfer::{line, remark};
+use super::transfer::line;
+use super::waiting::settled;
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, NOT_FOUND, NOT_SERVING};
 use crate::terminal::output::{Output, confirms, note, plural, plural_as};
-use crate::terminal::progress;
 
 /// Choose the nodes that hold data.
 #[derive(Debug, clap::Subcommand)]
@@ -217,45 +216,11 @@ async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     tokio::time::timeout(DOWN_WITHIN, decided).await.unwrap_or(Ok(()))
 }
 
-/// Waits until only one layout is left and all data has moved. Returns the layout.
-async fn settled(client: &Client) -> Result<Layouts, Failure> {
-    let bar = progress::count_with_message();
-    loop {
-        let layouts = client.layouts().await?;
-        let views = client.repair().await?;
-        if layouts.active.len() <= 1 && layouts.parting.is_empty() && !lacks_partitions(&views) {
-            bar.finish_and_clear();
-            return Ok(layouts);
-        }
-        let status = client.status().await?;
-        if status.metrics.iter().any(|(name, count)| name == "lost_votes_partitions" && *count > 0) {
-            let failure = Failure::new(NOT_SERVING, "the change was made, but cannot complete while votes are lost");
-            return Err(failure.hint("`shoal status` says what to do"));
-        }
-        let transfer = Transfer::of(&views);
-        bar.set_length(transfer.left + transfer.done);
-        bar.set_position(transfer.done);
-        bar.set_message(remark(&transfer));
-        tokio::time::sleep(LOOK_AGAIN).await;
-    }
-}
-
-/// Returns whether a node has a partition that it has never found equal to that of another holder which runs. A layout
-/// is retired as soon as a quorum has its data, and the last holder then gets it by anti-entropy.
-fn lacks_partitions(views: &[RepairView]) -> bool {
-    let runs = |node: NodeId| views.iter().any(|view| view.node == node && view.report.is_some());
-    views.iter().filter_map(|view| view.report.as_ref()).any(|report| {
-        let equal: BTreeSet<_> =
-            report.anti_entropy.iter().filter_map(|one| one.clean_s.map(|_| one.partition)).collect();
-        report.anti_entropy.iter().any(|one| runs(one.peer) && !equal.contains(&one.partition))
-    })
-}
-
 async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
-    let transfer = Transfer::of(&client.repair().await?);
+    let transfer = reports::total_progress(&client.repair().await?);
     if out.is_json() {
         let mut document = reports::layouts(layouts);
-        document["transfer"] = transfer.document();
+        document["transfer"] = json!(transfer);
         return out.document(&document);
     }
 
@@ -267,7 +232,7 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
         }
     }
     if transfer.left > 0 {
-        out.line(format_args!("pulled    {}", line(&transfer, out.is_terminal())))?;
+        out.line(format_args!("transfer  {}", line(&transfer, out.is_terminal())))?;
     }
 
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| name(layouts, *node)).collect::<Vec<_>>().join(", ");
@@ -384,37 +349,9 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 
 /// Position of the column with the size of the data.
 const BYTES_COLUMN: usize = 6;
-/// Interval between checks whether the rebalancing is over.
+/// Interval between checks of a node.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the usual time.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
 /// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
 const DOWN_WITHIN: Duration = Duration::from_secs(30);
-
-#[cfg(test)]
-mod tests {
-    use shoal_protocol::healing::{ExchangeStatus, RepairReport};
-    use shoal_protocol::id::{Partition, ReplicationClass};
-
-    use super::*;
-
-    #[test]
-    fn data_has_moved_when_each_holder_was_equal_to_one_that_runs() {
-        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
-        let lacks = |peers: [(bool, Option<u64>); 2]| {
-            let compared = (2..).zip(peers).map(|(n, (_, clean_s))| ExchangeStatus {
-                partition,
-                peer: NodeId(n),
-                clean_s,
-                held_s: 0,
-            });
-            let own = Some(RepairReport { anti_entropy: compared.collect(), ..RepairReport::default() });
-            let reports = [own].into_iter().chain(peers.map(|(runs, _)| runs.then(RepairReport::default)));
-            let views =
-                (1..).zip(reports).map(|(n, report)| RepairView { node: NodeId(n), name: String::new(), report });
-            lacks_partitions(&views.collect::<Vec<_>>())
-        };
-        assert!(lacks([(true, None), (false, None)]));
-        assert!(!lacks([(true, None), (true, Some(0))]) && !lacks([(false, None), (false, None)]));
-    }
-}

@@ -1,14 +1,17 @@
 //! `shoal repair status`: shows the repair of replicas, node by node.
 //!
-//! It reports four things: how long ago each partition was last equal on two of its holders (*anti-entropy*);
+//! It reports five things: how long ago each partition was last equal on two of its holders (*anti-entropy*);
 //! which writes a node still has to deliver (*pending handoffs*: hints, and writes that another node missed); which
-//! writes were missing on a node, and which mechanism found them (*repaired*); which partitions are moving
-//! because the layout changed (*pulling*).
+//! writes were missing on a node, and which mechanism found them (*repaired*); which partitions a node
+//! receives (*progress*); which exchanges fail, and why.
 
 use indicatif::HumanBytes;
-use shoal_protocol::healing::{Amount, ExchangeStatus, HandoffBacklog, RepairCause, RepairReport, RepairView};
-use shoal_server::json::reports::{self, Names, Transfer};
+use shoal_protocol::healing::{
+    Amount, ExchangeStatus, FailingRepair, HandoffBacklog, RepairCause, RepairReport, RepairView,
+};
+use shoal_server::json::reports::{self, Names};
 
+use super::rate;
 use super::transfer::line;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
@@ -21,6 +24,10 @@ pub(crate) enum Command {
     /// Print when partitions were last checked by anti-entropy, which hinted handoffs are pending, what was repaired,
     /// and which data is moving.
     Status(Args),
+    /// Print the rate limit of anti-entropy and transfers, or override it on all nodes.
+    ///
+    /// An override applies to running transfers and to nodes that join later. It lasts until `--reset`.
+    Rate(rate::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +38,13 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let Command::Status(args) = command;
+    match command {
+        Command::Status(args) => status(args, connect, out).await,
+        Command::Rate(args) => rate::run(args, connect, out).await,
+    }
+}
+
+async fn status(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let mut views = connect.open().await?.repair().await?;
     views.sort_by(|one, other| one.name.cmp(&other.name));
     let names = Names::of(&views);
@@ -44,6 +57,12 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     }
 
     out.table(&nodes_table(&views))?;
+    let failing = failing_table(&views, &names);
+    if failing.len() > 1 {
+        out.line("")?;
+        out.table(&failing)?;
+    }
+
     let pending = handoff_table(&views, &names);
     out.line("")?;
     if pending.len() > 1 {
@@ -55,10 +74,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     out.line("")?;
     out.table(&repaired_table(&views))?;
 
-    let pulling = reports(&views).filter(|(_, report)| report.pulls.left > 0);
-    let lines: Vec<String> = pulling
-        .map(|(name, report)| format!("{name} pulls {}", line(&Transfer::of_one(&report.pulls), out.is_terminal())))
-        .collect();
+    let receiving = reports(&views).filter(|(_, report)| report.progress.left > 0);
+    let lines: Vec<String> =
+        receiving.map(|(name, report)| format!("{name}: {}", line(&report.progress, out.is_terminal()))).collect();
     if !lines.is_empty() {
         out.line("")?;
     }
@@ -66,10 +84,18 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 }
 
 /// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not respond.
+/// Operators take "No pending handoffs" to mean that no write is missing, so it is withheld while one may be.
 fn nothing_pending(views: &[RepairView]) -> String {
     let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
     let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
     match (unsettled, &silent[..]) {
+        (0, []) if reports(views).any(|(_, report)| !report.failing.is_empty()) => {
+            "Replicas may lack writes, because exchanges fail. If that lasts, see docs/runbooks/stalled-repair.md."
+                .to_owned()
+        }
+        (0, []) if reports(views).any(|(_, report)| report.progress.is_transfer) => {
+            "Replicas may lack writes until the partitions below are done.".to_owned()
+        }
         (0, []) => "No pending handoffs.".to_owned(),
         (0, silent) => format!("It is unknown whether handoffs are pending: no response from {}.", silent.join(", ")),
         (writes, _) => {
@@ -99,6 +125,23 @@ fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
         ]
     };
     with_head(&head, views.iter().map(row))
+}
+
+fn failing_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
+    let row = |name: &str, failing: &FailingRepair| {
+        let (first, others) = failing.partitions.split_first()?;
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let state = format!("{} for {}", if failing.is_stalled { "stalled" } else { "retrying" }, span(failing.for_s));
+        Some(vec![
+            name.to_owned(),
+            names.name(failing.peer),
+            format!("{}{more}", first.index),
+            state,
+            failing.cause.clone(),
+        ])
+    };
+    let rows = reports(views).flat_map(|(name, report)| report.failing.iter().filter_map(move |one| row(name, one)));
+    with_head(&["FAILING ON", "WITH", "PARTITION", "STATE", "CAUSE"], rows)
 }
 
 fn handoff_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
@@ -168,5 +211,23 @@ mod tests {
         assert_eq!(table[2][4], "not in 40 s");
         assert_eq!(handoff_table(&views, &names).len(), 1);
         assert_eq!(reports::repair(&views)[1]["responded"], false);
+    }
+
+    #[test]
+    fn the_status_gives_no_all_clear_while_an_exchange_fails() {
+        let partitions = [7, 9].map(|index| Partition { class: ReplicationClass { n: 3, r: 0, w: 2 }, index }).into();
+        let failing = FailingRepair { peer: NodeId(2), partitions, cause: "why".into(), for_s: 180, is_stalled: true };
+        let view = |n, name: &str, failing| RepairView {
+            node: NodeId(n),
+            name: name.into(),
+            report: Some(RepairReport { failing, ..RepairReport::default() }),
+        };
+        let views = [view(1, "a", vec![failing]), view(2, "b", Vec::new())];
+        assert_eq!(
+            failing_table(&views, &Names::of(&views))[1],
+            ["a", "b", "7 and 1 more", "stalled for 3 min", "why"]
+        );
+        assert!(nothing_pending(&views).starts_with("Replicas may lack writes"));
+        assert_eq!(nothing_pending(&views[1..]), "No pending handoffs.");
     }
 }

@@ -7,7 +7,7 @@ use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::json::reports;
 use shoal_server::tls::https_certificate::HttpsAuthority;
 
-use super::members;
+use super::{members, transfer};
 use crate::connection::Connect;
 use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
 use crate::terminal::failure::{CONFIG, Failure, NOT_SERVING};
@@ -46,6 +46,11 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
     out.line(format_args!("purged    {}", reports::purged(&status)))?;
+    for member in status.members.iter().filter(|member| member.progress.bytes_done + member.progress.bytes_left > 0) {
+        let label = if member.progress.is_transfer { "transfer" } else { "repair" };
+        let progress = transfer::line(&member.progress, out.is_terminal());
+        out.line(format_args!("{label:<10}{}: {progress}", member.endpoint.name))?;
+    }
 
     out.line("")?;
     out.table(&members::table(status.node, &status.members))?;

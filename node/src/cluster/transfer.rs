@@ -1,53 +1,61 @@
-//! Formats the progress of nodes that copy partitions after a layout change.
+//! Formats the progress of nodes that receive or repair partitions.
 
 use indicatif::HumanBytes;
-use shoal_server::json::reports::Transfer;
+use shoal_protocol::healing::RepairProgress;
 
+use crate::terminal::output::plural;
 use crate::terminal::progress::span;
 
-/// Formats the bytes moved so far and the estimated time left.
-pub(crate) fn remark(transfer: &Transfer) -> String {
-    let left = transfer.seconds_left.map(|seconds| format!(", about {} left", span(seconds)));
-    format!("{}{}", HumanBytes(transfer.bytes), left.unwrap_or_default())
-}
-
 /// Formats the progress on one line, with a bar for terminals.
-pub(crate) fn line(transfer: &Transfer, with_bar: bool) -> String {
-    let all = transfer.left + transfer.done;
-    let share = |whole: u64| (transfer.done * whole).checked_div(all).unwrap_or(whole);
-    let filled = usize::try_from(share(BAR_CHARS)).unwrap_or_default();
-    let width = usize::try_from(BAR_CHARS).unwrap_or_default();
-    let bar = if with_bar { format!("{:░<width$} ", "█".repeat(filled)) } else { String::new() };
-    format!("{bar}{} of {all} ({}%), {}", transfer.done, share(100), remark(transfer))
+pub(crate) fn line(progress: &RepairProgress, with_bar: bool) -> String {
+    let RepairProgress { left, bytes_done, bytes_left, bytes_per_s, seconds_left, .. } = *progress;
+    let (done, partitions) = (HumanBytes(bytes_done), plural(left, "partition"));
+    let time = seconds_left.map_or_else(|| "time unknown".to_owned(), |seconds| format!("about {}", span(seconds)));
+    if bytes_left == 0 {
+        return format!("{done} done, {partitions} left to compare, {time}");
+    }
+
+    let percent = bytes_done * 100 / (bytes_done + bytes_left);
+    let filled = usize::try_from(percent).unwrap_or_default() * BAR_CHARS / 100;
+    let bar = if with_bar { format!("{:░<BAR_CHARS$} ", "█".repeat(filled)) } else { String::new() };
+    let (rest, speed) = (HumanBytes(bytes_left), HumanBytes(bytes_per_s));
+    format!("{bar}{done} done ({percent}%), {rest} left in {partitions}, {time} at {speed}/s")
 }
 
-const BAR_CHARS: u64 = 30;
+const BAR_CHARS: usize = 20;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::healing::{Amount, Pulls, RepairReport, RepairView};
+    use shoal_protocol::healing::{RepairReport, RepairView};
     use shoal_protocol::id::NodeId;
+    use shoal_server::json::reports::total_progress;
 
     use super::*;
 
-    fn node(left: u64, done: u64, running_s: u64) -> RepairView {
-        let running_ms = running_s * 1_000;
-        let pulls = Pulls { left, done, moved: Amount { keys: 1, bytes: 1_024 }, running_ms };
-        let report = RepairReport { pulls, ..RepairReport::default() };
+    fn node(bytes_left: u64, seconds_left: Option<u64>) -> RepairView {
+        let progress = RepairProgress {
+            left: 2,
+            done: 9,
+            bytes_done: 1_024,
+            bytes_left,
+            bytes_per_s: 10,
+            seconds_left,
+            is_transfer: true,
+        };
+        let report = RepairReport { progress, ..RepairReport::default() };
         RepairView { node: NodeId(1), name: "n".into(), report: Some(report) }
     }
 
     #[test]
     fn the_slowest_node_determines_the_estimated_time() {
-        let silent = RepairView { report: None, ..node(9, 9, 9) };
-        let all = Transfer::of(&[node(10, 30, 60), node(50, 10, 30), node(0, 20, 500), silent]);
-        assert_eq!((all.left, all.done, all.seconds_left), (60, 60, Some(150)));
-        assert_eq!(line(&all, false), "60 of 120 (50%), 3.00 KiB, about 2 min left");
-        assert!(line(&all, true).starts_with(&format!("{}{} 60", "█".repeat(15), "░".repeat(15))));
+        let silent = RepairView { report: None, ..node(9, None) };
+        let all = total_progress(&[node(548, Some(55)), node(1_500, Some(150)), silent]);
+        assert_eq!(line(&all, false), "2.00 KiB done (50%), 2.00 KiB left in 4 partitions, about 2 min at 20 B/s");
+        assert!(line(&all, true).starts_with(&format!("{}{} 2", "█".repeat(10), "░".repeat(10))));
     }
 
     #[test]
-    fn there_is_no_estimate_before_the_first_partition_is_copied() {
-        assert_eq!(line(&Transfer::of(&[node(10, 0, 60)]), false), "0 of 10 (0%), 1.00 KiB");
+    fn there_is_no_estimate_while_a_node_does_not_advance() {
+        assert_eq!(total_progress(&[node(10, Some(1)), node(10, None)]).seconds_left, None);
     }
 }

@@ -18,11 +18,6 @@ pub(crate) fn count() -> ProgressBar {
     bar(Some(0), "{bar:30} {pos}/{len} {eta}")
 }
 
-/// Creates a bar for items, with a message instead of an estimate.
-pub(crate) fn count_with_message() -> ProgressBar {
-    bar(Some(0), "{bar:30} {pos}/{len} {msg}")
-}
-
 /// Creates a line with a message, without a bar.
 pub(crate) fn message() -> ProgressBar {
     bar(None, "{msg}")

@@ -10,6 +10,7 @@ use crate::access::Credential;
 use crate::address::{KeyspaceName, Place};
 use crate::cluster::LayoutChange;
 use crate::conditional::Proposal;
+use crate::healing::RateOverride;
 use crate::id::{CredentialId, NodeId, ReplicationClass};
 use crate::watch::Watch;
 
@@ -146,6 +147,9 @@ pub enum ClusterRequest {
         /// The node.
         node: NodeId,
     },
+    /// Replace the rate limit of repair on all nodes, also for running transfers. Response: `RepairRate`, once a majority
+    /// has stored it.
+    SetRepairRate(RateOverride),
 }
 
 /// A request about credentials.

@@ -57,7 +57,9 @@ impl Principal {
                 | ClusterRequest::Layouts
                 | ClusterRequest::WeighLayouts
                 | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
-                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } => rights.check_everywhere(Right::Admin),
+                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } | ClusterRequest::SetRepairRate(_) => {
+                    rights.check_everywhere(Right::Admin)
+                }
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
                 ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
             },
@@ -249,7 +251,8 @@ mod tests {
             ClusterRequest::Layouts => ClusterRequest::WeighLayouts,
             ClusterRequest::WeighLayouts => ClusterRequest::Repair,
             ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
-            ClusterRequest::Drain { .. } => ClusterRequest::Routes { class: CLASS },
+            ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
+            ClusterRequest::SetRepairRate(_) => ClusterRequest::Routes { class: CLASS },
             ClusterRequest::Routes { .. } => ClusterRequest::Status,
             ClusterRequest::Status => return None,
         })

@@ -9,6 +9,7 @@ use shoal_protocol::time::Now;
 
 use super::calls::Owner;
 use super::clients::{self, WaitingClient};
+use super::metadata::Report;
 use super::{ClientTag, Effect, Node};
 use crate::cluster::metadata::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput};
 use crate::coordinator::Call;
@@ -70,11 +71,15 @@ impl Node {
     pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
         let WaitingClient { tag, deadline } = client;
         let request = self.routing.calls.fresh(Owner::Metadata);
-        let is_about_access = matches!(command, IntentCommand::Register(_) | IntentCommand::Revoke(_));
-        let report = if is_about_access {
-            Self::credentials_report
-        } else {
-            |node: &Self| ClientResponse::Layouts(node.layouts_report())
+        let report: Report = match command {
+            IntentCommand::Register(_) | IntentCommand::Revoke(_) => Self::credentials_report,
+            IntentCommand::SetRepairRate(_) => {
+                |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())
+            }
+            IntentCommand::Set { .. }
+            | IntentCommand::Commit
+            | IntentCommand::GiveUp { .. }
+            | IntentCommand::AcceptLoss(_) => |node| ClientResponse::Layouts(node.layouts_report()),
         };
         self.routing.metadata_calls.intents.insert(request, (tag, report));
         self.notify_metadata(now, MetadataInput::Intend(IntentCall { request, deadline, command }), out);

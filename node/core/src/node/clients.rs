@@ -138,11 +138,13 @@ impl Node {
                     && self.gatherings.len() < STATUS_GATHERINGS_MAX
                     && self.gatherings.admit_status(now.instant, client.account.id()) =>
             {
-                let topic = Topic::Status(Box::new(self.status(now.instant)));
+                let topic = Topic::Status(Box::new(self.status_for(now.instant, &client.rights)));
                 let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
                 self.gather(now, GatherRequest { tag, deadline, topic, reservation: None }, out);
             }
-            ClusterRequest::Status => respond(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out),
+            ClusterRequest::Status => {
+                respond(tag, Ok(ClientResponse::Status(Box::new(self.status_for(now.instant, &client.rights)))), out)
+            }
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
             ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
             ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
@@ -153,6 +155,7 @@ impl Node {
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
+            ClusterRequest::SetRepairRate(rate) => self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out),
             ClusterRequest::Routes { class } => {
                 let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
                 respond(tag, routes.map(ClientResponse::Routes), out);

@@ -68,6 +68,8 @@ pub struct NodeLimits {
     /// Intervals and rates of repair.
     pub repair: RepairConfig,
     pub tombstone_gc: GcConfig,
+    /// Uncompressed size of a collection from which the status warns of it.
+    pub collection_warning_bytes: usize,
 }
 
 impl NodeConfig {
@@ -101,6 +103,8 @@ impl Default for NodeLimits {
             handoff: HandoffLimits::default(),
             repair: RepairConfig::default(),
             tombstone_gc: GcConfig::default(),
+            // The size at which a rows file splits, which a single partition cannot do.
+            collection_warning_bytes: 32 << 30,
         }
     }
 }

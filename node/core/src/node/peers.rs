@@ -152,11 +152,11 @@ impl Node {
                 self.on_handoff_notice(cx, target, partition, after)
             }
             NodeRequest::Refill { place, store } => return self.on_refill_request(cx, peer, place, store),
-            NodeRequest::Members => self.members_report(),
+            NodeRequest::Members => self.members_report(now.instant),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
-                self.members_report()
+                self.members_report(now.instant)
             }
         };
         cx.out.push(peer.respond(response));

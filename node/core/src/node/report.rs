@@ -1,5 +1,6 @@
 //! Connects `crate::report` with clients and with other nodes, and shows it the other modules.
 
+use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::client::Status;
 use shoal_protocol::cluster::Layouts;
 use shoal_protocol::id::LayoutId;
@@ -13,14 +14,20 @@ use super::work::{StepContext, response_work};
 use super::{ClientTag, Effect, Node, NodeConfig, Requester};
 use crate::cluster::rebalancing::Rebalancing;
 use crate::report::{
-    self, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
+    self, Audience, GatherRequest, NodeHealth, NodeMetrics, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
 };
 
 impl Node {
-    /// Returns this node's state, and what it knows of the other nodes.
+    /// Returns this node's state, and what it knows of the other nodes. It names no collection.
     #[must_use]
     pub fn status(&self, now: Instant) -> Status {
-        self.report_view(now).status(now)
+        self.report_view(now).status(now, Audience::Anyone)
+    }
+
+    /// Returns the status for a client with these rights.
+    pub(super) fn status_for(&self, now: Instant, rights: &Rights) -> Status {
+        let audience = if rights.check_everywhere(Right::Read).is_ok() { Audience::Readers } else { Audience::Anyone };
+        self.report_view(now).status(now, audience)
     }
 
     /// Returns this node's metrics.
@@ -41,8 +48,8 @@ impl Node {
         self.cluster.metadata.state().formed().map(|layout| layout.id())
     }
 
-    pub(super) fn members_report(&self) -> PeerResponse {
-        PeerResponse::Members(self.operator_view().members_status())
+    pub(super) fn members_report(&self, now: Instant) -> PeerResponse {
+        PeerResponse::Members(self.report_view(now).members_report(now))
     }
 
     pub(super) fn repair_report(&self, now: Instant) -> PeerResponse {
@@ -83,7 +90,7 @@ impl Node {
     /// Responds to the request that the other nodes get, too.
     fn respond_locally(&mut self, cx: &mut StepContext<'_>, requester: Requester, deadline: Instant, query: NodeQuery) {
         match query {
-            NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report())),
+            NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report(cx.now.instant))),
             NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
             NodeQuery::Sizes => self.on_anti_entropy_request(cx, requester, RepairRequest::Sizes),
             NodeQuery::Object(request) => self.serve(cx, requester, deadline, request),
@@ -149,6 +156,7 @@ fn view_of<'a>(
             weight: config.weight,
             advertise_client: &config.advertise_client,
             version: &config.version,
+            collection_warning_bytes: config.limits.collection_warning_bytes as u64,
         },
         state,
         metadata: &cluster.metadata,

@@ -25,13 +25,13 @@ pub struct RepairConfig {
 }
 
 impl Default for RepairConfig {
-    /// See docs/design/repair.md#anti-entropy. The rate of objects is a guess.
+    /// See docs/design/repair.md#anti-entropy, and docs/decisions/0072 for the rates.
     fn default() -> Self {
         Self {
             anti_entropy_period_ms: 600_000,
             scrub_period_s: 7 * 24 * 3_600,
-            bytes_per_s: 8 << 20,
-            objects_per_s: 20_000,
+            bytes_per_s: 128 << 20,
+            objects_per_s: 500_000,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
+use shoal_protocol::healing::RepairProgress;
 use shoal_protocol::id::{Actor, NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{NodeRole, StoreMark};
 use shoal_protocol::member::{Liveness, Member, Presence};
@@ -35,7 +36,8 @@ impl OperatorView<'_> {
                 .gossip
                 .round_trip(member.node)
                 .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
-            salvage: Vec::new(),
+            warnings: Vec::new(),
+            progress: RepairProgress::default(),
         });
         let unheard = self.unheard_members().map(|node| MemberStatus {
             endpoint: self.endpoint(node),
@@ -47,7 +49,8 @@ impl OperatorView<'_> {
             catching_up: self.replaced.contains_key(&node),
             presence: Presence::Stays,
             round_trip_us: None,
-            salvage: Vec::new(),
+            warnings: Vec::new(),
+            progress: RepairProgress::default(),
         });
 
         let me = MemberStatus {
@@ -61,7 +64,8 @@ impl OperatorView<'_> {
                 || self.rebalancing.lost_votes().nodes.contains(&self.own.node),
             presence: self.state.presence,
             round_trip_us: None,
-            salvage: self.state.salvage.clone(),
+            warnings: Vec::new(),
+            progress: RepairProgress::default(),
         };
         std::iter::once(me).chain(others).chain(unheard).collect()
     }

@@ -1,16 +1,15 @@
 //! The metrics of this node: requests, storage, repair and transfers of partitions.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::Status;
-use shoal_protocol::healing::{Amount, ExchangeStatus, GcReport, Pulls, RepairCause, RepairReport};
+use shoal_protocol::healing::{Amount, ExchangeStatus, GcReport, RepairCause, RepairProgress, RepairReport};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::Instant;
-use shoal_storage::{Census, DiskSpace, RowCounts, SizedCollection};
+use shoal_storage::{DiskSpace, RowCounts, SizedCollection};
 
-use super::{ReportView, StoreMetrics};
+use super::{Audience, ReportView, StoreMetrics};
 use crate::coordinator::{Coordinator, CoordinatorMetrics, HotCollection};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
@@ -38,15 +37,11 @@ impl<T: Copy> ReportView<'_, T> {
         let name = |keyspace: KeyspaceId| self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone());
         let hottest =
             Coordinator::hottest(&self.coordinators).into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
-        // Each collection is in one partition, so none is listed twice.
-        let mut largest: Vec<_> = self.repair.censuses().filter_map(Census::largest).collect();
-        largest.sort_by_key(|one| Reverse(one.bytes));
-        let largest = largest.into_iter().filter_map(|one| Some((name(one.keyspace)?, one.clone())));
         NodeMetrics {
-            status: self.status(now),
+            status: self.status(now, Audience::Anyone),
             requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
             hottest: hottest.collect(),
-            largest: largest.take(LARGEST_COUNT).collect(),
+            largest: self.largest_collections().map(|(keyspace, one)| (keyspace.clone(), one.clone())).collect(),
             unverified_partitions_count: self.repair.unverified_count(),
             keyspaces: self.stores.keyspaces.iter().filter_map(|(id, counts)| Some((name(*id)?, *counts))).collect(),
         }
@@ -63,9 +58,7 @@ impl<T: Copy> ReportView<'_, T> {
         });
         let metrics = anti_entropy.metrics();
         let joined = self.stores.repaired;
-        let (left, all) = self.view.rebalancing.counts();
         let lingering_count: usize = self.coordinators.iter().map(|one| one.lingering_count()).sum();
-        let pulls = anti_entropy.pulls();
 
         RepairReport {
             anti_entropy: exchanges.collect(),
@@ -78,19 +71,15 @@ impl<T: Copy> ReportView<'_, T> {
                 (RepairCause::Transfer, moved(metrics.streamed)),
                 (RepairCause::Heal, moved(metrics.healed)),
             ],
-            pulls: Pulls {
-                left,
-                done: all - left,
-                moved: moved(pulls.moved),
-                running_ms: pulls
-                    .since
-                    .map_or(0, |since| u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX)),
-            },
+            progress: anti_entropy.progress(),
+            failing: self.failing_repairs(now),
+            rate: moved(anti_entropy.rate()),
+            rate_override: self.view.metadata.state().repair_rate(),
             damaged_rows: metrics.damaged_count - metrics.healed_count,
         }
     }
 
-    pub(super) fn named_metrics(&self, now: Instant) -> Vec<(String, u64)> {
+    pub(super) fn named_metrics(&self, now: Instant, progress: &RepairProgress) -> Vec<(String, u64)> {
         let allocations = self.allocations.map(|read| ("allocations".to_owned(), read()));
         let mut metrics = vec![
             ("requests_in_flight".into(), self.coordinators.iter().map(|one| one.in_flight() as u64).sum()),
@@ -112,6 +101,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("conditional_prepares".into(), self.proposer.prepares),
             ("conditional_retries".into(), self.proposer.retries),
             ("conditional_unknown".into(), self.proposer.unknown),
+            ("large_collections".into(), self.large_collections().count() as u64),
             ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
         ];
 
@@ -129,7 +119,7 @@ impl<T: Copy> ReportView<'_, T> {
 
         metrics.extend(self.row_metrics().map(|(name, metric)| (name.to_owned(), metric)));
         metrics.extend(self.gc_metrics().map(|(name, metric)| (name.to_owned(), metric)));
-        metrics.extend(self.repair_metrics());
+        metrics.extend(self.repair_metrics(now, progress));
         metrics.extend(allocations);
         metrics.extend(self.handoff_metrics(now).map(|(name, metric)| (name.to_owned(), metric)));
         metrics
@@ -165,10 +155,10 @@ impl<T: Copy> ReportView<'_, T> {
         ]
     }
 
-    fn repair_metrics(&self) -> Vec<(String, u64)> {
+    fn repair_metrics(&self, now: Instant, progress: &RepairProgress) -> Vec<(String, u64)> {
         let metrics = self.repair.metrics();
         let repaired = self.stores.repaired;
-        let pulls = self.repair.pulls();
+        let stalled = self.failing_repairs(now).into_iter().filter(|failing| failing.is_stalled);
         let named = [
             ("anti_entropy_exchanges", metrics.exchanges_count),
             ("repair_partitions_clean_age_max_s", self.repair.clean_age_max().as_secs()),
@@ -184,8 +174,12 @@ impl<T: Copy> ReportView<'_, T> {
             ("repair_keys_hinted_handoff", repaired.handoff.keys),
             ("repair_bytes_scrub", metrics.healed.bytes),
             ("repair_keys_scrub", metrics.healed.objects),
-            ("repair_pulls_wanted", pulls.wanted_count as u64),
-            ("repair_pulls_done", pulls.done_count as u64),
+            ("repair_left_partitions", progress.left),
+            ("repair_done_bytes", progress.bytes_done),
+            ("repair_left_bytes", progress.bytes_left),
+            ("repair_left_seconds", progress.seconds_left.unwrap_or(0)),
+            ("repair_rate_limit_bytes", self.repair.rate().bytes),
+            ("repair_stalled_partitions", stalled.map(|failing| failing.partitions.len() as u64).sum()),
             ("scrub_partitions", metrics.scrubbed_count),
             ("damaged_rows", metrics.damaged_count - metrics.healed_count),
         ];
@@ -214,6 +208,3 @@ const fn amount(RepairCount { keys, bytes }: RepairCount) -> Amount {
 const fn moved(Moved { objects, bytes }: Moved) -> Amount {
     Amount { keys: objects, bytes }
 }
-
-/// Largest collections in `NodeMetrics`: as many as hot ones.
-const LARGEST_COUNT: usize = 5;

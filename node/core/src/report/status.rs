@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::client::Status;
+use shoal_protocol::client::{MemberStatus, Status};
 use shoal_protocol::member::Presence;
 use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
@@ -12,9 +12,20 @@ use crate::cluster::metadata::ClusterMetadata;
 use crate::coordinator::{clock_dispute, clock_step};
 use crate::decommission::DRAINING;
 
+/// The receiver of a status. Names of collections are data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Audience {
+    Anyone,
+    /// Clients that may read every keyspace.
+    Readers,
+}
+
 impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's state, and what it knows of the other nodes.
-    pub(crate) fn status(&self, now: Instant) -> Status {
+    pub(crate) fn status(&self, now: Instant, audience: Audience) -> Status {
+        let mut members = self.view.members_status();
+        let progress = self.repair.progress();
+        members[0].progress = progress;
         Status {
             node: self.view.own.node,
             name: self.view.own.name.to_owned(),
@@ -23,11 +34,27 @@ impl<T: Copy> ReportView<'_, T> {
             incarnation: self.view.state.incarnation,
             layout: self.view.metadata.target().map(|layout| layout.id()),
             serving: self.serving(),
-            members: self.view.members_status(),
-            warnings: self.warnings(),
-            metrics: self.named_metrics(now),
+            members,
+            warnings: [self.shared_warnings(now, audience), self.warnings()].concat(),
+            metrics: self.named_metrics(now, &progress),
             tombstone_gc: self.tombstone_gc.clone(),
         }
+    }
+
+    /// Returns the members for another node, which shows them only to clients that may read every keyspace.
+    pub(crate) fn members_report(&self, now: Instant) -> Vec<MemberStatus> {
+        let mut members = self.view.members_status();
+        members[0].progress = self.repair.progress();
+        members[0].warnings = self.shared_warnings(now, Audience::Readers);
+        members
+    }
+
+    /// Returns the warnings that the status of every other node repeats.
+    fn shared_warnings(&self, now: Instant, audience: Audience) -> Vec<String> {
+        let mut warnings = Vec::from_iter(salvage_warning(self.view.own.name, &self.view.state.salvage));
+        warnings.extend(self.stall_warnings(now));
+        warnings.extend(self.collection_warnings(audience));
+        warnings
     }
 
     fn serving(&self) -> Result<(), String> {
@@ -118,7 +145,7 @@ impl<T: Copy> ReportView<'_, T> {
 
     /// Returns warnings about the consequences of a long absence, of this node or of another one.
     fn absence_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(salvage_warning(self.view.own.name, &self.view.state.salvage));
+        let mut warnings = Vec::new();
         if self.tombstone_gc.behind_partitions > 0 {
             let count = self.tombstone_gc.behind_partitions;
             warnings.push(format!(
@@ -156,7 +183,7 @@ impl<T: Copy> ReportView<'_, T> {
 }
 
 /// Returns the warning about a member's salvage files, if it has any.
-pub(super) fn salvage_warning(name: &str, paths: &[String]) -> Option<String> {
+fn salvage_warning(name: &str, paths: &[String]) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!(
             "tombstone GC has dropped values that may be acknowledged writes, and {name} has saved them in {}: move the files \

@@ -12,7 +12,6 @@ use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaReques
 use shoal_protocol::repair::{RepairRequest, RepairResponse};
 
 use super::OperatorView;
-use super::status::salvage_warning;
 
 /// The data that a client asks for.
 #[derive(Clone, Debug)]
@@ -138,8 +137,13 @@ fn confirmed(mut status: Status, responses: &Responses) -> Status {
         };
         member.linked &= own.is_some();
         member.catching_up |= own.is_some_and(|own| own.catching_up);
-        member.salvage = own.map(|own| own.salvage.clone()).unwrap_or_default();
-        status.warnings.extend(salvage_warning(&member.endpoint.name, &member.salvage));
+        member.progress = own.map(|own| own.progress).unwrap_or_default();
+        for warning in own.iter().flat_map(|own| &own.warnings) {
+            // All replicas of a collection warn of it.
+            if !status.warnings.contains(warning) {
+                status.warnings.push(warning.clone());
+            }
+        }
     }
     status
 }

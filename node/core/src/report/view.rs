@@ -44,6 +44,7 @@ pub(crate) struct OwnSettings<'a> {
     pub(crate) weight: u32,
     pub(crate) advertise_client: &'a [String],
     pub(crate) version: &'a str,
+    pub(crate) collection_warning_bytes: u64,
 }
 
 /// The state of this node as a member.

@@ -54,6 +54,10 @@ impl ServerLimits {
         let fitting = disk_bytes.and_then(|bytes| usize::try_from(bytes / 16).ok()).unwrap_or(usize::MAX);
         let storage = &mut limits.node.storage;
         storage.wal_bytes = storage.wal_bytes.max(storage.bytes).min(fitting.max(4 * limits.disk.wal_segment_bytes));
+
+        // A compaction copies a collection, which must therefore stay below half of the disk.
+        let quarter = disk_bytes.and_then(|bytes| usize::try_from(bytes / 4).ok()).unwrap_or(usize::MAX);
+        limits.node.collection_warning_bytes = quarter.clamp(1, limits.node.collection_warning_bytes);
         limits
     }
 
@@ -215,6 +219,8 @@ limits! {
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
     /// Free disk space below which clients' writes fail with `disk_full`.
     disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
+    /// Size of a collection from which `shoal status` warns of it. By default a quarter of the disk, at most 32 GiB.
+    collection_warning_bytes: node.collection_warning_bytes, "BYTES", usize::MAX;
     /// Largest size of a value, set element or field name.
     value_bytes_max: node.objects.value_bytes_max, "BYTES", CLIENT_FRAME_BYTES_MAX as usize / 2;
     /// Maximum siblings of a register.
@@ -231,9 +237,9 @@ limits! {
     anti_entropy_period_ms: node.repair.anti_entropy_period_ms, "MS", 7 * DAY_MS;
     /// Time in which every row is verified once.
     scrub_period_s: node.repair.scrub_period_s, "S", 1 << 30;
-    /// Bytes per second for anti-entropy and transfers.
+    /// Bytes per second for anti-entropy and transfers. `shoal repair rate` overrides it.
     repair_bytes_per_s: node.repair.bytes_per_s, "BYTES", 1 << 40;
-    /// Objects per second for anti-entropy and transfers.
+    /// Objects per second for anti-entropy and transfers. `shoal repair rate` overrides it.
     repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
     /// Days for which the removal of tombstones waits for a node that does not run.
     away_days: node.tombstone_gc.away_days, "COUNT", 10_000;
@@ -306,5 +312,11 @@ mod tests {
             let checked = settings.resolve(ServerLimits::default()).check();
             assert_eq!(checked.is_ok(), is_good, "{name} = {value}: {checked:?}");
         }
+    }
+
+    #[test]
+    fn a_small_disk_warns_of_smaller_collections() {
+        let warning_gib = |disk| ServerLimits::for_machine(None, disk).node.collection_warning_bytes >> 30;
+        assert_eq!([Some(40 << 30), Some(4 << 40), None].map(warning_gib), [10, 32, 32]);
     }
 }

@@ -131,7 +131,10 @@ fn may_write(request: &ClientRequest) -> bool {
         ClientRequest::Data(request) => request.subject().right == Right::Write,
         ClientRequest::Keyspace(request) => !matches!(request, KeyspaceRequest::Show { .. } | KeyspaceRequest::List),
         ClientRequest::Cluster(request) => {
-            matches!(request, ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. })
+            matches!(
+                request,
+                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } | ClusterRequest::SetRepairRate(_)
+            )
         }
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,
     }

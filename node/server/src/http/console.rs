@@ -59,5 +59,6 @@ const FILES: &[(&str, &str)] = texts![
     "runbooks/restoring.txt",
     "runbooks/rotating-the-secret.txt",
     "runbooks/split-network.txt",
+    "runbooks/stalled-repair.txt",
     "runbooks/upgrading.txt",
 ];

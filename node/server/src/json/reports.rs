@@ -10,7 +10,6 @@ mod keyspace;
 mod layouts;
 mod members;
 mod repair;
-mod transfer;
 mod value;
 mod versioning;
 
@@ -20,7 +19,6 @@ pub use gone::{Gone, Range};
 pub use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
 pub use layouts::{layouts, role_word};
 pub use members::{members, state_word, status, views};
-pub use repair::{Names, repair};
-pub use transfer::Transfer;
+pub use repair::{Names, rate, repair, total_progress};
 pub use value::{element_json, plain};
 pub use versioning::Versioning;

@@ -218,6 +218,7 @@ fn change(request: &ClientRequest) -> Option<String> {
         },
         ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
         ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
+        ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)) => Some(format!("set repair rate: {rate:?}")),
         ClientRequest::Cluster(_) | ClientRequest::Data(_) | ClientRequest::Batch(_) => None,
     }
 }

@@ -15,6 +15,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
 use shoal_protocol::codec;
+use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::object::DigestKey;
@@ -60,6 +61,7 @@ struct WireState {
     dropped: Vec<KeyspaceId>,
     credentials: Vec<Credential>,
     revoked: Vec<CredentialId>,
+    repair_rate: (u64, RateOverride),
     #[serde(default, skip_serializing_if = "Stability::is_empty")]
     stability: Stability,
 }
@@ -106,6 +108,7 @@ pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
         dropped: state.keyspaces.dropped.read().into_iter().collect(),
         credentials: state.credentials.records.values().cloned().collect(),
         revoked: state.credentials.revoked.read().into_iter().collect(),
+        repair_rate: state.repair_rate,
         stability: state.stability.clone(),
     };
 
@@ -152,6 +155,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
             records: wire.credentials.into_iter().map(|credential| (credential.id(), credential)).collect(),
             revoked: set(wire.revoked),
         },
+        repair_rate: wire.repair_rate,
         stability: wire.stability,
     };
     state.prune();
@@ -230,4 +234,4 @@ fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
 /// Largest encoded state in bytes: space for 100,000 dropped keyspaces, all live ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;

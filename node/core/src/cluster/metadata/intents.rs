@@ -1,4 +1,4 @@
-//! An operator's changes of node roles and credentials, until a majority has stored them.
+//! An operator's changes of node roles, credentials and the rate of repair, until a majority has stored them.
 //!
 //! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes a
 //! credential. It is *stored* when a majority of each active layout's members hold it durably, as for
@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use shoal_protocol::access::Credential;
 use shoal_protocol::cluster::RoleChange;
 use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::time::Instant;
@@ -44,13 +45,14 @@ pub enum IntentCommand {
     AcceptLoss(Vec<Actor>),
     Register(Credential),
     Revoke(CredentialId),
+    SetRepairRate(RateOverride),
 }
 
 impl IntentCommand {
     /// Returns whether the command may contradict an earlier one given to another node, so that a majority
     /// must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
     const fn follows_others(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Commit)
+        matches!(self, Self::Set { .. } | Self::Commit | Self::SetRepairRate(_))
     }
 }
 
@@ -137,13 +139,15 @@ enum Sought {
     GivenUp(Vec<Actor>),
     /// The losses of these stores, accepted.
     Accepted(Vec<Actor>),
+    /// The rate of repair, at this revision or a later one.
+    RepairRate(u64),
 }
 
 impl Sought {
     /// Returns whether all reachable nodes must have the change: a client may send its next request to any
     /// node, or these nodes may be all that are left.
     const fn is_for_all(&self) -> bool {
-        matches!(self, Self::Credential(_) | Self::Revocation(_) | Self::GivenUp(_) | Self::Accepted(_))
+        !matches!(self, Self::Roles { .. })
     }
 
     fn is_in(&self, state: &MetadataState) -> bool {
@@ -152,6 +156,7 @@ impl Sought {
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
             Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
+            Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
             }
@@ -264,6 +269,12 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
             state.credentials.revoke(id)?;
             Ok(Sought::Revocation(id))
         }
+        IntentCommand::SetRepairRate(rate) => {
+            check_rate(rate.bytes_per_s, BYTES_PER_S_MIN, "bytes")?;
+            check_rate(rate.objects_per_s, 1, "objects")?;
+            state.repair_rate = (state.repair_rate.0.saturating_add(1), rate);
+            Ok(Sought::RepairRate(state.repair_rate.0))
+        }
         IntentCommand::Set { node, change, staged } => {
             if change.leaving == Some(true) {
                 may_leave(node, state)?;
@@ -369,6 +380,18 @@ fn may_leave(node: NodeId, state: &MetadataState) -> Result<(), RequestError> {
     }
 }
 
+fn check_rate(rate: Option<u64>, min: u64, unit: &str) -> Result<(), RequestError> {
+    if rate.is_none_or(|rate| (min..=RATE_MAX).contains(&rate)) {
+        return Ok(());
+    }
+    Err(RequestError::BadRequest { reason: format!("the rate must be from {min} to {RATE_MAX} {unit} per second") })
+}
+
 fn refused(reason: &str) -> RequestError {
     RequestError::LayoutRefused { reason: reason.into() }
 }
+
+/// A lower rate would stop repair, and most likely lacks its unit.
+const BYTES_PER_S_MIN: u64 = 1 << 10;
+/// The same bound as for the settings.
+const RATE_MAX: u64 = 1 << 40;

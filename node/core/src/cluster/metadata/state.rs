@@ -1,7 +1,7 @@
 //! The replicated state itself: one value with a join.
 //!
 //! What: proposals of first layouts with their votes, later layouts with the evidence for retiring them, the
-//! newest store of each member, keyspaces, credentials, and what may be purged.
+//! newest store of each member, keyspaces, credentials, the rate of repair, and what may be purged.
 //! Join is commutative, associative and idempotent; equal states have equal bytes (`encoding`).
 //! The newest store of a member is a register with a count as its marker. A store that finds another one
 //! under its node's name writes its own above it, so no clock decides which is newer.
@@ -15,6 +15,7 @@ use crdts::{CvRDT, GSet, LWWReg};
 use shoal_protocol::access::Credential;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::healing::RateOverride;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, MetadataId, NodeId, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
 use shoal_protocol::peer::StoreGeneration;
@@ -51,6 +52,8 @@ pub struct MetadataState {
     pub(super) losses: Losses,
     pub(super) keyspaces: KeyspaceTable,
     pub(super) credentials: Credentials,
+    /// The number of changes of the rate, and its last value. The greater pair wins a join.
+    pub(super) repair_rate: (u64, RateOverride),
     pub(super) stability: Stability,
 }
 
@@ -79,6 +82,7 @@ impl MetadataState {
         self.losses.join(&other.losses);
         self.keyspaces.join(&other.keyspaces);
         self.credentials.join(&other.credentials);
+        self.repair_rate = self.repair_rate.max(other.repair_rate);
         self.stability.join(&other.stability);
 
         self.prune();
@@ -194,6 +198,12 @@ impl MetadataState {
         &self.credentials.records
     }
 
+    /// Returns the rate limit of repair that an operator has set.
+    #[must_use]
+    pub const fn repair_rate(&self) -> RateOverride {
+        self.repair_rate.1
+    }
+
     #[must_use]
     pub const fn stability(&self) -> &Stability {
         &self.stability
@@ -288,6 +298,10 @@ mod tests {
             (5, Some(id)) => {
                 let change = KeyspaceChange { quorum: Some(QuorumMode::Sloppy), ttl_s: Some(Some(step as u32 + 1)) };
                 state.keyspaces.records.get_mut(&id).unwrap().set(change, marker);
+            }
+            (7, _) => {
+                let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
+                state.repair_rate = (state.repair_rate.0 + 1, rate);
             }
             (8, _) => {
                 let name = format!("c{me}");

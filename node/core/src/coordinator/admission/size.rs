@@ -67,6 +67,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Repair(_)
         | ClientResponse::Explained(_)
         | ClientResponse::Credentials(_)
+        | ClientResponse::RepairRate(_)
         | ClientResponse::Decided(_) => 0,
     }
 }

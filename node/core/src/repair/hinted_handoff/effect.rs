@@ -17,7 +17,7 @@ pub struct HandoffLimits {
 
 impl Default for HandoffLimits {
     fn default() -> Self {
-        Self { hint_bytes_per_target_max: 256 << 20, hint_bytes_max: 1 << 30, bytes_per_s: 16 << 20 }
+        Self { hint_bytes_per_target_max: 256 << 20, hint_bytes_max: 1 << 30, bytes_per_s: 64 << 20 }
     }
 }
 

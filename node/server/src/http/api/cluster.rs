@@ -12,7 +12,7 @@ use shoal_storage::RowCounts;
 
 use super::{AddressedObject, HttpCaller, Problem, path};
 use crate::json::record::Name;
-use crate::json::reports::{self, ExplainedKey, Transfer};
+use crate::json::reports::{self, ExplainedKey};
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
@@ -31,7 +31,7 @@ pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> 
     let response = caller.request(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
     let ClientResponse::Layouts(layouts) = response else { return Err(Problem::senseless()) };
     let mut document = reports::layouts(&layouts);
-    document["transfer"] = json!(Transfer::of(&views(&caller).await?).document());
+    document["transfer"] = json!(reports::total_progress(&views(&caller).await?));
     Ok(Json(document))
 }
 

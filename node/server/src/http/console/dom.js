@@ -69,3 +69,10 @@ export function span(seconds) {
   if (seconds < 120) return `${Math.round(seconds)} s`;
   return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
 }
+
+// Describes the partitions that a node receives or repairs.
+export function progressText({ left, bytes_done, bytes_left, bytes_per_s, seconds_left }) {
+  const time = seconds_left === null ? 'time unknown' : `about ${span(seconds_left)}`;
+  if (bytes_left === 0) return `${bytes(bytes_done)} done, ${counted(left, 'partition')} left to compare, ${time}`;
+  return `${bytes(bytes_done)} done, ${bytes(bytes_left)} left, ${time} at ${bytes(bytes_per_s)}/s`;
+}

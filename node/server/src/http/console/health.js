@@ -1,10 +1,12 @@
 // Judges the state of the cluster: which nodes there are, whether all is well, and what to do if not.
 
-import { byName, counted, sentence, total } from './dom.js';
+import { byName, counted, progressText, sentence, total } from './dom.js';
 
 const LEVELS = ['bad', 'warn', 'good'];
 // The runbook for a warning of the node, by a phrase in the warning.
 const RUNBOOKS = [[/the disk/, 'full-disk'], [/tombstones/, 'away-node'], [/lost data|hints use/, 'lost-node'], [/memtables/, 'growing']];
+// A warning can also end with the path of its runbook.
+const CITATION = / \(docs\/runbooks\/([\w-]+)\.md[#\w-]*\)$/;
 const NAMES_COUNT_MAX = 4;
 
 // Returns the nodes that hold data or run. A node that was removed is left out.
@@ -42,10 +44,10 @@ function subject(nodes, singular, plural) {
 function ofOwnNode({ status, failures, isLimited }) {
   const title = status.layout ? `${status.name} takes no requests.` : 'The cluster has not formed yet.';
   const warning = (text) => ({
-    level: /disk is (nearly )?full/.test(text) ? 'bad' : 'warn',
+    level: /^the disk is (nearly )?full/.test(text) ? 'bad' : 'warn',
     title: `${status.name} warns:`,
-    advice: `${text}.`,
-    runbook: RUNBOOKS.find(([phrase]) => phrase.test(text))?.[1],
+    advice: `${text.replace(CITATION, '')}.`,
+    runbook: text.match(CITATION)?.[1] ?? RUNBOOKS.find(([phrase]) => phrase.test(text))?.[1],
   });
   return [
     !status.serving && { level: 'bad', title, advice: sentence(status.not_serving_because) },
@@ -78,18 +80,20 @@ function ofRepair({ nodes }) {
   const damaged = nodes.filter((node) => node.report?.damaged_rows > 0);
   const rows = counted(total(damaged, (node) => node.report.damaged_rows), 'damaged row');
   const pending = nodes.flatMap((node) => node.report?.pending_handoffs ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
+  const failing = nodes.filter((node) => node.report?.failing.some((one) => !one.stalled));
   const behind = nodes.filter((node) => node.responds && (node.member.catching_up || pending.some(({ to }) => to === node.name)));
   return [
     damaged.length > 0 && { level: 'bad', title: `${subject(damaged, 'has', 'have')} ${rows}.`, advice: 'The other replicas restore them, but the disk may be failing.', runbook: 'damaged-disk' },
+    failing.length > 0 && { level: 'warn', title: `${subject(failing, 'retries', 'retry')} a repair.`, advice: 'That is normal for a minute after a node has returned.', runbook: 'stalled-repair' },
     behind.length > 0 && { level: 'warn', title: `${subject(behind, 'is', 'are')} catching up.`, advice: 'This ends by itself. Do not stop another node before that.' },
   ];
 }
 
 function ofMovement({ layouts }) {
   if (!layouts) return [];
-  const { done, left } = layouts.transfer;
-  const progress = left > 0 ? `${done} of ${done + left} partitions have reached their new nodes. ` : '';
-  const isMoving = layouts.active.length > 1 || layouts.parting.length > 0;
+  const isReceiving = layouts.transfer.bytes_left > 0;
+  const progress = isReceiving ? `${progressText(layouts.transfer)}. ` : '';
+  const isMoving = isReceiving || layouts.active.length > 1 || layouts.parting.length > 0;
   const isStaged = layouts.nodes.some((node) => node.staged);
   return [
     isMoving && { level: 'warn', title: 'Data is moving between nodes.', advice: `${progress}Requests are served meanwhile.`, runbook: 'growing' },

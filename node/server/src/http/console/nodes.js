@@ -1,6 +1,6 @@
 // The page for finding faults: how the nodes see each other, the state of repair, and the space of this node.
 
-import { badge, bytes, card, counted, faint, make, number, remark, sentence, span, table, total, update } from './dom.js';
+import { badge, bytes, card, counted, faint, make, number, progressText, remark, sentence, span, table, total, update } from './dom.js';
 
 // With more nodes, a cell of the matrix has no space for words.
 const WORDY_COUNT_MAX = 6;
@@ -8,7 +8,8 @@ const SIGNS = { good: '●', warn: '▲', bad: '✕', faint: '·' };
 
 export function nodesPage(page) {
   const [links, legend, repair, space] = [make('div', { class: 'scrolls', tabindex: 0 }), remark(), make('div', { id: 'repair' }), make('div')];
-  const cards = [card('How the nodes see each other', links, legend), card('Repair', repair), card('Deleted keys', space)];
+  const running = make('div', { id: 'running' });
+  const cards = [card('How the nodes see each other', links, legend), card('Repair', repair), card('Transfers and repairs in progress', running), card('Deleted keys', space)];
   const body = make('div', { class: 'page', hidden: true }, cards);
   page.append(make('h1', { class: 'unseen' }, 'Nodes'), body);
 
@@ -20,6 +21,9 @@ export function nodesPage(page) {
     update(legend, 'Each row shows what one node says about the others', isWordy ? ', with the time of a round trip.' : ': ● reachable, ▲ in doubt, ✕ down, · no response.');
     const heads = ['Node', 'Equal by anti-entropy', 'Oldest exchange', 'Pending handoffs to', 'Has received', 'Damaged rows'];
     update(repair, table(heads, nodes.map(repairRow)), remark('Anti-entropy finds the differences between replicas. Hinted handoff delivers the writes that another node has missed.'));
+    const busy = nodes.filter(({ report }) => report?.progress.left > 0 || report?.failing.length > 0);
+    cards[2].hidden = busy.length === 0;
+    update(running, table(['Node', 'Progress', 'Rate limit'], busy.map(progressRow)), remark('The command shoal repair rate changes the limit.'));
     update(space, tombstoneGc(status));
   };
 }
@@ -58,6 +62,16 @@ function repairRow({ name, report }) {
     bytes(total(Object.values(report.repaired), (amount) => amount.bytes)),
     make('span', { class: report.damaged_rows > 0 ? 'bad' : 'faint' }, number(report.damaged_rows)),
   ];
+}
+
+function progressRow({ name, report: { progress, failing, rate } }) {
+  const { bytes_done: done, bytes_left: left } = progress;
+  const bar = left > 0 && make('span', { class: 'bar' }, make('i', { style: `width: ${(100 * done) / (done + left)}%` }));
+  const failure = ({ with: peer, partitions: [first, ...others], cause, for_s, stalled }) => {
+    const partitions = `partition ${first.index}${others.length > 0 ? ` and ${others.length} more` : ''}`;
+    return make('div', { class: stalled ? 'bad' : 'warn' }, `${stalled ? 'Stalled' : 'Retrying'} for ${span(for_s)} with ${peer} in ${partitions}: ${cause}`);
+  };
+  return [name, [bar, progress.left > 0 && progressText(progress), failing.map(failure)], `${bytes(rate.bytes_per_s)}/s`];
 }
 
 function tombstoneGc({ name, tombstone_gc: gc, metrics }) {

@@ -9,6 +9,7 @@ const TITLES = {
   'split-network': 'A network partition',
   'full-disk': 'A disk is full',
   'damaged-disk': 'A disk is damaged',
+  'stalled-repair': 'Repair is stalled',
   growing: 'Adding and decommissioning nodes',
   upgrading: 'Upgrading',
   restoring: 'Backup and restore',

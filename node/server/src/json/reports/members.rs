@@ -28,7 +28,7 @@ pub fn members(members: &[MemberStatus]) -> Json {
                 "weight": member.endpoint.weight, "addresses": member.endpoint.addresses,
                 "state": state_word(member.liveness), "linked": member.linked, "version": member.version,
                 "in_layout": member.in_layout, "catching_up": member.catching_up,
-                "round_trip_us": member.round_trip_us,
+                "round_trip_us": member.round_trip_us, "progress": member.progress,
                 "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
             })
         })

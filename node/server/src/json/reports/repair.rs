@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use shoal_protocol::healing::{Amount, ExchangeStatus, HandoffBacklog, RepairCause, RepairView};
+use shoal_protocol::healing::{
+    Amount, ExchangeStatus, FailingRepair, HandoffBacklog, RateOverride, RepairCause, RepairProgress, RepairReport,
+    RepairView,
+};
 use shoal_protocol::id::{NodeId, Partition};
-
-use super::transfer::Transfer;
 
 /// The names of nodes, by id.
 pub struct Names(BTreeMap<NodeId, String>);
@@ -29,6 +30,28 @@ pub fn repair(views: &[RepairView]) -> Json {
     views.iter().map(|view| document(view, &names)).collect()
 }
 
+/// Describes the rate limit of a node.
+pub fn rate(report: &RepairReport) -> Json {
+    let is_overridden = report.rate_override != RateOverride::default();
+    json!({ "bytes_per_s": report.rate.bytes, "objects_per_s": report.rate.keys, "overridden": is_overridden })
+}
+
+/// Sums up the transfers of the nodes that responded. The slowest node determines the time left.
+pub fn total_progress(views: &[RepairView]) -> RepairProgress {
+    let nodes = views.iter().filter_map(|view| Some(view.report.as_ref()?.progress)).filter(|one| one.is_transfer);
+    let sum = |of: fn(RepairProgress) -> u64| nodes.clone().map(of).sum();
+    let is_unknown = nodes.clone().any(|one| one.bytes_left > 0 && one.seconds_left.is_none());
+    RepairProgress {
+        left: sum(|one| one.left),
+        done: sum(|one| one.done),
+        bytes_done: sum(|one| one.bytes_done),
+        bytes_left: sum(|one| one.bytes_left),
+        bytes_per_s: sum(|one| one.bytes_per_s),
+        seconds_left: nodes.clone().filter_map(|one| one.seconds_left).max().filter(|_| !is_unknown),
+        is_transfer: nodes.count() > 0,
+    }
+}
+
 fn document(view: &RepairView, names: &Names) -> Json {
     let amount = |amount: &Amount| json!({ "keys": amount.keys, "bytes": amount.bytes });
     let partition = |partition: &Partition| {
@@ -47,6 +70,12 @@ fn document(view: &RepairView, names: &Names) -> Json {
             "partitions": pending.partitions.iter().map(partition).collect::<Vec<_>>(),
         })
     };
+    let failing = |one: &FailingRepair| {
+        json!({
+            "with": names.name(one.peer), "partitions": one.partitions.iter().map(partition).collect::<Vec<_>>(),
+            "cause": one.cause, "for_s": one.for_s, "stalled": one.is_stalled,
+        })
+    };
 
     let report = view.report.as_ref().map(|report| {
         let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
@@ -55,7 +84,8 @@ fn document(view: &RepairView, names: &Names) -> Json {
             "pending_handoffs": report.pending_handoffs.iter().map(pending).collect::<Vec<_>>(),
             "unsettled": report.unsettled_count,
             "repaired": repaired.collect::<serde_json::Map<_, _>>(),
-            "pulls": Transfer::of_one(&report.pulls).document(), "damaged_rows": report.damaged_rows,
+            "failing": report.failing.iter().map(failing).collect::<Vec<_>>(),
+            "progress": report.progress, "rate": rate(report), "damaged_rows": report.damaged_rows,
         })
     });
     json!({ "node": view.node.to_string(), "name": view.name, "responded": report.is_some(), "report": report })

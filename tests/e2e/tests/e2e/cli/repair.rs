@@ -78,9 +78,14 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     assert_eq!(explained["gone"], json!([[first["writer"], 1, first["number"].as_u64().unwrap() - 1]]));
 
     servers.start_again(away);
+    let is_compared = |view: &Value| {
+        let mut pairs = view["report"]["anti_entropy"].as_array().unwrap().iter();
+        view["report"]["failing"] == json!([]) && pairs.all(|pair| pair["clean_s"].is_u64())
+    };
     let has_all = |status: &Value| {
         status.as_array().unwrap().iter().filter(|view| view["responded"] == true).count() == 4
             && pending_handoffs(status).is_empty()
+            && status.as_array().unwrap().iter().all(is_compared)
     };
     servers.until_says(via, &["repair", "status"], has_all);
     assert!(servers.run(away, &["repair", "status"]).ok().contains("No pending handoffs"));
