@@ -330,7 +330,6 @@ impl<T: Clone> Replica<T> {
         let mut events = Vec::new();
         let scanner =
             if let StoreDone::Scanned(read) = &done { self.scans.get(&read.id).and_then(|scan| scan.1) } else { None };
-        self.charge_waste(now.instant, &done, scanner);
         self.store.take_used_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
         let joined_bytes = self.store.take_used_bytes();

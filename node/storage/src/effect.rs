@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::healing::Amount;
-use shoal_protocol::id::{ClusterId, Lsn, Partition};
+use shoal_protocol::id::{ClusterId, KeyspaceId, Lsn, Partition};
 use shoal_protocol::object::DigestKey;
 
 use crate::feed::watching::Changed;
@@ -134,6 +134,8 @@ pub struct Flush {
     pub is_urgent: bool,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
+    /// Keyspaces for which no compression dictionary is trained.
+    pub no_dictionary: Arc<BTreeSet<KeyspaceId>>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
@@ -149,6 +151,8 @@ pub struct Ingest {
     pub rows: Arc<[IngestRow]>,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
+    /// Keyspaces for which no compression dictionary is trained.
+    pub no_dictionary: Arc<BTreeSet<KeyspaceId>>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
@@ -257,8 +261,6 @@ pub enum StoreDone {
     Repair(RepairEvent),
     /// The free space left on the disk changed.
     Space(DiskSpace),
-    /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
-    Spare { bytes: u64 },
     /// The size of all salvage files has changed.
     Salvage { bytes: u64 },
     /// A piece of a memtable is in the rows, or its first part.

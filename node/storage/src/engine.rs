@@ -15,7 +15,6 @@ mod free_space;
 pub mod inspect;
 mod io_threads;
 mod meta;
-mod metered;
 mod open;
 pub mod read_ahead;
 mod rows;

@@ -104,7 +104,7 @@ pub(crate) mod tests {
         let out = &mut Vec::new();
         let mut store = Store::new(StoreBudget { bytes: 1 << 20, wal_bytes: 1 << 20 }, recovered, out);
         store.visible(&row_key("a"), out);
-        let rows = vec![LoadedRow { key: row_key("a"), row: Some(RowRead::Absent), wasted_bytes: 0 }];
+        let rows = vec![LoadedRow { key: row_key("a"), row: Some(RowRead::Absent) }];
         store.handle(StoreDone::Loaded { rows, at: RowsAt::default() }, out, &mut Vec::new());
         store.apply(&row_key("a"), &delta(1), delta(1).encode(), out);
         store.visible(&row_key("b"), out);

@@ -71,7 +71,7 @@ impl Store {
         };
 
         self.watches.joined(key, lsn);
-        self.sweeper.joined(delta, self.spare_if_tight().is_some());
+        self.sweeper.joined(delta);
         let record = WalRecord { lsn, key: key.clone(), delta: bytes, heals };
         self.memtables.appended(&record);
         out.push(StoreEffect::Wal(WalEffect::Append(record)));

@@ -43,10 +43,11 @@ mod rowset;
 pub mod rules;
 pub mod table;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shoal_protocol::id::{Actor, Lsn};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::PeerScan;
 
@@ -77,7 +78,7 @@ pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::repair::{KeysId, KeysRequest};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
-pub use maintenance::sweeping::{FLUSH_DELAY, LockLease, Sweep, Swept};
+pub use maintenance::sweeping::{LockLease, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
 pub use progress::RowsAt;
@@ -114,8 +115,6 @@ pub struct Store {
     watches: FeedWatches,
     sweeper: Sweeper,
     free_space: DiskSpace,
-    /// See `StoreDone::Spare`.
-    spare_bytes: Option<u64>,
     salvage_bytes: u64,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
@@ -133,6 +132,7 @@ struct StoreRules {
     /// Keyspaces that keep only the last writer's value. The store treats all others alike, so a new conflict
     /// mode that drops values needs a rule here; the compiler cannot notice that it is missing.
     lww: Arc<LwwKeyspaces>,
+    no_dictionary: Arc<BTreeSet<KeyspaceId>>,
 }
 
 impl Store {
@@ -152,7 +152,6 @@ impl Store {
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
             free_space: DiskSpace::default(),
-            spare_bytes: None,
             salvage_bytes: 0,
             written: WriteVolume::default(),
             persists_count: 0,
@@ -184,6 +183,11 @@ impl Store {
             self.cache.forget_keyspaces(&self.rules.lww.differing(&keyspaces));
             self.rules.lww = Arc::new(keyspaces);
         }
+    }
+
+    /// Sets the keyspaces for which no compression dictionary is trained. Call it together with `set_lww`.
+    pub fn set_no_dictionary(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
+        self.rules.no_dictionary = Arc::clone(keyspaces);
     }
 
     /// Returns the object of `key`, or starts to read its row.
@@ -331,15 +335,6 @@ impl Store {
         self.free_space
     }
 
-    /// Returns the spare bytes of the disk if it is *tight*: they would not suffice if all rows doubled their space.
-    #[must_use]
-    pub const fn spare_if_tight(&self) -> Option<u64> {
-        match self.spare_bytes {
-            Some(spare) if spare / 2 < self.sweeper.rows_bytes => Some(spare),
-            Some(_) | None => None,
-        }
-    }
-
     /// Handles a completion from the engine.
     pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.shrink_cache();
@@ -400,7 +395,6 @@ impl Store {
             StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
-            StoreDone::Spare { bytes } => self.spare_bytes = Some(bytes),
             StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
             StoreDone::Space(free_space) => {
                 // Only a flush shows how much space the memtables need.

@@ -1,8 +1,9 @@
 //! Binary format of values in the databases: sealed values and rows.
 //!
 //! Shape: a sealed value is a checksum (8 bytes, over kind, key and body) and the body. The body of a row is
-//! version (1), flags (1; bit 0: an unreadable row was overwritten, so this is not the whole object; bit 1: the
-//! row has an end), lsn (8), digest (16), the end (8) if there is one, and the canonical object. Integers are big-endian.
+//! flags (1), lsn (8), the end (8) if there is one, and the packed object. In a *long* row, whose plain object exceeds a
+//! page, these precede the object: digest (16), plain length (4), length (4) and checksum (8) of its pieces. Integers
+//! are big-endian.
 //! Invariant: the checksum covers the key, so a value stored under another key counts as damaged. redb does
 //! not verify its checksums when it reads (78 % of flipped bits were returned as data,
 //! docs/design/storage.md#checksums), so this checksum must.
@@ -11,6 +12,7 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Digest;
 use shoal_protocol::time::WallTime;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+use zstd::zstd_safe::get_frame_content_size;
 
 /// Kind of a sealed value. The checksum covers it, so that a value of one kind is not accepted as another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +25,7 @@ pub(crate) enum SealedKind {
     Feed = 6,
     Counts = 7,
     RowCounts = 8,
+    Dictionary = 16,
 }
 
 /// Joins the parts of a body and puts their checksum first.
@@ -41,41 +44,88 @@ pub(crate) fn unseal<'a>(kind: SealedKind, key: &[u8], sealed: &'a [u8]) -> Opti
     (found == checksum(kind, key, body)).then_some(body)
 }
 
-/// A row with its encoded object.
+/// The header of a row. `Objects` reads its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row<'a> {
     pub(crate) lsn: Lsn,
-    pub(crate) digest: Digest,
-    pub(crate) object: &'a [u8],
     /// Whether this row replaced an unreadable one, and so is not the whole object.
     pub(crate) partial: bool,
     /// When the row is removed, in an expiring keyspace.
     pub(crate) ends_at: Option<WallTime>,
+    pub(crate) size: RowSize,
+    /// Only a long row stores its digest.
+    pub(crate) digest: Option<Digest>,
+    pub(crate) packed: Packed<'a>,
+}
+
+/// The bytes of a row, without its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RowSize {
+    /// The value and its pieces: the measure of disk space.
+    pub(crate) stored: usize,
+    /// The canonical object: the measure of work and memory.
+    pub(crate) plain: usize,
+}
+
+/// An object as it is stored: its pieces, if the row is long and has any, followed by its tail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Packed<'a> {
+    /// Whether the bytes are a zstd frame, and not the canonical object.
+    pub(crate) is_compressed: bool,
+    pub(crate) pieces_bytes: usize,
+    /// XXH3 of all pieces.
+    pub(crate) pieces_sum: u64,
+    pub(crate) tail: &'a [u8],
+}
+
+impl RowSize {
+    /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the value counts.
+    pub(crate) fn of(row: Option<&Row<'_>>, value: &[u8]) -> Self {
+        row.map_or(Self { stored: value.len(), plain: value.len() }, |row| row.size)
+    }
 }
 
 impl<'a> Row<'a> {
+    /// Encodes the row. Its stored size is not part of the result, and follows from it.
     pub(crate) fn encode(&self, key: &[u8]) -> Vec<u8> {
-        let lsn = self.lsn.0.to_be_bytes();
-        let digest = self.digest.0.to_be_bytes();
+        let Packed { is_compressed, pieces_bytes, pieces_sum, tail } = self.packed;
         let end = self.ends_at.map(|at| at.0.to_be_bytes());
-        let flags = (u8::from(self.partial) * PARTIAL) | (u8::from(end.is_some()) * HAS_END);
-        seal(SealedKind::Row, key, &[&[ROW_VERSION, flags], &lsn, &digest, end.as_slice().as_flattened(), self.object])
+        let long = self.digest.map_or_else(Vec::new, |digest| {
+            let lens = [self.size.plain, pieces_bytes].map(|len| u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+            [&digest.0.to_be_bytes(), lens.as_flattened(), &pieces_sum.to_be_bytes()].concat()
+        });
+        let flags = (u8::from(self.partial) * PARTIAL)
+            | (u8::from(end.is_some()) * HAS_END)
+            | (u8::from(is_compressed) * COMPRESSED)
+            | (u8::from(self.digest.is_some()) * LONG);
+        seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end.as_slice().as_flattened(), &long, tail])
     }
 
     /// Decodes a row; `None` if it is damaged.
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
-        let (head, body) = unseal(SealedKind::Row, key, value)?.split_at_checked(ROW_HEAD_BYTES)?;
-        let (&[version, flags], rest) = head.split_first_chunk::<2>()?;
-        let (lsn, digest) = rest.split_first_chunk::<8>()?;
-        let (end, object) = body.split_at_checked(if flags & HAS_END == 0 { 0 } else { 8 })?;
-        (version == ROW_VERSION && flags <= PARTIAL | HAS_END).then_some(Self {
-            lsn: Lsn(u64::from_be_bytes(*lsn)),
-            digest: Digest(u128::from_be_bytes(*digest.first_chunk()?)),
-            object,
-            partial: flags & PARTIAL != 0,
-            ends_at: end.first_chunk().map(|end| WallTime(u64::from_be_bytes(*end))),
-        })
+        let rest = &mut unseal(SealedKind::Row, key, value)?;
+        let [flags] = take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG)?;
+        let lsn = Lsn(u64::from_be_bytes(take(rest)?));
+        let ends_at = if flags & HAS_END == 0 { None } else { Some(WallTime(u64::from_be_bytes(take(rest)?))) };
+
+        let mut packed = Packed { is_compressed: flags & COMPRESSED != 0, pieces_bytes: 0, pieces_sum: 0, tail: rest };
+        let (mut digest, mut plain) = (None, rest.len());
+        if flags & LONG != 0 {
+            digest = Some(Digest(u128::from_be_bytes(take(rest)?)));
+            plain = u32::from_be_bytes(take(rest)?) as usize;
+            packed.pieces_bytes = u32::from_be_bytes(take(rest)?) as usize;
+            packed.pieces_sum = u64::from_be_bytes(take(rest)?);
+            packed.tail = rest;
+        } else if packed.is_compressed {
+            plain = get_frame_content_size(rest).ok()??.try_into().ok()?;
+        }
+        let size = RowSize { stored: value.len() + packed.pieces_bytes, plain };
+        Some(Self { lsn, partial: flags & PARTIAL != 0, ends_at, size, digest, packed })
     }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
 }
 
 /// Computes the checksum with XXH3, which costs a tenth of blake3. It must detect decay, not malice. The meta
@@ -96,10 +146,14 @@ fn checksum(kind: SealedKind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 const CHECKSUM_BYTES: usize = 8;
-const ROW_VERSION: u8 = 1;
 const PARTIAL: u8 = 1;
 const HAS_END: u8 = 2;
-const ROW_HEAD_BYTES: usize = 2 + 8 + 16;
+const COMPRESSED: u8 = 4;
+const LONG: u8 = 8;
+/// Most bytes before the object of a short row.
+pub(crate) const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 8 + 8;
+/// Bytes that a long row has in addition.
+pub(crate) const LONG_HEAD_BYTES: usize = 16 + 4 + 4 + 8;
 
 #[cfg(test)]
 mod tests {
@@ -107,7 +161,10 @@ mod tests {
 
     #[test]
     fn a_row_with_a_flipped_bit_or_under_another_key_is_damaged() {
-        let row = Row { lsn: Lsn(5), digest: Digest(3), object: b"object", partial: false, ends_at: Some(WallTime(9)) };
+        let packed = Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
+        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 104, plain: 500 };
+        let row =
+            Row { lsn: Lsn(5), partial: false, ends_at: Some(WallTime(9)), size, digest: Some(Digest(3)), packed };
         let sealed = row.encode(b"key");
         assert_eq!(Row::decode(b"key", &sealed), Some(row));
         assert_eq!(Row::decode(b"kez", &sealed), None);

@@ -18,8 +18,6 @@ pub struct LoadedRow {
     pub key: RowKey,
     /// `None` if the reader has stopped before this row, because the earlier ones were large.
     pub row: Option<RowRead>,
-    /// Bytes of other rows that were fetched in the search for this one.
-    pub wasted_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +39,8 @@ pub struct StoredRow {
     pub object: Bytes,
     /// Lsn of the newest delta in the object.
     pub lsn: Lsn,
-    pub digest: Digest,
+    /// Only a long row stores its digest.
+    pub digest: Option<Digest>,
 }
 
 /// A page of rows in scan order.
@@ -51,8 +50,6 @@ pub struct ScannedRows {
     pub rows: Vec<ScannedRow>,
     /// Number of rows with an unreadable key.
     pub nameless_count: usize,
-    /// Bytes of other rows that were fetched in the search for these.
-    pub wasted_bytes: usize,
     /// Whether the range ends with these rows. An unfinished page has at least one row.
     pub finished: bool,
     /// State of the rows when they were read.
@@ -179,7 +176,7 @@ pub struct WriteVolume {
     pub chunks: u64,
     pub rows: u64,
     pub rows_bytes: u64,
-    /// The weight of the objects that were merged.
+    /// The weight of the objects that were merged, or the plain bytes of those that were removed.
     pub weight: u64,
     pub digests_bytes: u64,
     /// Bytes of the change feed, counts, row counts and expiries.

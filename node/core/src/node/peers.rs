@@ -320,10 +320,7 @@ mod tests {
         rig.peer_request(bind.clone());
         rig.stored(
             0,
-            StoreDone::Loaded {
-                rows: vec![LoadedRow { key, row: Some(RowRead::Absent), wasted_bytes: 0 }],
-                at: RowsAt::default(),
-            },
+            StoreDone::Loaded { rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }], at: RowsAt::default() },
         );
 
         (0..4_096).for_each(|_| rig.peer_request(bind.clone()));

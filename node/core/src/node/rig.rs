@@ -94,10 +94,7 @@ impl Rig {
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
                     if self.is_storing || keys.iter().all(|key| is_hint_partition(key.partition())) =>
                 {
-                    let rows = keys
-                        .into_iter()
-                        .map(|key| LoadedRow { key, row: Some(RowRead::Absent), wasted_bytes: 0 })
-                        .collect();
+                    let rows = keys.into_iter().map(|key| LoadedRow { key, row: Some(RowRead::Absent) }).collect();
                     self.stored(cell.0, StoreDone::Loaded { rows, at: RowsAt::default() });
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { .. }) } => {
@@ -107,7 +104,7 @@ impl Rig {
                     let id = request.id;
                     let at = RowsAt::default();
                     let rows = Vec::new();
-                    let nothing = ScannedRows { id, rows, nameless_count: 0, wasted_bytes: 0, finished: true, at };
+                    let nothing = ScannedRows { id, rows, nameless_count: 0, finished: true, at };
                     self.stored(cell.0, StoreDone::Scanned(nothing));
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {

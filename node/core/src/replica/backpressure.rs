@@ -4,7 +4,6 @@
 
 pub(crate) mod amplification;
 pub(crate) mod delayed_acks;
-pub(crate) mod doubling;
 pub(crate) mod growth;
 pub(crate) mod space;
 pub(crate) mod wal_shares;

@@ -75,7 +75,7 @@ impl<T: Clone> Replica<T> {
         let incarnation = self.store.leases().incarnation;
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
-        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.principal, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
@@ -124,7 +124,7 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.principal, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;

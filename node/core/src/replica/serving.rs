@@ -15,7 +15,7 @@ use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now};
 use shoal_protocol::watch::{WatchRequest, WatchResponse};
-use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition};
+use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
 use super::backpressure::growth::Grown;
 use super::backpressure::space::{ROW_BYTES, check_space};
@@ -114,19 +114,6 @@ impl<T: Clone> Replica<T> {
         self.heaviest = self.heaviest.max(Some((bytes, principal)));
         if bytes >= COUNTED_BYTES {
             self.scheduler.worked(now, principal, bytes);
-        }
-    }
-
-    /// Charges the large pages that were fetched in vain to the principal of the read.
-    pub(super) fn charge_waste(&mut self, now: Instant, done: &StoreDone, scanner: Option<PrincipalId>) {
-        if let StoreDone::Scanned(read) = done {
-            self.charge(now, scanner, read.wasted_bytes / WASTE_DISCOUNT);
-        } else if let StoreDone::Loaded { rows, .. } = done {
-            for loaded in rows.iter().filter(|loaded| loaded.wasted_bytes > 0) {
-                let Some(principal) = self.parked.first_principal(&loaded.key) else { continue };
-                self.charge(now, Some(principal), loaded.wasted_bytes / WASTE_DISCOUNT);
-                self.parked.note_row(now, principal, loaded.wasted_bytes / WASTE_DISCOUNT);
-            }
         }
     }
 
@@ -444,6 +431,3 @@ const WEIGHED_ONE_OF: usize = 16;
 /// The read repair that a full disk takes. Guess: more than the writes that are in flight when disks fill up, and an
 /// eighth of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;
-
-/// How many bytes can be fetched in the time that one byte of an object is worked on. Guess.
-const WASTE_DISCOUNT: usize = 8;

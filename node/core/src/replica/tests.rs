@@ -15,8 +15,8 @@ use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, 
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{
-    DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowCounts, RowRead, RowStats, RowsAt,
-    ScannedRow, ScannedRows, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRow, ScannedRows, StoreBudget,
+    StoreLeases, StoredRow, Visible,
 };
 
 use super::*;
@@ -87,14 +87,13 @@ impl Bench {
     /// Completes the reads that have begun. Each loaded row has `object`, and each page is empty. Returns the loaded keys.
     fn complete(&mut self, object: &Object) -> Vec<RowKey> {
         let (mut loaded, at) = (Vec::new(), RowsAt::default());
-        let row = Some(RowRead::Found(StoredRow { object: object.encode(), lsn: Lsn(0), digest: Digest(1) }));
+        let row = Some(RowRead::Found(StoredRow { object: object.encode(), lsn: Lsn(0), digest: Some(Digest(1)) }));
         for read in self.reads() {
             let done = if let ReadEffect::Scan(request) = read {
                 StoreDone::Scanned(ScannedRows {
                     id: request.id,
                     rows: Vec::new(),
                     nameless_count: 0,
-                    wasted_bytes: 0,
                     finished: true,
                     at,
                 })
@@ -102,7 +101,7 @@ impl Bench {
                 let ReadEffect::Load { keys } = read else { continue };
                 loaded.extend(keys.iter().cloned());
                 StoreDone::Loaded {
-                    rows: keys.into_iter().map(|key| LoadedRow { key, row: row.clone(), wasted_bytes: 0 }).collect(),
+                    rows: keys.into_iter().map(|key| LoadedRow { key, row: row.clone() }).collect(),
                     at,
                 }
             };
@@ -185,30 +184,6 @@ fn writes_that_another_replica_has_validated_cannot_grow_an_object_without_end()
 }
 
 #[test]
-fn on_a_tight_disk_a_principal_changes_few_large_rows_between_two_flushes() {
-    let mut bench = Bench::new();
-    let keyspaces = [(KeyspaceId(1), RowCounts { bytes: 1 << 30, ..RowCounts::default() })].into();
-    let swept = Swept { row_stats: RowStats { keyspaces, ..RowStats::default() }, ..Swept::default() };
-    bench.replica.stored(bench.now, StoreDone::Swept(Box::new(swept)), &mut bench.out);
-    let (mut keys, map) = (0.., large());
-    let mut is_validated = |bench: &mut Bench, principal, spare: u64| {
-        bench.replica.stored(bench.now, StoreDone::Spare { bytes: spare }, &mut bench.out);
-        bench.now.instant = bench.now.instant + Duration::from_millis(200);
-        bench.replica.tick(bench.now, &mut bench.out);
-        bench.out.clear();
-        bench.write(principal, keys.next().unwrap(), 10);
-        bench.complete(&map);
-        bench.responses(principal) == [&PeerResponse::Validated]
-    };
-    assert!((0..10).all(|_| is_validated(&mut bench, HOG, 4 << 30)), "all rows could double");
-    assert!((0..10).any(|_| !is_validated(&mut bench, HOG, 256 << 20)));
-    assert!(is_validated(&mut bench, OTHER, 256 << 20));
-
-    bench.now.instant = bench.now.instant + FLUSH_DELAY;
-    assert!(is_validated(&mut bench, HOG, 256 << 20));
-}
-
-#[test]
 fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
     let mut bench = Bench::new();
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);
@@ -216,7 +191,7 @@ fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
     let delta = delta(1, &Operation::Delete, &Object::default()).encode();
     bench.request(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
 
-    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent), wasted_bytes: 0 }];
+    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent) }];
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
     assert_eq!(bench.responses(HOG), [&PeerResponse::Refused(Refusal::Full)]);
 }

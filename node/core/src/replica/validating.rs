@@ -34,7 +34,7 @@ impl<T: Clone> Replica<T> {
         if self.store.awaits_flush(key) {
             return Err(Refusal::Overloaded.into());
         }
-        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.principal, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();

@@ -11,7 +11,6 @@ use shoal_protocol::peer::Refusal;
 use shoal_storage::rules::Rule;
 use shoal_storage::{DiskSpace, RowKey};
 
-use super::backpressure::doubling::doubled_bytes;
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 
@@ -75,8 +74,7 @@ impl<T: Clone> Replica<T> {
         let deletes =
             || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
         if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
-            let doubled = doubled_bytes(key, held.len(), bytes.len());
-            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()).max(doubled))?;
+            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()))?;
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);

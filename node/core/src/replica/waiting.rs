@@ -48,11 +48,6 @@ impl<T> Parked<T> {
         self.by_key.entry(key).or_default().push(incoming);
     }
 
-    /// Returns the principal for which the row of `key` is read.
-    pub(crate) fn first_principal(&self, key: &RowKey) -> Option<PrincipalId> {
-        self.by_key.get(key)?.first()?.principal
-    }
-
     /// Removes and returns the requests that wait for `key`, in order.
     pub(crate) fn take(&mut self, key: &RowKey) -> Vec<IncomingRequest<T>> {
         let requests = self.by_key.remove(key).unwrap_or_default();

@@ -24,10 +24,6 @@ pub(super) struct FreeSpaceMonitor {
     reserve_bytes: u64,
     place: CellPlace,
     free_space: DiskSpace,
-    /// This store's part of the free space above the reserve, rounded down to a power of two; `None` until it is known.
-    spare_bytes: Option<u64>,
-    /// The last value that `take_spare` has returned.
-    reported_bytes: Option<u64>,
     /// The bytes of the records that are not in the rows yet, in steps, each with its last lsn.
     unflushed: VecDeque<(Lsn, u64)>,
 }
@@ -35,26 +31,13 @@ pub(super) struct FreeSpaceMonitor {
 impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
-        let mut watch = Self {
-            reserve_bytes,
-            place,
-            free_space: DiskSpace::Enough,
-            spare_bytes: None,
-            reported_bytes: None,
-            unflushed: VecDeque::new(),
-        };
+        let mut watch = Self { reserve_bytes, place, free_space: DiskSpace::Enough, unflushed: VecDeque::new() };
         watch.look(disk)?;
         Ok(watch)
     }
 
     pub(super) fn free_space(&self) -> DiskSpace {
         self.free_space
-    }
-
-    /// Returns the spare bytes if they have changed since the last call.
-    pub(super) fn take_spare(&mut self) -> Option<u64> {
-        let before = std::mem::replace(&mut self.reported_bytes, self.spare_bytes);
-        self.spare_bytes.filter(|_| before != self.spare_bytes)
     }
 
     /// Notes that the records up to `through` have brought `bytes` more.
@@ -79,7 +62,7 @@ impl FreeSpaceMonitor {
         };
 
         let before = self.free_space;
-        // The rows round the space for a large value up to a power of two.
+        // A value may not compress, and pages can be half empty.
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         self.free_space = if free < self.reserve_bytes / 8 {
@@ -91,9 +74,6 @@ impl FreeSpaceMonitor {
         } else {
             DiskSpace::Enough
         };
-
-        let spare = free.saturating_sub(promised + self.reserve_bytes) / u64::from(self.place.count);
-        self.spare_bytes = Some(1 << spare.max(1).ilog2());
 
         if self.place.cell.is_home() {
             self.keep_ballast(disk, free)?;

@@ -187,7 +187,6 @@ impl<D: Disk> WalWork<D> {
 
     fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         done.extend(self.free_space.look(&self.disk)?.map(StoreDone::Space));
-        done.extend(self.free_space.take_spare().map(|bytes| StoreDone::Spare { bytes }));
         done.extend(self.salvage.measure(&self.disk)?);
         Ok(())
     }
@@ -269,12 +268,20 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     let mut written = Vec::new();
     match loads.last() {
         // No key is in two of the loads.
-        Some(Ingest { lww, digest_key, free_space, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
-            written.push(rows.ingest(&all, RowRules { lww, digest_key, free_space: *free_space }, rest)?);
+        Some(Ingest { lww, no_dictionary, digest_key, free_space, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
+            written.push(rows.ingest(
+                &all,
+                RowRules { lww, no_dictionary, digest_key, free_space: *free_space },
+                rest,
+            )?);
         }
         Some(_) | None => {
-            for Ingest { rows: load, lww, digest_key, free_space, .. } in &loads {
-                written.push(rows.ingest(load, RowRules { lww, digest_key, free_space: *free_space }, rest)?);
+            for Ingest { rows: load, lww, no_dictionary, digest_key, free_space, .. } in &loads {
+                written.push(rows.ingest(
+                    load,
+                    RowRules { lww, no_dictionary, digest_key, free_space: *free_space },
+                    rest,
+                )?);
             }
         }
     }

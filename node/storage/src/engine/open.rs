@@ -24,7 +24,6 @@ use super::disk::Disk;
 use super::free_space::FreeSpaceMonitor;
 use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, MetaContent, StoreIdentity};
-use super::metered::MeteredFile;
 use super::rows::{self, Marks, RowsWriter};
 use super::rows_files::DiskRowsFiles;
 use super::wal::{Damage, Damaged, Wal, WalOptions};
@@ -380,7 +379,7 @@ pub(super) fn open_database<D: Disk>(disk: &D, name: &'static str, cache_bytes: 
 
 fn open_with<D: Disk>(disk: &D, name: &'static str, builder: &redb::Builder) -> Result<Database, OpenError> {
     let backend = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
-    let opened = in_file(name, || Ok(builder.create_with_backend(MeteredFile(backend))))?;
+    let opened = in_file(name, || Ok(builder.create_with_backend(backend)))?;
     opened.map_err(|error| {
         if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) {
             return OpenError::Locked;

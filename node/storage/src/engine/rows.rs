@@ -21,6 +21,7 @@ mod gc;
 mod join;
 mod listing;
 mod marks;
+mod objects;
 mod partition_counts;
 mod read;
 mod rebuild;
@@ -37,7 +38,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, WriteTransaction};
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::DigestKey;
 
 use crate::effect::{DiskSpace, StoreFailure};
@@ -51,6 +52,7 @@ use compaction::Compactor;
 pub(super) use compaction::RowsFiles;
 use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
+use objects::Codec;
 use snapshot::Snapshot;
 
 /// Writes the rows file. There is only one.
@@ -58,6 +60,9 @@ use snapshot::Snapshot;
 pub(super) struct RowsWriter {
     current: CurrentSnapshot,
     database: Arc<Database>,
+    codec: Codec,
+    /// The plain bytes of samples from which a dictionary is trained.
+    training_bytes: usize,
     bounds: Bounds,
     /// `None` if the file is only looked at.
     compactor: Option<Compactor>,
@@ -82,6 +87,8 @@ pub(super) struct RowsReader {
 pub(super) struct RowRules<'a> {
     /// Keyspaces that keep only the last writer's value.
     pub(super) lww: &'a LwwKeyspaces,
+    /// Keyspaces for which no compression dictionary is trained.
+    pub(super) no_dictionary: &'a BTreeSet<KeyspaceId>,
     /// Key of the rows' digests.
     pub(super) digest_key: &'a DigestKey,
     /// If space is scarce, changed rows do not make the feed larger.
@@ -94,7 +101,7 @@ type CurrentSnapshot = Arc<Mutex<Arc<Snapshot>>>;
 /// Creates the tables in an empty file of the store `store_id`.
 pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailure> {
     let transaction = write(database)?;
-    RowTables::open(&transaction)?;
+    RowTables::open(&transaction, &Codec::default())?;
     put_state(&transaction, STORE_ID, store_id)?;
     put_state(&transaction, REPLAY_FROM, 0)?;
     put_state(&transaction, INGESTED, 0)?;
@@ -112,7 +119,8 @@ impl RowsWriter {
     /// redb's page cache.
     pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
         let database = Arc::new(database);
-        let snapshot = Snapshot::take(&database)?;
+        let codec = Codec::default();
+        let snapshot = Snapshot::take(&database, &codec)?;
         if snapshot.store_id != store_id {
             return Err(StoreFailure::Damaged {
                 reason: "the file and the meta file belong to different stores".into(),
@@ -121,7 +129,18 @@ impl RowsWriter {
         let current = Arc::new(Mutex::new(Arc::new(snapshot)));
         let bounds = Bounds::within(cache_bytes);
         let (recounted, scrubs) = Default::default();
-        Ok(Self { current, database, bounds, compactor: None, recounted, lap: None, next_lock: None, scrubs })
+        Ok(Self {
+            current,
+            database,
+            codec,
+            training_bytes: objects::training_bytes(cache_bytes),
+            bounds,
+            compactor: None,
+            recounted,
+            lap: None,
+            next_lock: None,
+            scrubs,
+        })
     }
 
     /// Returns a reader that works in parallel to this writer.
@@ -145,7 +164,7 @@ impl RowsWriter {
     ) -> Result<T, StoreFailure> {
         let changed = self.is_compacting().then(Vec::new);
         let (done, changed) = self.commit(|transaction| {
-            let mut tables = RowTables { changed, ..RowTables::open(transaction)? };
+            let mut tables = RowTables { changed, ..RowTables::open(transaction, &self.codec)? };
             Ok((work(transaction, &mut tables)?, tables.changed))
         })?;
         self.repeat_in_copy(changed)?;
@@ -154,7 +173,7 @@ impl RowsWriter {
 
     /// Shows the last commit to the readers.
     fn publish(&self) -> Result<(), StoreFailure> {
-        let snapshot = Arc::new(Snapshot::take(&self.database)?);
+        let snapshot = Arc::new(Snapshot::take(&self.database, &self.codec)?);
         let before = std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), snapshot);
         // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
         // pages, which takes time.

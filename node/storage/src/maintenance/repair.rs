@@ -102,6 +102,7 @@ impl Store {
             id,
             rows,
             lww,
+            no_dictionary: Arc::clone(&self.rules.no_dictionary),
             digest_key,
             free_space: self.free_space,
         })));

@@ -45,7 +45,10 @@ pub struct RowCounts {
     pub expired: u64,
     /// Writes that are kept for other nodes.
     pub hints: u64,
+    /// Stored bytes: keys, and values with their pieces, after compression.
     pub bytes: u64,
+    /// Plain bytes: keys and canonical objects.
+    pub plain_bytes: u64,
 }
 
 impl RowCounts {
@@ -61,6 +64,7 @@ impl RowCounts {
         self.expired += other.expired;
         self.hints += other.hints;
         self.bytes += other.bytes;
+        self.plain_bytes += other.plain_bytes;
     }
 
     /// Returns this row count without `other`; `None` if it cannot have contained it.
@@ -71,6 +75,7 @@ impl RowCounts {
             expired: self.expired.checked_sub(other.expired)?,
             hints: self.hints.checked_sub(other.hints)?,
             bytes: self.bytes.checked_sub(other.bytes)?,
+            plain_bytes: self.plain_bytes.checked_sub(other.plain_bytes)?,
         })
     }
 }

@@ -86,8 +86,6 @@ impl LockLease {
 pub(crate) struct Sweeper {
     dropped: Arc<BTreeSet<KeyspaceId>>,
     row_stats: RowStats,
-    /// The bytes of all keyspaces in `row_stats`.
-    pub(crate) rows_bytes: u64,
     /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
     is_outdated: bool,
     /// Whether a memtable may have a delta that a sweep should see.
@@ -108,10 +106,9 @@ impl Sweeper {
         self.is_flush_wanted = has_replayed;
     }
 
-    /// Notes a new delta. If the disk `is_tight`, every delta is flushed soon, because only that shows the space of its row.
-    pub(crate) fn joined(&mut self, delta: &Object, is_tight: bool) {
+    /// Notes a new delta.
+    pub(crate) fn joined(&mut self, delta: &Object) {
         self.is_flush_wanted = self.is_flush_wanted
-            || is_tight
             || delta.is_vacant()
             || !delta.expiring().is_empty()
             || LockLease::in_object(delta).is_some();
@@ -221,7 +218,6 @@ impl Store {
             self.cache.forget(ended.iter());
         }
         self.written.add(&written);
-        self.sweeper.rows_bytes = row_stats.keyspaces.values().map(|counts| counts.bytes).sum();
         self.sweeper.row_stats = row_stats;
         if is_unfinished {
             self.sweeper.is_outdated = true;
@@ -251,4 +247,4 @@ const PASS_PERIOD: Duration = Duration::from_millis(50);
 const PERIOD_PER_ENTRY: Duration = Duration::from_micros(20);
 /// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
 /// this time anyway, and an operator can wait this long for the counts.
-pub const FLUSH_DELAY: Duration = Duration::from_secs(5);
+const FLUSH_DELAY: Duration = Duration::from_secs(5);

@@ -46,12 +46,6 @@ impl Store {
         self.memtables.holds(partition)
     }
 
-    /// Returns whether a memtable has a delta of `key`.
-    #[must_use]
-    pub fn has_unflushed(&self, key: &RowKey) -> bool {
-        self.memtables.entries(key).iter().any(Option::is_some)
-    }
-
     pub(crate) fn flushed(&mut self, replay_from: Option<Lsn>, paused_at: Option<RowKey>, out: &mut Vec<StoreEffect>) {
         if let Some(left) = paused_at {
             let keys = self.memtables.paused(&left);
@@ -85,7 +79,8 @@ impl Store {
         if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
             let lww = Arc::clone(&self.rules.lww);
             let (is_urgent, free_space) = (self.memtables.is_urgent(), self.free_space);
-            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, digest_key, free_space };
+            let no_dictionary = Arc::clone(&self.rules.no_dictionary);
+            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, no_dictionary, digest_key, free_space };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
     }

@@ -25,7 +25,7 @@ impl Store {
     ) {
         let (mut keys, mut damaged) = (Vec::new(), Vec::new());
         let (cached_before, mut joined_bytes) = (self.cache.bytes(), 0);
-        for LoadedRow { key, row, .. } in rows {
+        for LoadedRow { key, row } in rows {
             let Some(freshness) = self.loads.reading(&key) else { continue };
             if freshness.must_repeat(at.is_behind(&self.progress.rows)) {
                 push_load(key, out);
@@ -74,7 +74,7 @@ impl Store {
 
         let mut visible = match stored {
             Some(StoredRow { object, lsn, digest }) => {
-                VisibleObject { held: CachedForms::encoded(object), lsn, digest: Some(digest) }
+                VisibleObject { held: CachedForms::encoded(object), lsn, digest }
             }
             None => VisibleObject {
                 held: CachedForms::encoded(Object::default().encode()),

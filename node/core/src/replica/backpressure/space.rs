@@ -9,24 +9,19 @@ use std::collections::BTreeMap;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::Refusal;
-use shoal_protocol::time::Instant;
 use shoal_storage::{DiskSpace, RowKey, Store};
-
-use super::doubling::{Allowance, Doubling, LARGE_BYTES, doubled_bytes, wal_bytes};
 
 /// A write to one row, with the state of the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowWrite<'a> {
-    pub(crate) now: Instant,
-    pub(crate) principal: Option<PrincipalId>,
+    principal: Option<PrincipalId>,
     key: &'a RowKey,
     free_space: DiskSpace,
-    pub(crate) allowance: Option<Allowance>,
 }
 
 impl<'a> RowWrite<'a> {
-    pub(crate) fn new(now: Instant, principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
-        Self { now, principal, key, free_space: store.free_space(), allowance: Allowance::of(store, key) }
+    pub(crate) fn new(principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
+        Self { principal, key, free_space: store.free_space() }
     }
 }
 
@@ -35,25 +30,20 @@ impl<'a> RowWrite<'a> {
 pub(crate) struct LastSpace {
     /// `None` stands for repair and handoff.
     grown: BTreeMap<Option<PrincipalId>, usize>,
-    doubling: Doubling,
 }
 
 impl LastSpace {
     /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
     /// something as soon as space is scarce, because one of an absent key would add a row.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let RowWrite { principal, key, free_space, .. } = write;
+        let RowWrite { principal, key, free_space } = write;
         check_space(free_space, delta)?;
         if free_space == DiskSpace::Enough {
             self.grown.clear();
-            self.doubling.admit(write, current, delta)
+            Ok(())
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
             self.remove(key, principal, current, delta)
-        } else if current.weight() >= LARGE_BYTES {
-            let doubled = doubled_bytes(key, current.encode().len(), merge(current, delta).encode().len());
-            // The space for the delta's own bytes is counted when it is logged.
-            self.grow(principal, doubled.saturating_sub(4 * wal_bytes(delta)))
         } else {
             Ok(())
         }
@@ -79,7 +69,7 @@ impl LastSpace {
         let before = current.encode().len();
         // The row's entry in the table of expiries can move to another page.
         let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
-        self.grow(principal, moved + after.saturating_sub(before).max(doubled_bytes(key, before, after)))
+        self.grow(principal, moved + after.saturating_sub(before))
     }
 
     /// Counts the bytes by which a row becomes larger. Refuses them if the principal has added its share.
@@ -122,7 +112,7 @@ mod tests {
     }
 
     const fn write_to(key: &RowKey, free_space: DiskSpace, principal: u64) -> RowWrite<'_> {
-        RowWrite { now: Instant(0), principal: Some(PrincipalId(principal)), key, free_space, allowance: None }
+        RowWrite { principal: Some(PrincipalId(principal)), key, free_space }
     }
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
@@ -146,34 +136,6 @@ mod tests {
             }
         }
         assert_eq!(admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)), Ok(()));
-    }
-
-    #[test]
-    fn while_space_is_scarce_a_principal_can_double_few_rows() {
-        let put =
-            |n, bytes| delta(n, &Operation::AddSibling { value: Value::json("1".repeat(bytes)) }, &Object::default());
-        let mut space = LastSpace::default();
-        let mut grows =
-            |bytes| space.admit(write_to(&key(), DiskSpace::Scarce, 1), &put(1, bytes), &put(2, 1_000)).is_ok();
-        assert!((0..100).any(|_| !grows((64 << 10) - 500)));
-        assert!(grows(60 << 10), "this row keeps its space");
-    }
-
-    #[test]
-    fn a_small_delta_that_is_heavy_in_memory_pays_for_the_row_that_it_doubles() {
-        let nest =
-            |operation, field: u64| Operation::MapUpdate { field: field.to_string(), operation: Box::new(operation) };
-        let chain = |n| delta(n, &[0, 0, 0, 0, 0, n].into_iter().fold(Operation::Enable, nest), &Object::default());
-        let heavy = (2..100).fold(Object::default(), |all, n| merge(&all, &chain(n)));
-        let put = Operation::Put { value: Value::json("1".repeat((64 << 10) - 500)) };
-        let row = delta(1, &nest(put, 1), &Object::default());
-        assert!(heavy.weight() > row.weight() && heavy.encode().len() < 8 << 10);
-
-        for (free_space, allowance) in [(DiskSpace::Scarce, None), (DiskSpace::Enough, Some(Allowance(1 << 20)))] {
-            let (key, mut space) = (key(), LastSpace::default());
-            let write = RowWrite { allowance, ..write_to(&key, free_space, 1) };
-            assert!((0..100).any(|_| space.admit(write, &row, &heavy).is_err()), "{free_space:?}");
-        }
     }
 
     #[test]

@@ -51,22 +51,6 @@ fn a_principal_has_few_pages_in_flight_and_each_joins_few_large_objects() {
 }
 
 #[test]
-fn a_principal_whose_absent_keys_lie_next_to_large_rows_waits_for_one_at_a_time() {
-    let mut bench = Bench::new();
-    (0..20).for_each(|key| bench.get(HOG, key));
-    bench.get(OTHER, 1_000);
-    bench.reads();
-
-    let loaded =
-        |key: u32, row, wasted_bytes| LoadedRow { key: RowKey::new(PARTITION, &place(key)), row, wasted_bytes };
-    let left_out = (1..20).chain([1_000]).map(|key| loaded(key, None, 0));
-    let rows = [loaded(0, Some(RowRead::Absent), 8 << 20)].into_iter().chain(left_out).collect();
-    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
-    assert!(bench.replica.scheduler.len() >= 18, "{}", bench.replica.scheduler.len());
-    assert!(bench.replica.parked.first_principal(&RowKey::new(PARTITION, &place(1_000))).is_some());
-}
-
-#[test]
 fn large_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
     let mut bench = Bench::new();
     let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
@@ -76,8 +60,8 @@ fn large_deltas_count_for_a_load_although_the_rows_have_removed_their_content() 
     }
 
     let object = Object::of_context(large().context().clone()).encode();
-    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Digest(1) }));
-    let rows = keys.iter().map(|key| LoadedRow { key: key.clone(), row: row.clone(), wasted_bytes: 0 }).collect();
+    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Some(Digest(1)) }));
+    let rows = keys.iter().map(|key| LoadedRow { key: key.clone(), row: row.clone() }).collect();
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
     let is_ready = |key: &&RowKey| matches!(bench.replica.store.visible(key, &mut Vec::new()), Visible::Ready(_));
     assert_eq!(keys.iter().filter(is_ready).count(), 2);
@@ -93,8 +77,7 @@ fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content(
 
     let object = Some((Object::of_context(large().context().clone()).encode(), Lsn(0)));
     let rows = keys.into_iter().map(|key| ScannedRow { key, object: object.clone(), damaged: false }).collect();
-    let read =
-        ScannedRows { id: request.id, rows, nameless_count: 0, wasted_bytes: 0, finished: true, at: RowsAt::default() };
+    let read = ScannedRows { id: request.id, rows, nameless_count: 0, finished: true, at: RowsAt::default() };
     bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
     let (bytes, _) = bench.replica.take_heaviest().unwrap();
     assert_eq!(bytes / 3_000_000, 2);

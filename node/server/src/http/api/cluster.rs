@@ -52,7 +52,7 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
         json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
     });
     let keyspaces = metrics.keyspaces.iter().map(|(keyspace, counts)| {
-        let RowCounts { live, tombstones, expired, hints, bytes } = counts;
+        let RowCounts { live, tombstones, expired, hints, bytes, .. } = counts;
         json!({
             "keyspace": keyspace, "live": live, "tombstones": tombstones, "expired": expired, "hints": hints,
             "bytes": bytes,

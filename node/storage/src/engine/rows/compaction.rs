@@ -18,6 +18,7 @@ use crate::maintenance::sweeping::Swept;
 use crate::rowset::{CommittedChunk, WriteVolume};
 
 use super::copy::RowsCopy;
+use super::objects::Codec;
 use super::{PEAK_BYTES, RowsWriter, put_state};
 
 /// The rows file and its copy on the disk.
@@ -130,6 +131,7 @@ impl RowsWriter {
 
         // This thread closes the old file unless a reader still uses it, because freeing its blocks takes time.
         let _old = std::mem::replace(&mut self.database, Arc::new(database));
+        self.codec = Codec::default();
         self.publish()
     }
 }

@@ -15,11 +15,12 @@ use shoal_protocol::id::Partition;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{RowKey, decode_partition};
-use crate::row::Row;
+use crate::row::{Row, RowSize};
 use crate::rowset::WriteVolume;
 
 use super::feed::{self, FeedEntry, feed_key};
 use super::flush::{Bounds, RowTables};
+use super::objects::Codec;
 use super::partition_counts::PartitionCounts;
 use super::row_counts::RowFacts;
 use super::snapshot::Snapshot;
@@ -29,6 +30,7 @@ use super::{COUNTS, DIGESTS, FEED, PEAK_BYTES, ROW_COUNTS, STATE, expiries, put_
 #[derive(Debug)]
 pub(super) struct RowsCopy {
     database: Database,
+    codec: Codec,
     /// The least key that was not copied yet.
     next: Vec<u8>,
     /// The number of feed entries of each partition.
@@ -50,20 +52,22 @@ impl KeyValue for StoredPair {
 
 impl RowsCopy {
     /// Begins a copy in an empty file.
-    pub(super) const fn new(database: Database) -> Self {
-        Self { database, next: Vec::new(), entries: BTreeMap::new() }
+    pub(super) fn new(database: Database) -> Self {
+        Self { database, codec: Codec::default(), next: Vec::new(), entries: BTreeMap::new() }
     }
 
     /// Copies the next chunk. Returns what was written, and whether it was the last chunk.
     pub(super) fn take_chunk(&mut self, from: &Snapshot, bounds: Bounds) -> Result<(WriteVolume, bool), StoreFailure> {
-        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+        let (mut rows, mut bytes, mut plain_bytes, mut next) = (Vec::new(), 0, 0, None);
         for row in from.rows.range(self.next.as_slice()..).map_err(failed)? {
             let (key, value) = row.map_err(failed)?;
-            if rows.len() >= bounds.rows_max || bytes >= bounds.bytes_max {
+            if rows.len() >= bounds.rows_max || plain_bytes >= bounds.bytes_max {
                 next = Some(key.value().to_vec());
                 break;
             }
-            bytes += key.value().len() + value.value().len();
+            let size = RowSize::of(Row::decode(key.value(), value.value()).as_ref(), value.value());
+            bytes += key.value().len() + size.stored;
+            plain_bytes += key.value().len() + size.plain;
             rows.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
         }
         self.replace(from, &[], &rows)?;
@@ -132,10 +136,12 @@ impl RowsCopy {
     /// Removes the rows `old` and adds the sorted rows `new`, each with its feed entry and its expiry.
     fn replace(&mut self, from: &Snapshot, old: &[RowKey], new: &[StoredPair]) -> Result<(), StoreFailure> {
         let transaction = write(&self.database)?;
-        let mut tables = RowTables::open(&transaction)?;
+        let mut tables = RowTables::open(&transaction, &self.codec)?;
         for key in old {
             let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
-            expiries::reschedule(&mut tables.expiries, key, RowFacts::of_stored(key, value.value()).expiry, None)?;
+            let expiry = RowFacts::of_stored(&tables.objects, key, value.value())?.expiry;
+            expiries::reschedule(&mut tables.expiries, key, expiry, None)?;
+            tables.objects.remove(key.as_bytes(), value.value())?;
             if let Some(row) = Row::decode(key.as_bytes(), value.value())
                 && tables.feed.remove(feed_key(key.partition(), row.lsn).as_slice()).map_err(failed)?.is_some()
             {
@@ -151,7 +157,8 @@ impl RowsCopy {
                 let FeedEntry { key: listed_at, value: listed } = FeedEntry::new(&key, row.lsn);
                 feed.push(StoredPair { key: listed_at.to_vec(), value: listed });
             }
-            let expiry = RowFacts::of_stored(&key, value).expiry;
+            tables.objects.copy(&from.objects, key.as_bytes(), value)?;
+            let expiry = RowFacts::of_stored(&from.objects, &key, value)?.expiry;
             due.extend(expiry.map(|at| StoredPair { key: expiries::entry_key(at, &key), value: Vec::new() }));
         }
         feed.sort_unstable();

@@ -44,7 +44,7 @@ impl Default for BucketSums {
 impl BucketSums {
     /// Computes the buckets from the rows of `partition`.
     pub(super) fn of_rows(
-        rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
+        Snapshot { rows, objects, .. }: &Snapshot,
         partition: Partition,
     ) -> Result<Self, StoreFailure> {
         let mut sums = Self::default();
@@ -52,17 +52,18 @@ impl BucketSums {
         for row in rows {
             let (key, value) = row.map_err(failed)?;
             if let Some(key) = RowKey::decode(key.value()) {
-                sums.add(&key, Row::decode(key.as_bytes(), value.value()).as_ref());
+                let row = Row::decode(key.as_bytes(), value.value());
+                sums.add(&key, row.map_or(Ok(None), |row| objects.digest(&key, &row))?);
             }
         }
         Ok(sums)
     }
 
     /// Adds one row; `None` for an unreadable one.
-    pub(super) fn add(&mut self, key: &RowKey, row: Option<&Row<'_>>) {
+    pub(super) fn add(&mut self, key: &RowKey, digest: Option<Digest>) {
         let bucket = &mut self.0[usize::from(bucket_of(&key.place()))];
         bucket.count += 1;
-        bucket.sum = bucket.sum.wrapping_add(row.map_or(0, |row| row.digest.0));
+        bucket.sum = bucket.sum.wrapping_add(digest.map_or(0, |digest| digest.0));
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &BucketDigest> {
@@ -193,7 +194,7 @@ impl Snapshot {
         let (mut sums, damaged) = BucketSums::read(&self.digests, partition)?;
         let recomputed = !damaged.is_empty() || counts.is_none_or(|counts| counts.rows != sums.rows_count());
         if recomputed {
-            sums = BucketSums::of_rows(&self.rows, partition)?;
+            sums = BucketSums::of_rows(self, partition)?;
         }
         // A memtable may hold durable deltas that are not in the rows.
         let through = limit.min(self.at.replay_from);

@@ -16,15 +16,17 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{Extent, RowKey, encode_partition, successor};
 use crate::maintenance::dropping::DropRows;
-use crate::row::Row;
+use crate::row::{Row, RowSize};
 use crate::rowset::{CommittedChunk, WriteVolume};
 
 use super::digests::bucket_of;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::marks::mark_dropped;
+use super::objects::Objects;
 use super::partition_counts::PartitionCounts;
 use super::rebuild::rebuild;
 use super::row_counts::{self, FactsChange, RowFacts};
+use super::sorted::Bytes;
 use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
 
 /// The rows that one chunk may remove.
@@ -44,9 +46,12 @@ struct RemovedRow {
 }
 
 impl RemovedRow {
-    fn of(key: RowKey, value: &[u8]) -> Self {
-        let digest = Row::decode(key.as_bytes(), value).map(|row| row.digest);
-        Self { facts: RowFacts::of_stored(&key, value), key, digest }
+    /// Describes a value that has left the table `rows`, and removes its pieces.
+    fn take(objects: &mut Objects<Bytes<'_>>, key: RowKey, value: &[u8]) -> Result<Self, StoreFailure> {
+        let digest = Row::decode(key.as_bytes(), value).map_or(Ok(None), |row| objects.digest(&key, &row))?;
+        let facts = RowFacts::of_stored(objects, &key, value)?;
+        objects.remove(key.as_bytes(), value)?;
+        Ok(Self { key, digest, facts })
     }
 }
 
@@ -98,14 +103,18 @@ pub(super) fn remove_rows(
     chunk: &mut WriteVolume,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.extent.partition;
-    let mut gone = Vec::new();
+    let mut extracted = Vec::new();
     let next = extract(tables, removal, |key, value| {
         chunk.rows += 1;
-        chunk.rows_bytes += (key.len() + value.len()) as u64;
+        let size = RowSize::of(Row::decode(key, value).as_ref(), value);
+        chunk.rows_bytes += (key.len() + size.stored) as u64;
+        chunk.weight += (key.len() + size.plain) as u64;
         // A row with an invalid key is in no bucket.
-        gone.extend(RowKey::decode(key).map(|key| RemovedRow::of(key, value)));
-        chunk.rows >= bounds.rows_max as u64 || chunk.rows_bytes >= bounds.bytes_max as u64
+        extracted.extend(RowKey::decode(key).map(|key| (key, value.to_vec())));
+        chunk.rows >= bounds.rows_max as u64 || chunk.weight >= bounds.bytes_max as u64
     })?;
+    let gone = extracted.into_iter().map(|(key, value)| RemovedRow::take(&mut tables.objects, key, &value));
+    let gone = gone.collect::<Result<Vec<_>, _>>()?;
     forget(tables, partition, &gone, chunk)?;
     Ok(next)
 }
@@ -121,9 +130,10 @@ pub(super) fn remove_ended(
     for key in keys {
         let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
         chunk.rows += 1;
-        chunk.rows_bytes += (key.as_bytes().len() + value.value().len()) as u64;
+        let row = RemovedRow::take(&mut tables.objects, key.clone(), value.value())?;
+        chunk.rows_bytes += row.facts.row_counts.bytes;
         lsns.extend(Row::decode(key.as_bytes(), value.value()).map(|row| row.lsn));
-        gone.push(RemovedRow::of(key.clone(), value.value()));
+        gone.push(row);
     }
 
     if let Some(mut counts) = counted(tables, partition)? {

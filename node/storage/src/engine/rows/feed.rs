@@ -12,13 +12,11 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use bytes::Bytes;
 use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::engine::metered::FetchMeter;
 use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
@@ -187,10 +185,10 @@ impl Snapshot {
         let mut page = self.empty_page(partition, after)?;
         let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
         let range = (Bound::Excluded(from.as_slice()), Bound::Included(to.as_slice()));
-        let (mut bytes, meter) = (0, FetchMeter::start());
+        let mut bytes = 0;
         let mut damaged = BTreeSet::new();
         for (examined, entry) in self.feed.range::<&[u8]>(range).map_err(failed)?.enumerate() {
-            if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX || meter.is_spent(bytes) {
+            if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX {
                 page.finished = false;
                 break;
             }
@@ -202,8 +200,7 @@ impl Snapshot {
                 continue;
             };
             match self.listed(row, lsn)? {
-                // The row was read all the same, and a large row can have many outdated entries.
-                FeedListing::Stale { row_bytes } => bytes += row_bytes,
+                FeedListing::Stale => {}
                 FeedListing::Row(row) => {
                     bytes += row.object.len();
                     page.rows.push(row);
@@ -267,10 +264,11 @@ impl Snapshot {
         let value = self.rows.get(key.as_bytes()).map_err(failed)?;
         let row = value.as_ref().and_then(|value| Row::decode(key.as_bytes(), value.value()));
         Ok(match row {
-            Some(row) if row.lsn != lsn => FeedListing::Stale { row_bytes: row.object.len() },
-            Some(row) if !row.partial => {
-                FeedListing::Row(FeedRow { object: Bytes::copy_from_slice(row.object), lsn, key })
-            }
+            Some(row) if row.lsn != lsn => FeedListing::Stale,
+            Some(row) if !row.partial => match self.objects.object(&key, &row)? {
+                Some(object) => FeedListing::Row(FeedRow { object: object.into_owned().into(), lsn, key }),
+                None => FeedListing::Damaged(key),
+            },
             // The row is unreadable, completely or in part, or missing although nothing above the floor was
             // dropped.
             Some(_) | None => FeedListing::Damaged(key),
@@ -279,7 +277,7 @@ impl Snapshot {
 }
 
 enum FeedListing {
-    Stale { row_bytes: usize },
+    Stale,
     Row(FeedRow),
     Damaged(RowKey),
 }

@@ -21,6 +21,7 @@ use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use super::feed::{self, FeedEntry};
 use super::join::{Before, FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
+use super::objects::{Codec, Objects};
 use super::partition_counts::PartitionCounts;
 use super::rebuild::rebuild;
 use super::row_counts::{self, FactsChange};
@@ -35,7 +36,7 @@ use super::{
 pub(super) struct Bounds {
     /// Most rows of a chunk.
     pub(super) rows_max: usize,
-    /// Bytes of values after which a chunk ends.
+    /// Plain bytes of objects after which a chunk ends.
     pub(super) bytes_max: usize,
     /// Weight of merged objects after which a chunk ends, and a flush pauses.
     pub(super) weight_max: usize,
@@ -77,7 +78,12 @@ impl RowsWriter {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
         let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
-        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key, free_space: work.free_space };
+        let rules = RowRules {
+            lww: &work.lww,
+            no_dictionary: &work.no_dictionary,
+            digest_key: &work.digest_key,
+            free_space: work.free_space,
+        };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
@@ -113,6 +119,7 @@ impl RowsWriter {
         marks: &[(&str, u64)],
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, &'a [T]), StoreFailure> {
+        self.keep_digest_key(rules.digest_key)?;
         let mut written = WriteVolume::default();
         loop {
             let rows = &rest[..rest.len().min(self.bounds.rows_max)];
@@ -130,6 +137,7 @@ impl RowsWriter {
                 }
                 Ok((done, chunk, pauses))
             })?;
+            self.train(&rest[..done], rules)?;
             rest = &rest[done..];
 
             written.add(&WriteVolume { chunks: 1, ..chunk });
@@ -144,6 +152,7 @@ impl RowsWriter {
 /// The tables with rows and the data that describes them, in a write transaction.
 pub(super) struct RowTables<'txn> {
     pub(super) rows: Bytes<'txn>,
+    pub(super) objects: Objects<Bytes<'txn>>,
     pub(super) digests: Bytes<'txn>,
     pub(super) feed: Bytes<'txn>,
     pub(super) counts: Bytes<'txn>,
@@ -154,9 +163,10 @@ pub(super) struct RowTables<'txn> {
 }
 
 impl<'txn> RowTables<'txn> {
-    pub(super) fn open(transaction: &'txn WriteTransaction) -> Result<Self, StoreFailure> {
+    pub(super) fn open(transaction: &'txn WriteTransaction, codec: &Codec) -> Result<Self, StoreFailure> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
+            objects: Objects::for_writing(transaction, codec)?,
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
@@ -176,14 +186,15 @@ fn write_chunk<T: JoinSource>(
 ) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut written = WriteVolume::default();
     let mut changes = Vec::new();
-    let weight = Cell::new(0);
-    let is_full = |bytes| bytes >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
+    let is_full = |_| plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
-        Ok(row.join(&rules, beneath)?.map(|joined| {
+        Ok(row.join(&rules, &mut tables.objects, beneath)?.map(|joined| {
+            plain_bytes.update(|sum| sum + joined.size.plain);
             weight.update(|sum| sum + joined.weight);
             written.weight += joined.weight as u64;
             written.rows += 1;
-            written.rows_bytes += (row.key().len() + joined.value.len()) as u64;
+            written.rows_bytes += (row.key().len() + joined.size.stored) as u64;
             changes.push(joined.change);
             Cow::Owned(joined.value)
         }))
@@ -262,7 +273,7 @@ const PAGE_BYTES: usize = 4096;
 const CHUNK_ROWS_MIN: usize = 256;
 /// Rows of a chunk. Source: docs/design/storage.md#rows.
 const CHUNK_ROWS_MAX: usize = 8_000;
-/// Bytes of values after which a chunk ends: 8,000 rows of 1 KiB.
+/// Plain bytes of objects after which a chunk ends: 8,000 rows of 1 KiB.
 const CHUNK_BYTES_MAX: usize = 8 << 20;
 /// Feed entries kept beyond two per row. Guess: in a partition with a few busy rows, a peer may miss this
 /// many changes before it must compare digests.

@@ -15,11 +15,11 @@ use crate::engine::failed;
 use crate::key::{RowKey, encode_partition, successor};
 use crate::maintenance::gc::{Pass, Passed};
 use crate::maintenance::sweeping::Swept;
-use crate::row::Row;
 use crate::rules::Rule;
 
 use super::dropping::{counted, remove_ended};
 use super::flush::put_counts;
+use super::objects::WholeRow;
 use super::{DROPS, RowsWriter, feed, put_state};
 
 /// The findings in one chunk of rows.
@@ -71,7 +71,12 @@ impl RowsWriter {
                 if keys >= self.bounds.rows_max as u64 || bytes >= self.bounds.bytes_max as u64 {
                     return Ok(Some(key.value().to_vec()));
                 }
-                found.examine(pass, key.value(), value.value(), swept);
+                found.examined.keys += 1;
+                if let Some(key) = RowKey::decode(key.value())
+                    && let Some(row) = snapshot.objects.read(&key, value.value())?
+                {
+                    found.examine(pass, key, row, swept);
+                }
             }
         }
         Ok(None)
@@ -79,24 +84,26 @@ impl RowsWriter {
 }
 
 impl Findings {
-    fn examine(&mut self, pass: &Pass, key: &[u8], value: &[u8], swept: &mut Swept) {
-        self.examined.keys += 1;
-        self.examined.bytes += value.len() as u64;
+    fn examine(&mut self, pass: &Pass, key: RowKey, read: WholeRow<'_>, swept: &mut Swept) {
+        let (row, bytes) = read;
+        self.examined.bytes += bytes.len() as u64;
         // The rows of an expiring keyspace end by a rule of their own.
-        let Some(row) = Row::decode(key, value).filter(|row| !row.partial && row.ends_at.is_none()) else { return };
-        let Some((object, key)) = Object::decode(row.object).ok().zip(RowKey::decode(key)) else { return };
+        if row.partial || row.ends_at.is_some() {
+            return;
+        }
+        let Ok(object) = Object::decode(&bytes) else { return };
 
         let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
         match if is_hasty { Purged::Gone } else { object.purged(pass.horizon) } {
             Purged::Unchanged => {}
             Purged::Smaller(object) => {
                 let bytes = object.encode();
-                self.freed.bytes += row.object.len().saturating_sub(bytes.len()) as u64;
+                self.freed.bytes += row.size.plain.saturating_sub(bytes.len()) as u64;
                 swept.expired.push((key, bytes));
             }
             Purged::Gone => {
                 self.freed.keys += 1;
-                self.freed.bytes += (key.as_bytes().len() + value.len()) as u64;
+                self.freed.bytes += (key.as_bytes().len() + row.size.plain) as u64;
                 self.gone.push((key, row.lsn));
             }
         }

@@ -12,26 +12,33 @@ use shoal_protocol::object::{Digest, Object};
 use crate::effect::StoreFailure;
 use crate::key::RowKey;
 use crate::memtable::MemtableEntry;
-use crate::row::Row;
+use crate::row::{Row, RowSize};
 use crate::rowset::IngestRow;
 
 use super::RowRules;
+use super::objects::{NewRow, Objects};
 use super::row_counts::RowFacts;
-use super::sorted::KeyValue;
+use super::sorted::{Bytes, KeyValue};
 
 /// Something to be joined into a row.
 pub(super) trait JoinSource: KeyValue {
     /// Whether a long write may end early, and leave the rest to its caller.
     const MAY_PAUSE: bool;
 
-    /// Returns the new row, given the stored one; `None` if nothing changes.
-    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
+    /// Returns the new row, given the stored one, and stores its pieces; `None` if nothing changes.
+    fn join(
+        &self,
+        rules: &RowRules<'_>,
+        objects: &mut Objects<Bytes<'_>>,
+        beneath: Option<&[u8]>,
+    ) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
 
 /// The row to be written, and how it changes digests and counts.
 #[derive(Debug)]
 pub(super) struct JoinedRow<'a> {
     pub(super) value: Vec<u8>,
+    pub(super) size: RowSize,
     /// The weight of the merged object, which tells the work of the join.
     pub(super) weight: usize,
     pub(super) change: RowChange<'a>,
@@ -85,11 +92,16 @@ impl KeyValue for FrozenEntry<'_> {
 impl JoinSource for FrozenEntry<'_> {
     const MAY_PAUSE: bool = true;
 
-    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
-        let mut row = Beneath::read(self.key, beneath);
+    fn join(
+        &self,
+        rules: &RowRules<'_>,
+        objects: &mut Objects<Bytes<'_>>,
+        beneath: Option<&[u8]>,
+    ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
+        let mut row = Beneath::read(objects, self.key, beneath)?;
         row.partial &= !self.entry.heals;
         let bytes = row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
-        Ok(Some(row.replaced_by(&bytes, self.entry.lsn, rules)))
+        row.replaced_by(&bytes, self.entry.lsn, rules, objects).map(Some)
     }
 }
 
@@ -102,15 +114,20 @@ impl KeyValue for IngestRow {
 impl JoinSource for IngestRow {
     const MAY_PAUSE: bool = false;
 
-    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
+    fn join(
+        &self,
+        rules: &RowRules<'_>,
+        objects: &mut Objects<Bytes<'_>>,
+        beneath: Option<&[u8]>,
+    ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
         })?;
-        let mut row = Beneath::read(&self.key, beneath);
+        let mut row = Beneath::read(objects, &self.key, beneath)?;
         let merged = row.merge(Cow::Owned(incoming), rules);
         let bytes = merged.as_deref().unwrap_or(&self.object);
         // A resumed transfer sends many objects that are already stored.
-        Ok((row.stored != Some(bytes)).then(|| row.replaced_by(bytes, self.lsn, rules)))
+        (row.stored.as_deref() != Some(bytes)).then(|| row.replaced_by(bytes, self.lsn, rules, objects)).transpose()
     }
 }
 
@@ -120,36 +137,40 @@ struct Beneath<'k, 'v> {
     before: Before,
     facts: Option<RowFacts>,
     /// Canonical bytes, if they are readable.
-    stored: Option<&'v [u8]>,
+    stored: Option<Cow<'v, [u8]>>,
+    value: Option<&'v [u8]>,
     object: Object,
     lsn: Lsn,
     partial: bool,
 }
 
 impl<'k, 'v> Beneath<'k, 'v> {
-    fn read(key: &'k RowKey, value: Option<&'v [u8]>) -> Self {
+    fn read(objects: &Objects<Bytes<'_>>, key: &'k RowKey, value: Option<&'v [u8]>) -> Result<Self, StoreFailure> {
         let object = Object::default();
         let lsn = Lsn::default();
-        let absent = Self { key, before: Before::Absent, facts: None, stored: None, object, lsn, partial: false };
-        let Some(value) = value else { return absent };
-        let row = Row::decode(key.as_bytes(), value);
-        match row.and_then(|row| Some((Object::decode(row.object).ok()?, row))) {
-            Some((object, row)) => Self {
-                key,
-                before: Before::Row(row.digest),
-                facts: Some(RowFacts::of(key, value.len(), Some(&object), row.ends_at)),
-                stored: Some(row.object),
+        let absent =
+            Self { key, before: Before::Absent, facts: None, stored: None, value, object, lsn, partial: false };
+        let Some(value) = value else { return Ok(absent) };
+        if let Some((row, bytes)) = objects.read(key, value)?
+            && let Ok(object) = Object::decode(&bytes)
+        {
+            return Ok(Self {
+                before: Before::Row(objects.digest_of(key, &row, &bytes)),
+                facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
+                stored: Some(bytes),
                 object,
                 lsn: row.lsn,
                 partial: row.partial,
-            },
-            None => Self {
-                before: Before::Unreadable,
-                facts: Some(RowFacts::of(key, value.len(), None, None)),
-                partial: true,
                 ..absent
-            },
+            });
         }
+        let size = RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value);
+        Ok(Self {
+            before: Before::Unreadable,
+            facts: Some(RowFacts::of(key, size, None, None)),
+            partial: true,
+            ..absent
+        })
     }
 
     /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those of `incoming`.
@@ -167,7 +188,13 @@ impl<'k, 'v> Beneath<'k, 'v> {
     }
 
     /// Returns the row that stores the merged object, whose canonical bytes are `bytes`.
-    fn replaced_by(&self, bytes: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
+    fn replaced_by(
+        &self,
+        bytes: &[u8],
+        lsn: Lsn,
+        rules: &RowRules<'_>,
+        objects: &mut Objects<Bytes<'_>>,
+    ) -> Result<JoinedRow<'k>, StoreFailure> {
         let Self { key, before, facts: facts_before, partial, .. } = *self;
         let place = key.place();
         let lsn = self.lsn.max(lsn);
@@ -177,11 +204,11 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
         let has_one_entry = ttl_max_s.is_some() || key.as_bytes().len() > SHORT_KEY_BYTES_MAX;
         let unlisted = (has_one_entry && self.stored.is_some()).then_some(self.lsn);
-        let value = Row { lsn, digest, object: bytes, partial, ends_at }.encode(key.as_bytes());
+        let (value, size) = objects.put(key, &NewRow { lsn, digest, object: bytes, partial, ends_at }, self.value)?;
         let bucket = super::digests::bucket_of(&place);
-        let facts = RowFacts::of(key, value.len(), Some(&self.object), ends_at);
+        let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
         let change = RowChange { key, bucket, before, digest, lsn, unlisted, facts_before, facts };
-        JoinedRow { value, weight: self.object.weight(), change }
+        Ok(JoinedRow { value, size, weight: self.object.weight(), change })
     }
 }
 

@@ -41,7 +41,8 @@ impl Snapshot {
             for key in changed {
                 if let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? {
                     let row = Row::decode(key.as_bytes(), value.value());
-                    list.add(key, row);
+                    let digest = row.map_or(Ok(None), |row| self.objects.digest(&key, &row))?;
+                    list.add(key, row.zip(digest));
                 }
             }
             return Ok(list.finish());
@@ -55,8 +56,9 @@ impl Snapshot {
             let (key, value) = row.map_err(failed)?;
             if let Some(key) = RowKey::decode(key.value()) {
                 let row = Row::decode(key.as_bytes(), value.value());
-                sums.add(&key, row.as_ref());
-                list.add(key, row);
+                let digest = row.map_or(Ok(None), |row| self.objects.digest(&key, &row))?;
+                sums.add(&key, digest);
+                list.add(key, row.zip(digest));
             }
             if !is_first_page && list.is_cut_in_first_bucket() {
                 break;
@@ -83,11 +85,11 @@ impl<'a> GrowingList<'a> {
     }
 
     /// Adds a row if it is wanted and lies before the end of the list. That end moves back while the list is too long.
-    fn add(&mut self, key: RowKey, row: Option<Row<'_>>) {
+    fn add(&mut self, key: RowKey, row: Option<(Row<'_>, Digest)>) {
         let bucket = bucket_of(&key.place());
         let BucketKeys { through, cut_after, damaged, .. } = &mut self.list;
         // The damage can be in the key, so the row may belong to any bucket.
-        let Some(row) = row else { return damaged.push(key) };
+        let Some((row, digest)) = row else { return damaged.push(key) };
         let is_beyond = bucket > *through || bucket == *through && cut_after.as_ref().is_some_and(|last| key > *last);
         if is_beyond
             || !self.request.buckets.contains(&bucket)
@@ -99,7 +101,7 @@ impl<'a> GrowingList<'a> {
             return damaged.push(key);
         }
         self.bytes += listed_bytes(&key);
-        self.found.entry(bucket).or_default().insert(key, row.digest);
+        self.found.entry(bucket).or_default().insert(key, digest);
         while self.bytes > self.request.bytes_max && self.drop_last().is_some() {}
     }
 

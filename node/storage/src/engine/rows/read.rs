@@ -9,7 +9,6 @@ use shoal_protocol::object::Object;
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
-use crate::engine::metered::FetchMeter;
 use crate::key::RowKey;
 use crate::memtable::flush_debt::flush_debt;
 use crate::row::Row;
@@ -24,18 +23,17 @@ impl Snapshot {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for key in keys {
-            if bytes >= FETCHED_BYTES_MAX {
-                rows.push(LoadedRow { key, row: None, wasted_bytes: 0 });
-                continue;
-            }
-            let meter = FetchMeter::start();
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
-            let len = value.as_ref().map_or(0, |value| value.value().len());
-            let is_read = bytes < LOADED_BYTES_MAX || len <= SMALL_ROW_BYTES;
-            let row = is_read.then(|| value.map_or(RowRead::Absent, |value| read_row(&key, value.value())));
-            let wasted_bytes = meter.wasted_bytes(len);
-            bytes += len + wasted_bytes;
-            rows.push(LoadedRow { key, row, wasted_bytes });
+            let row = match value.as_ref().map(|value| Row::decode(key.as_bytes(), value.value())) {
+                None => Some(RowRead::Absent),
+                Some(None) => Some(RowRead::Damaged { rest: None }),
+                Some(Some(row)) if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES => None,
+                Some(Some(row)) => {
+                    bytes += row.size.plain;
+                    Some(self.read_row(&key, &row)?)
+                }
+            };
+            rows.push(LoadedRow { key, row });
         }
         Ok(StoreDone::Loaded { rows, at: self.at })
     }
@@ -43,25 +41,17 @@ impl Snapshot {
     /// Returns the flush debt of a delta of `bytes` to a row; 0 if the row is missing or damaged.
     pub(crate) fn flush_debt(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(0) };
-        let object = Row::decode(key.as_bytes(), value.value()).and_then(|row| Object::decode(row.object).ok());
+        let object = self.objects.read(key, value.value())?.and_then(|(_, bytes)| Object::decode(&bytes).ok());
         Ok(object.map_or(0, |object| flush_debt(object.weight(), bytes)))
     }
 
     pub(crate) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
-        let mut page = ScannedRows {
-            id: request.id,
-            rows: Vec::new(),
-            nameless_count: 0,
-            wasted_bytes: 0,
-            finished: true,
-            at: self.at,
-        };
+        let mut page = ScannedRows { id: request.id, rows: Vec::new(), nameless_count: 0, finished: true, at: self.at };
         if request.range.is_empty() {
             return Ok(page);
         }
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
-        let meter = FetchMeter::start();
         let mut rows = self.rows.range::<&[u8]>(bounds).map_err(failed)?;
         let mut bytes = 0;
         while let Some(row) = if request.reverse { rows.next_back() } else { rows.next() } {
@@ -77,40 +67,29 @@ impl Snapshot {
                 page.finished = false;
                 break;
             }
-            let row = scan_row(key, value.value());
+            let row = self.scan_row(key, value.value())?;
             bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
             page.rows.push(row);
         }
-        page.wasted_bytes = meter.wasted_bytes(bytes);
         Ok(page)
     }
+
+    fn read_row(&self, key: &RowKey, row: &Row<'_>) -> Result<RowRead, StoreFailure> {
+        let object = self.objects.object(key, row)?.map(|object| Bytes::from(object.into_owned()));
+        let object = object.filter(|object| Object::decode_shared(object).is_ok());
+        Ok(match object.map(|object| StoredRow { object, lsn: row.lsn, digest: row.digest }) {
+            Some(stored) if !row.partial => RowRead::Found(stored),
+            rest => RowRead::Damaged { rest },
+        })
+    }
+
+    fn scan_row(&self, key: RowKey, value: &[u8]) -> Result<ScannedRow, StoreFailure> {
+        let read = self.objects.read(&key, value)?;
+        let damaged = read.as_ref().is_none_or(|(row, _)| row.partial);
+        Ok(ScannedRow { key, object: read.map(|(row, object)| (object.into_owned().into(), row.lsn)), damaged })
+    }
 }
 
-/// Bytes after which a load reads only small rows. Checking nested maps of this length takes 30 ms.
+/// Plain bytes after which a load reads only small rows. Checking nested maps of this length takes 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
 const SMALL_ROW_BYTES: usize = 2 << 10;
-/// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.
-const FETCHED_BYTES_MAX: usize = 4 << 20;
-
-fn read_row(key: &RowKey, value: &[u8]) -> RowRead {
-    let stored = |row: &Row<'_>| {
-        let object = Bytes::copy_from_slice(row.object);
-        Object::decode_shared(&object).ok()?;
-        Some(StoredRow { object, lsn: row.lsn, digest: row.digest })
-    };
-    match Row::decode(key.as_bytes(), value) {
-        Some(row) if row.partial => RowRead::Damaged { rest: stored(&row) },
-        Some(row) => stored(&row).map_or(RowRead::Damaged { rest: None }, RowRead::Found),
-        None => RowRead::Damaged { rest: None },
-    }
-}
-
-fn scan_row(key: RowKey, value: &[u8]) -> ScannedRow {
-    match Row::decode(key.as_bytes(), value) {
-        Some(row) => {
-            let object = Some((Bytes::copy_from_slice(row.object), row.lsn));
-            ScannedRow { key, object, damaged: row.partial }
-        }
-        None => ScannedRow { key, object: None, damaged: true },
-    }
-}

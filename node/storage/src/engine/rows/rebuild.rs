@@ -13,7 +13,7 @@ use shoal_protocol::id::Partition;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{RowKey, encode_partition};
-use crate::row::Row;
+use crate::row::{Row, RowSize};
 use crate::rowset::WriteVolume;
 
 use super::digests::BucketSums;
@@ -50,8 +50,8 @@ pub(super) fn rebuild(
         let (key, value) = row.map_err(failed)?;
         let Some(key) = RowKey::decode(key.value()) else { continue };
         let row = Row::decode(key.as_bytes(), value.value());
-        bytes += (key.as_bytes().len() + value.value().len()) as u64;
-        sums.add(&key, row.as_ref());
+        bytes += (key.as_bytes().len() + RowSize::of(row.as_ref(), value.value()).stored) as u64;
+        sums.add(&key, row.map_or(Ok(None), |row| tables.objects.digest(&key, &row))?);
         if let Some(row) = row
             && by_lsn.insert(row.lsn, key).is_some()
         {

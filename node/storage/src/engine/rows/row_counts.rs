@@ -1,7 +1,7 @@
 //! Row counts: the rows of each keyspace in each partition, counted by kind.
 //!
-//! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, bytes (8 each,
-//! big-endian). A hint counts for the keyspace of the object that it changes.
+//! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, stored bytes,
+//! plain bytes (8 each, big-endian). A hint counts for the keyspace of the object that it changes.
 //! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged,
 //! and a sweep counts the partition again. That is not a loss of data.
 
@@ -17,9 +17,10 @@ use crate::engine::failed;
 use crate::hint::{is_hint_partition, keyspace_of};
 use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::maintenance::row_counts::RowCounts;
-use crate::row::{Row, SealedKind, seal, unseal};
+use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 
 use super::flush::RowTables;
+use super::objects::{Objects, ReadPairs};
 use super::sorted::Bytes;
 use super::{expiries, with_range};
 
@@ -35,9 +36,10 @@ pub(super) struct RowFacts {
 }
 
 impl RowFacts {
-    /// Describes a row whose stored value has `value_bytes`. `object` is `None` if the row is unreadable.
-    pub(super) fn of(key: &RowKey, value_bytes: usize, object: Option<&Object>, ends_at: Option<WallTime>) -> Self {
-        let mut counts = RowCounts { bytes: (key.as_bytes().len() + value_bytes) as u64, ..RowCounts::default() };
+    /// Describes a row. `object` is `None` if the row is unreadable.
+    pub(super) fn of(key: &RowKey, size: RowSize, object: Option<&Object>, ends_at: Option<WallTime>) -> Self {
+        let [bytes, plain_bytes] = [size.stored, size.plain].map(|bytes| (key.as_bytes().len() + bytes) as u64);
+        let mut counts = RowCounts { bytes, plain_bytes, ..RowCounts::default() };
         let is_hint = is_hint_partition(key.partition());
         match object {
             _ if is_hint => counts.hints = 1,
@@ -46,14 +48,19 @@ impl RowFacts {
             Some(_) | None => counts.live = 1,
         }
         // A hint that changes would be delivered again. Its values expire at its target.
-        let expiry = object.filter(|_| !is_hint).and_then(|object| expiries::due_at(object, value_bytes, ends_at));
+        let expiry = object.filter(|_| !is_hint).and_then(|object| expiries::due_at(object, size.plain, ends_at));
         Self { row_counts: counts, expiry }
     }
 
-    pub(super) fn of_stored(key: &RowKey, value: &[u8]) -> Self {
+    pub(super) fn of_stored(
+        objects: &Objects<impl ReadPairs>,
+        key: &RowKey,
+        value: &[u8],
+    ) -> Result<Self, StoreFailure> {
         let row = Row::decode(key.as_bytes(), value);
-        let object = row.and_then(|row| Object::decode(row.object).ok());
-        Self::of(key, value.len(), object.as_ref(), row.and_then(|row| row.ends_at))
+        let object =
+            row.map_or(Ok(None), |row| objects.object(key, &row))?.and_then(|bytes| Object::decode(&bytes).ok());
+        Ok(Self::of(key, RowSize::of(row.as_ref(), value), object.as_ref(), row.and_then(|row| row.ends_at)))
     }
 }
 
@@ -101,7 +108,7 @@ pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Resul
     for row in with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
         let (key, value) = row.map_err(failed)?;
         let Some(key) = RowKey::decode(key.value()) else { continue };
-        let facts = RowFacts::of_stored(&key, value.value());
+        let facts = RowFacts::of_stored(&tables.objects, &key, value.value())?;
         row_counts.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
         bytes += expiries::reschedule(&mut tables.expiries, &key, None, facts.expiry)?;
     }
@@ -145,8 +152,8 @@ fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, Stor
         table.remove(key).map_err(failed)?;
         return Ok(0);
     }
-    let RowCounts { live, tombstones, expired, hints, bytes } = counts;
-    let numbers = [live, tombstones, expired, hints, bytes].map(u64::to_be_bytes);
+    let RowCounts { live, tombstones, expired, hints, bytes, plain_bytes } = counts;
+    let numbers = [live, tombstones, expired, hints, bytes, plain_bytes].map(u64::to_be_bytes);
     let sealed = seal(SealedKind::RowCounts, key, &[&[VERSION], numbers.as_flattened()]);
     table.insert(key, sealed.as_slice()).map_err(failed)?;
     Ok((key.len() + sealed.len()) as u64)
@@ -155,8 +162,9 @@ fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, Stor
 fn decode(key: &[u8], sealed: &[u8]) -> Option<RowCounts> {
     let (&VERSION, numbers) = unseal(SealedKind::RowCounts, key, sealed)?.split_first()? else { return None };
     let (numbers, []) = numbers.as_chunks::<8>() else { return None };
-    let [live, tombstones, expired, hints, bytes] = <[[u8; 8]; 5]>::try_from(numbers).ok()?.map(u64::from_be_bytes);
-    Some(RowCounts { live, tombstones, expired, hints, bytes })
+    let [live, tombstones, expired, hints, bytes, plain_bytes] =
+        <[[u8; 8]; 6]>::try_from(numbers).ok()?.map(u64::from_be_bytes);
+    Some(RowCounts { live, tombstones, expired, hints, bytes, plain_bytes })
 }
 
 const VERSION: u8 = 1;

@@ -12,6 +12,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::progress::RowsAt;
 
+use super::objects::{Codec, Objects};
 use super::{
     COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
     STORE_ID, state_number,
@@ -20,6 +21,7 @@ use super::{
 /// The rows file as of one commit.
 pub(crate) struct Snapshot {
     pub(super) rows: ReadBytes,
+    pub(super) objects: Objects<ReadBytes>,
     pub(super) digests: ReadBytes,
     pub(super) feed: ReadBytes,
     pub(super) counts: ReadBytes,
@@ -37,7 +39,7 @@ pub(super) type ReadBytes = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 impl Snapshot {
     /// Opens the last commit.
-    pub(super) fn take(database: &Arc<Database>) -> Result<Self, StoreFailure> {
+    pub(super) fn take(database: &Arc<Database>, codec: &Codec) -> Result<Self, StoreFailure> {
         let transaction = database.begin_read().map_err(failed)?;
         let state = transaction.open_table(STATE).map_err(failed)?;
         let number = |name: &str| {
@@ -48,6 +50,7 @@ impl Snapshot {
 
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
+            objects: Objects::for_reading(&transaction, codec)?,
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,

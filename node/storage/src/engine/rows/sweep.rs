@@ -15,7 +15,6 @@ use shoal_protocol::time::WallTime;
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
-use crate::engine::metered::FetchMeter;
 use crate::hint::{is_hint_partition, keyspace_of};
 use crate::key::{Extent, RowKey, decode_partition};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
@@ -46,10 +45,10 @@ struct DueRow {
 }
 
 impl DueRow {
-    /// Decodes a row of `row_bytes`; `None` if its object is unreadable, or the row is not due at this time.
-    fn of(key: &RowKey, row: &Row<'_>, row_bytes: usize, at: WallTime) -> Option<Self> {
-        let (object, ends_at) = (Object::decode(row.object).ok()?, row.ends_at);
-        let expiry = RowFacts::of(key, row_bytes, Some(&object), ends_at).expiry;
+    /// Decodes the object of a row; `None` if its object is unreadable, or the row is not due at this time.
+    fn of(key: &RowKey, row: &Row<'_>, object: &[u8], at: WallTime) -> Option<Self> {
+        let (object, ends_at) = (Object::decode(object).ok()?, row.ends_at);
+        let expiry = RowFacts::of(key, row.size, Some(&object), ends_at).expiry;
         (expiry == Some(at)).then_some(Self { object, ends_at })
     }
 
@@ -95,7 +94,10 @@ impl RowsWriter {
             let bounds = self.bounds;
             self.change_rows(|_, tables| remove_dropped(tables, &survey.dropped, bounds, &mut swept))?;
             swept.is_unfinished = true;
+        } else {
+            self.drop_dictionaries(&work.dropped)?;
         }
+        self.check_next_dictionary()?;
         if let Some(by) = work.expired_by {
             self.collect_expired(work, by, &mut swept)?;
             self.remove_ended(&mut swept)?;
@@ -123,7 +125,7 @@ impl RowsWriter {
     /// Computes the row counts of `partition` again, and adds its missing expiries.
     pub(crate) fn recount(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         let feed_bytes =
-            self.commit(|transaction| row_counts::recount(&mut RowTables::open(transaction)?, partition))?;
+            self.commit(|transaction| row_counts::recount(&mut RowTables::open(transaction, &self.codec)?, partition))?;
         Ok(WriteVolume { chunks: 1, feed_bytes, ..WriteVolume::default() })
     }
 
@@ -173,7 +175,7 @@ impl RowsWriter {
         let newest = lap.as_ref().map(|lap| lap.newest);
         let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
 
-        let (mut stale, mut bytes, mut skipped_bytes, meter) = (Vec::new(), 0, 0, FetchMeter::start());
+        let (mut stale, mut bytes, mut skipped_bytes) = (Vec::new(), 0, 0);
         for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
@@ -182,7 +184,6 @@ impl RowsWriter {
             }
             if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
                 || bytes + skipped_bytes / SKIP_FACTOR >= self.bounds.bytes_max
-                || meter.is_spent(bytes + skipped_bytes)
             {
                 let newest = newest.unwrap_or(snapshot.at.replay_from.max(snapshot.at.ingested));
                 self.lap = Some(ExpiryLap { next: entry, by, newest });
@@ -198,8 +199,14 @@ impl RowsWriter {
                 skipped_bytes += value.len();
                 continue;
             }
-            let due = key.as_ref().zip(row).and_then(|(key, row)| DueRow::of(key, &row, value.len(), at));
+            let due = match key.as_ref().zip(row) {
+                Some((key, row)) => {
+                    snapshot.objects.object(key, &row)?.and_then(|object| DueRow::of(key, &row, &object, at))
+                }
+                None => None,
+            };
             let Some((key, due)) = key.zip(due) else {
+                bytes += row.map_or(0, |row| row.size.plain);
                 stale.push(entry);
                 continue;
             };
@@ -225,11 +232,11 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let next = self.next_lock.take().unwrap_or_else(|| expiries::HELD.0.to_be_bytes().to_vec());
 
-        let (mut stale, mut bytes, meter) = (Vec::new(), 0, FetchMeter::start());
+        let (mut stale, mut bytes) = (Vec::new(), 0);
         for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let count = swept.locks.len() + stale.len();
-            if count >= LOCKS_COUNT_MAX || bytes >= self.bounds.bytes_max || count > 0 && meter.is_spent(bytes) {
+            if count >= LOCKS_COUNT_MAX || bytes >= self.bounds.bytes_max {
                 self.next_lock = Some(entry);
                 break;
             }
@@ -238,8 +245,9 @@ impl RowsWriter {
             let value =
                 key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
             let value = value.as_ref().map_or(&[][..], AccessGuard::value);
-            bytes += value.len();
-            let object = key.as_ref().and_then(|key| Object::decode(Row::decode(key.as_bytes(), value)?.object).ok());
+            let read = key.as_ref().map_or(Ok(None), |key| snapshot.objects.read(key, value))?;
+            bytes += read.as_ref().map_or(0, |(row, _)| row.size.plain);
+            let object = read.and_then(|(_, object)| Object::decode(&object).ok());
             match key.zip(object.as_ref().and_then(LockLease::in_object)) {
                 Some(lock) => swept.locks.push(lock),
                 None => stale.push(entry),

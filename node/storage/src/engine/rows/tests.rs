@@ -258,7 +258,12 @@ impl World {
     }
 
     fn ingest(&mut self, rows: &[IngestRow]) -> WriteVolume {
-        let rules = RowRules { lww: &self.lww, digest_key: &DIGEST_KEY, free_space: self.free_space };
+        let rules = RowRules {
+            lww: &self.lww,
+            no_dictionary: &BTreeSet::new(),
+            digest_key: &DIGEST_KEY,
+            free_space: self.free_space,
+        };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
     }
 
@@ -306,6 +311,7 @@ impl World {
             is_first: true,
             is_urgent: false,
             lww: Arc::clone(&self.lww),
+            no_dictionary: Arc::default(),
             digest_key: DIGEST_KEY,
         }
     }

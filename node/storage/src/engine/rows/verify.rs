@@ -20,7 +20,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::hint::keyspace_of;
 use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition, successor};
-use crate::row::Row;
+use crate::row::{Row, RowSize};
 use crate::rowset::VerifyReport;
 
 use super::digests::{BucketSums, bucket_of};
@@ -78,13 +78,15 @@ impl Snapshot {
         Ok(found)
     }
 
-    /// Returns the partitions with the number and bytes of their rows; zeros if the counts are unreadable.
+    /// Returns the partitions with the number and the plain bytes of their rows; zeros if the counts are unreadable.
     pub(crate) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, StoreFailure> {
         let size = |partition: Partition| {
             let key = encode_partition(partition);
             let sealed = self.counts.get(key.as_slice()).map_err(failed)?;
             let counts = sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value())).unwrap_or_default();
-            Ok((partition, Amount { keys: counts.rows, bytes: counts.bytes }))
+            let mut bytes = 0;
+            row_counts::read(&self.row_counts, &key, |_, _, counts| bytes += counts.plain_bytes)?;
+            Ok((partition, Amount { keys: counts.rows, bytes }))
         };
         self.partitions()?.into_iter().map(size).collect()
     }
@@ -117,10 +119,13 @@ impl Snapshot {
             let (key, value) = row.map_err(failed)?;
             let Some(key) = RowKey::decode(key.value()) else { continue };
             let row = Row::decode(key.as_bytes(), value.value());
-            objects.sums.add(&key, row.as_ref());
+            let bytes = row.map_or(Ok(None), |row| self.objects.object(&key, &row))?;
+            let digest = row.map_or(Ok(None), |row| self.objects.digest(&key, &row))?;
+            objects.sums.add(&key, digest);
 
-            let object = row.and_then(|row| Object::decode(row.object).ok());
-            let facts = RowFacts::of(&key, value.value().len(), object.as_ref(), row.and_then(|row| row.ends_at));
+            let object = bytes.as_ref().and_then(|bytes| Object::decode(bytes).ok());
+            let size = RowSize::of(row.as_ref(), value.value());
+            let facts = RowFacts::of(&key, size, object.as_ref(), row.and_then(|row| row.ends_at));
             objects.row_counts.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
             if let Some(at) = facts.expiry {
                 let entry = expiries::entry_key(at, &key);
@@ -129,7 +134,8 @@ impl Snapshot {
 
             // The key of an unreadable row can be damaged, so no chunk ends there.
             let Some(row) = row else { continue };
-            let is_digested = |key_: &DigestKey| Digest::of_encoded(key_, &key.place(), row.object) == row.digest;
+            let is_digested =
+                |key_: &DigestKey| bytes.map(|bytes| Digest::of_encoded(key_, &key.place(), &bytes)) == digest;
             if row.partial || object.is_none() || !digest_key.is_none_or(is_digested) {
                 objects.unsound.insert(key.clone(), row.lsn);
             }
@@ -178,18 +184,17 @@ impl Snapshot {
             };
 
             report.rows += 1;
-            let bytes = (key.as_bytes().len() + value.value().len()) as u64;
+            let row = Row::decode(key.as_bytes(), value.value());
+            let bytes = (key.as_bytes().len() + RowSize::of(row.as_ref(), value.value()).stored) as u64;
             report.rows_bytes += bytes;
             rows.bytes += bytes;
             report.census.count(&key.place(), bytes);
 
-            let row = Row::decode(key.as_bytes(), value.value());
-            rows.sums.add(&key, row.as_ref());
-            match &row {
-                Some(row) => rows.listed.push((row.lsn, key.place().row_hash())),
-                None => {
-                    rows.unknown.insert(bucket_of(&key.place()));
-                }
+            let digest = row.map_or(Ok(None), |row| self.objects.digest(&key, &row))?;
+            rows.sums.add(&key, digest);
+            rows.listed.extend(row.map(|row| (row.lsn, key.place().row_hash())));
+            if digest.is_none() {
+                rows.unknown.insert(bucket_of(&key.place()));
             }
 
             if row.is_none_or(|row| objects.unsound.get(&key) == Some(&row.lsn)) {
@@ -247,7 +252,10 @@ impl Snapshot {
             return Ok((Lsn::default(), None));
         }
         let counts = sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value()));
-        if counts.is_none_or(|counts| (counts.rows, counts.bytes) != (rows.sums.rows_count(), rows.bytes)) {
+        // The pieces of an unreadable row have an unknown size.
+        if counts.is_none_or(|counts| {
+            counts.rows != rows.sums.rows_count() || counts.bytes != rows.bytes && rows.unknown.is_empty()
+        }) {
             note(report, || format!("the counts of {partition:?} are wrong or unreadable"));
             report.counts_wrong.push(partition);
             return Ok((counts.unwrap_or_default().floor, None));

@@ -3,12 +3,10 @@
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Lsn};
 use shoal_protocol::object::{Operation, Value};
-use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, LWW, Rig, SIBLINGS, key, partition};
 use shoal_storage::{
-    DiskSpace, FeedContent, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, RowsEffect, StoreDone,
-    StoreEffect, Sweep, Visible,
+    FeedContent, FeedId, FeedRequest, LwwKeyspaces, NewWatch, ReadEffect, RowKey, StoreDone, StoreEffect, Visible,
 };
 
 #[test]
@@ -41,34 +39,6 @@ fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
 }
 
 #[test]
-fn searches_for_absent_keys_next_to_large_rows_count_what_they_fetch() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
-    (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-long")), 1_100_000));
-
-    let keys = (0..8).map(|number| named(format!("{number}-absent"))).collect();
-    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Load { keys })]);
-    let [StoreDone::Loaded { rows, .. }] = &done[..] else { panic!("{done:?}") };
-    assert!(rows[0].row.is_some() && rows[0].wasted_bytes > 1_000_000, "{:?}", rows[0]);
-    assert!(rows[4..].iter().all(|loaded| loaded.row.is_none()), "the load ends after a few large pages");
-}
-
-#[test]
-fn a_page_of_the_feed_ends_after_few_small_rows_that_share_the_pages_of_large_ones() {
-    let mut rig = with_small_rows_beside_large_ones();
-    let request = FeedRequest {
-        id: FeedId(0),
-        partition: partition(),
-        after: Lsn(0),
-        rows_max: 8,
-        bytes_max: 1 << 20,
-        content: FeedContent::Objects,
-    };
-    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
-    let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
-    assert!((1..5).contains(&read.rows.len()) && !read.finished, "{} rows", read.rows.len());
-}
-
-#[test]
 fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     for _ in 0..2 {
@@ -92,23 +62,6 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
 }
 
 #[test]
-fn a_sweep_ends_after_few_small_rows_that_share_the_pages_of_large_ones() {
-    let mut rig = with_small_rows_beside_large_ones();
-    let (dropped, lww) = Default::default();
-    let sweep = Sweep {
-        dropped,
-        expired_by: Some(WallTime(2)),
-        lww,
-        may_compact: false,
-        pass: None,
-        free_space: DiskSpace::Enough,
-    };
-    let done = rig.engine.perform(vec![StoreEffect::Rows(RowsEffect::Sweep(sweep))]);
-    let [StoreDone::Swept(swept)] = &done[..] else { panic!("{done:?}") };
-    assert!((1..8).contains(&swept.expired.len()) && swept.is_unfinished, "{} rows", swept.expired.len());
-}
-
-#[test]
 fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     rig.settle();
@@ -121,18 +74,6 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     commit(&mut rig, &mut history, &key(1), 20_000);
     before_the_commit.into_iter().for_each(|done| rig.take_in(done));
     assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
-}
-
-/// Returns a store with eight large rows, each between two small ones whose values have expired.
-fn with_small_rows_beside_large_ones() -> Rig {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
-    for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
-        let expires_at = ["a", "c"].contains(&name).then_some(WallTime(1));
-        for number in 0..8 {
-            put(&mut rig, &mut history, &named(format!("{number}-{name}")), Value { expires_at, ..text(bytes) });
-        }
-    }
-    rig
 }
 
 fn named(name: String) -> RowKey {

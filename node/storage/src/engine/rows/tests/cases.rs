@@ -119,7 +119,12 @@ fn two_rows_with_one_lsn_are_refused() {
     let mut rows: Vec<_> = (0..4).map(|row| row_key(row * 2)).collect();
     rows.sort();
     let rows: Vec<_> = rows.into_iter().map(|key| IngestRow { key, object: object.clone(), lsn: Lsn(5) }).collect();
-    let rules = RowRules { lww: &LwwKeyspaces::default(), digest_key: &DIGEST_KEY, free_space: DiskSpace::Enough };
+    let rules = RowRules {
+        lww: &LwwKeyspaces::default(),
+        no_dictionary: &BTreeSet::new(),
+        digest_key: &DIGEST_KEY,
+        free_space: DiskSpace::Enough,
+    };
     let refused = world.writer.ingest(&rows, rules, &mut |_| ());
     assert!(matches!(refused, Err(StoreFailure::Damaged { .. })), "{refused:?}");
 }

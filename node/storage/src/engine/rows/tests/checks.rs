@@ -36,12 +36,12 @@ impl World {
             let bucket = u16::try_from(key.place().row_hash() >> 54).unwrap();
             let sum = sums.entry((key.partition(), bucket)).or_insert_with(|| Some(BucketDigest::default()));
 
-            let Some(row) = Row::decode(key.as_bytes(), &value) else {
+            let Some((row, bytes)) = self.reader().objects.read(&key, &value).unwrap() else {
                 *sum = None;
                 unlisted.insert(key);
                 continue;
             };
-            let object = Object::decode(row.object).unwrap();
+            let object = Object::decode(&bytes).unwrap();
             *sum = sum.map(|sum| BucketDigest {
                 sum: sum.sum.wrapping_add(object.digest(&DIGEST_KEY, &key.place()).0),
                 count: sum.count + 1,
@@ -49,7 +49,7 @@ impl World {
             if row.partial {
                 unlisted.insert(key);
             } else {
-                listed.insert((key.partition(), row.lsn), (key, Bytes::copy_from_slice(row.object)));
+                listed.insert((key.partition(), row.lsn), (key, Bytes::copy_from_slice(&bytes)));
             }
         }
 
@@ -90,9 +90,10 @@ impl World {
         }
 
         let rows = self.pairs(ROWS).into_iter().map(|(key, value)| {
-            let row = Row::decode(&key, &value);
-            let object = row.map(|row| (Bytes::copy_from_slice(row.object), row.lsn));
-            (RowKey::decode(&key).unwrap(), object, row.is_none_or(|row| row.partial))
+            let key = RowKey::decode(&key).unwrap();
+            let read = self.reader().objects.read(&key, &value).unwrap();
+            let object = read.as_ref().map(|(row, bytes)| (Bytes::copy_from_slice(bytes), row.lsn));
+            (key, object, read.is_none_or(|(row, _)| row.partial))
         });
         assert_eq!(found, rows.collect::<Vec<_>>());
     }

@@ -73,11 +73,12 @@ fn expiring() -> World {
 fn values_lose_their_bytes_at_their_expiry_and_not_before() {
     let mut world = expiring();
     assert_eq!(world.sweep(203, None).next_expiry, Some(WallTime(204)));
-    let before = world.verified().rows_bytes;
+    let bytes = |world: &World| world.reader().sizes().unwrap()[&partition(0)].bytes;
+    let before = bytes(&world);
 
     assert_eq!(world.sweep(204, None).next_expiry, None);
     world.check();
-    assert!(!world.has_expiring() && world.verified().rows_bytes < before / 4);
+    assert!(!world.has_expiring() && bytes(&world) < before / 4);
 }
 
 #[test]
