@@ -48,7 +48,9 @@ def free_ports(count, kind=socket.SOCK_DGRAM):
 
 
 class Servers:
-    """A cluster of `count` nodes in a directory. The first node is the only seed."""
+    """A cluster of `count` nodes in a directory. The first nodes are the seeds."""
+
+    seeds_count = 1
 
     def __init__(self, binary, directory, count, limits="", under=()):
         self.binary, self.directory, self.count, self.limits, self.under = binary, directory, count, limits, under
@@ -64,10 +66,11 @@ class Servers:
         name = f"node{index}"
         config = self.directory / f"{name}.toml"
         advertised = f'["127.0.0.1:{self.advertised[index]}"]'
+        seeds = [f"127.0.0.1:{port}" for port in self.advertised[: self.seeds_count]]
         config.write_text(
             f'data_dir = "{name}"\nname = "{name}"\nlisten = "127.0.0.1:{self.ports[index]}"\n'
             f'advertise_peer = {advertised}\nadvertise_client = {advertised}\n'
-            f'seeds = ["127.0.0.1:{self.advertised[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n'
+            f'seeds = {json.dumps(seeds)}\nexpect = {self.count}\nsecret_file = "secret"\n'
             f"{self.settings}[limits]\n{self.limits}"
         )
         command = [*self.under, self.binary, "server", "--config", config.name]
@@ -102,9 +105,9 @@ class Servers:
     def begin(self, *arguments, index=0, **options):
         """Starts a `shoal` command with the operator's token. It contacts the node with this index first."""
         command = [self.binary, "--url", self.url(index), *map(str, arguments)]
-        secret = {"SHOAL_SECRET_FILE": str(self.directory / "secret")}
+        own = {"SHOAL_SECRET_FILE": str(self.directory / "secret"), "XDG_STATE_HOME": str(self.directory / "state")}
         return subprocess.Popen(
-            command, cwd=self.directory, env={**os.environ, **secret}, stdout=subprocess.PIPE, **options
+            command, cwd=self.directory, env={**os.environ, **own}, stdout=subprocess.PIPE, **options
         )
 
     def run(self, *arguments, index=0):
