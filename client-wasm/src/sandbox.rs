@@ -213,6 +213,7 @@ impl Sandbox {
             quorum: QuorumMode::Strict,
             ttl_s: None,
             ttl_max_s: None,
+            no_dictionary: false,
         };
         self.keyspaces.entry(name.clone()).or_insert(KeyspaceInfo { id, name, spec }).clone()
     }

@@ -124,6 +124,7 @@ fn page() -> Page {
         quorum: QuorumMode::Strict,
         ttl_s: None,
         ttl_max_s: None,
+        no_dictionary: false,
     };
     let info = KeyspaceInfo { id: KeyspaceId(1), name, spec };
     let response: Result<ClientResponse, RequestError> = Ok(ClientResponse::Keyspace(info));

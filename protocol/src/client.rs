@@ -357,8 +357,12 @@ pub struct KeyspaceSpec {
     pub ttl_s: Option<u32>,
     /// Makes this an *expiring keyspace*, whose keys leave no tombstones: the longest lifetime of a value in seconds.
     /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this. Cannot be changed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub ttl_max_s: Option<u32>,
+    /// Whether nodes compress the values without trained dictionaries, which keep fragments of deleted values on their
+    /// disks. Small values then take more space. Cannot be changed.
+    #[serde(default)]
+    pub no_dictionary: bool,
 }
 
 impl KeyspaceSpec {

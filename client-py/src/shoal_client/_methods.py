@@ -246,7 +246,7 @@ class Methods:
     def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww", "refuse"], **settings: Any) -> Call[None]:
         """Creates a keyspace, or raises `keyspace_exists`. With `refuse` it is consistent.
 
-        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl` and `ttl_max`.
+        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max` and `no_dictionary`.
         """
         return self._change_keyspace("PUT", name, encode_json({"conflict": conflict, **settings}))
 

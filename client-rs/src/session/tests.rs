@@ -19,6 +19,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 
 fn session() -> Session {

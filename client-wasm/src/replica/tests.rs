@@ -30,6 +30,7 @@ pub(crate) fn keyspace() -> KeyspaceInfo {
         quorum: QuorumMode::Strict,
         ttl_s: None,
         ttl_max_s: None,
+        no_dictionary: false,
     };
     KeyspaceInfo { id: KeyspaceId(1), name: shoal_protocol::address::KeyspaceName::new("app").unwrap(), spec }
 }

@@ -149,6 +149,7 @@ const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 /// Concurrent requests while the keys are first written.
 const CONCURRENCY: usize = 64;

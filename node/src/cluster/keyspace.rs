@@ -78,6 +78,10 @@ pub(crate) struct CreateArgs {
     /// behind. Needs `--conflict lww`; is also the default of --ttl.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     ttl_max: Option<u32>,
+    /// Train no compression dictionary, which would keep fragments of deleted values on disk. Small values then take more
+    /// space.
+    #[arg(long)]
+    no_dictionary: bool,
 }
 
 /// Change the settings that can be changed.
@@ -145,6 +149,7 @@ impl CreateArgs {
             quorum: self.quorum.mode(),
             ttl_s: self.ttl,
             ttl_max_s: self.ttl_max,
+            no_dictionary: self.no_dictionary,
         }
     }
 }
@@ -203,7 +208,7 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
             class.n.to_string(),
             QuorumText(class.r).to_string(),
             QuorumText(class.w).to_string(),
-            layout(info).to_owned(),
+            layout(info).to_owned() + if info.spec.no_dictionary { ", no dictionary" } else { "" },
             conflict(info).to_owned(),
             quorum(info).to_owned(),
             lifetime(info),

@@ -91,6 +91,10 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
             "segments": inspection.segments.iter().map(|info| segment(identity, info)).collect::<Vec<_>>(),
         },
         "replay_from": inspection.at.replay_from.0,
+        "plain_bytes": inspection.plain_bytes,
+        "stored_bytes": inspection.stored_bytes,
+        "pieces": inspection.pieces_count,
+        "dictionaries": inspection.dictionaries_count,
         "partitions": inspection.partitions_count,
         "rows": inspection.rows_count,
         "hints": inspection.hints_count,
@@ -101,6 +105,9 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
 fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -> Result<(), Failure> {
     out.line(format_args!("store        {}", identity.place))?;
     out.line(format_args!("incarnation  {}", identity.leases.incarnation))?;
+    out.line(format_args!("bytes        {} plain, {} stored", inspection.plain_bytes, inspection.stored_bytes))?;
+    out.line(format_args!("pieces       {}", inspection.pieces_count))?;
+    out.line(format_args!("dictionaries {}", inspection.dictionaries_count))?;
     out.line(format_args!("hints        {}", inspection.hints_count))?;
     out.line(format_args!(
         "rows         {} in {}",

@@ -26,7 +26,15 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str) -> Result<(), Fail
         ("cache", KeyspaceLayout::Key, Conflict::Lww),
         ("core", KeyspaceLayout::Collection, Conflict::Refuse),
     ] {
-        let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+        let spec = KeyspaceSpec {
+            class,
+            layout,
+            conflict,
+            quorum: QuorumMode::Strict,
+            ttl_s: None,
+            ttl_max_s: None,
+            no_dictionary: false,
+        };
         match client.create_keyspace(name, spec).await {
             Err(error) if error.code() != "keyspace_exists" => return Err(error.into()),
             Ok(_) | Err(_) => {}

@@ -102,6 +102,7 @@ mod tests {
         quorum: QuorumMode::Strict,
         ttl_s: Some(60),
         ttl_max_s: Some(80),
+        no_dictionary: false,
     };
 
     fn put(expires_at: Option<u64>) -> Operation {

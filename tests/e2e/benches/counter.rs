@@ -62,6 +62,7 @@ const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 const TASKS_COUNT: usize = 64;
 const DURATION: Duration = Duration::from_secs(5);

@@ -200,4 +200,5 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };

@@ -137,5 +137,6 @@ const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 const VALUE_BYTES: usize = 256;

@@ -197,8 +197,13 @@ impl History {
     /// Creates a random operation on a random key, bound to the key's current state.
     pub fn next_delta(&mut self, random: &mut ChaCha8Rng) -> (RowKey, Object) {
         let key = key(below(random, KEYS_COUNT));
-        let length = if below(random, 12) == 0 { 3_000 } else { below(random, 200) };
-        let text = format!("\"{}-{}\"", self.session_dot, "x".repeat(usize::try_from(length).unwrap()));
+        // A long value needs a piece.
+        let text = if below(random, 12) == 0 {
+            noise(self.session_dot, 5_500)
+        } else {
+            "x".repeat(usize::try_from(below(random, 200)).unwrap())
+        };
+        let text = format!("\"{}-{text}\"", self.session_dot);
         let value = Value::json(text);
         let element = Element::Int(i64::try_from(below(random, 5)).unwrap());
         let operation = match below(random, 6) {
@@ -358,6 +363,16 @@ fn check_objects(rig: &mut Rig, history: &History, what: &str) -> usize {
     let applied = history.applied.len();
     let prefix = (synced..=applied).find(matches);
     prefix.unwrap_or_else(|| panic!("{what}: no prefix of {synced}..={applied} deltas"))
+}
+
+/// Returns text for a JSON string that compresses to no less than three quarters.
+pub fn noise(seed: u64, bytes: usize) -> String {
+    let mut text = vec![0; bytes];
+    random(seed).fill_bytes(&mut text);
+    text.into_iter()
+        .map(|byte| char::from(b'>' + byte % 64))
+        .map(|sign| if sign == '\\' { '~' } else { sign })
+        .collect()
 }
 
 pub fn random(seed: u64) -> ChaCha8Rng {

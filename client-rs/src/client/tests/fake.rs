@@ -95,6 +95,7 @@ impl FakeCluster {
                 quorum: QuorumMode::Strict,
                 ttl_s: None,
                 ttl_max_s: None,
+                no_dictionary: false,
             },
         };
 

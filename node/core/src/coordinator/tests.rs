@@ -72,6 +72,7 @@ impl Scene {
             quorum: QuorumMode::Strict,
             ttl_s: None,
             ttl_max_s: None,
+            no_dictionary: false,
         };
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
 

@@ -178,6 +178,8 @@ impl Node {
 
         // Tell the stores how to merge and hash objects, and which ones to remove.
         let keyspaces = self.cluster.metadata.keyspaces().values();
+        let no_dictionary =
+            Arc::new(keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect());
         let lww = keyspaces.filter(|info| info.spec.conflict == Conflict::Lww);
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
@@ -188,6 +190,7 @@ impl Node {
             let mut effects = Vec::new();
             let store = replica.store_mut();
             store.set_lww(lww.clone());
+            store.set_no_dictionary(&no_dictionary);
             store.set_dropped(&dropped);
             if let Some(keys) = self.cluster.metadata.keys() {
                 store.set_digest_key(keys.digest.clone(), &mut effects);

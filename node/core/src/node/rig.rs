@@ -188,6 +188,7 @@ pub(super) fn spec() -> KeyspaceSpec {
         quorum: QuorumMode::Strict,
         ttl_s: None,
         ttl_max_s: None,
+        no_dictionary: false,
     }
 }
 

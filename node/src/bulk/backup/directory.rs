@@ -197,6 +197,7 @@ mod tests {
             quorum: QuorumMode::Strict,
             ttl_s: None,
             ttl_max_s: None,
+            no_dictionary: false,
         };
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
         let directory = BackupDirectory::new(path.to_owned());

@@ -210,6 +210,7 @@ mod tests {
             quorum: QuorumMode::Sloppy,
             ttl_s: Some(60),
             ttl_max_s: None,
+            no_dictionary: false,
         };
         KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new(name).unwrap(), spec }
     }

@@ -14,6 +14,7 @@ use super::disk::{Disk, WalMode};
 use super::meta::{Meta, MetaContent};
 use super::open::{META_FILE, OpenError, ROWS_FILE, WAL_FILES, damaged, exists, in_file, open_database};
 use super::rows::RowsWriter;
+pub use super::rows::packed;
 use super::wal::{self, Damage, SegmentInfo};
 use crate::cell::CellPlace;
 use crate::hint::is_hint_partition;
@@ -57,6 +58,13 @@ pub struct Inspection {
     /// WAL records that are not in the rows.
     pub wal_records_count: u64,
     pub at: RowsAt,
+    /// Bytes of the keys and objects, before and after compression.
+    pub plain_bytes: u64,
+    pub stored_bytes: u64,
+    /// Pieces of large values.
+    pub pieces_count: u64,
+    /// Compression dictionaries.
+    pub dictionaries_count: u64,
     /// Partitions that have rows.
     pub partitions_count: u64,
     /// Rows, including those of deleted objects.
@@ -143,6 +151,10 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             segments,
             wal_records_count: replayed.records_count,
             at: snapshot.at,
+            plain_bytes: 0,
+            stored_bytes: 0,
+            pieces_count: 0,
+            dictionaries_count: 0,
             partitions_count: 0,
             rows_count: 0,
             hints_count: 0,
@@ -159,6 +171,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             inspection.rows_count += digests.rows_count;
             inspection.buckets_count += digests.buckets.len() as u64;
         }
+        in_file(ROWS_FILE, || snapshot.inspect_objects(&mut inspection))?;
         Ok(inspection)
     }
 

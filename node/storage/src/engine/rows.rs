@@ -53,6 +53,7 @@ pub(super) use compaction::RowsFiles;
 use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
 use objects::Codec;
+pub use objects::packed;
 use snapshot::Snapshot;
 
 /// Writes the rows file. There is only one.

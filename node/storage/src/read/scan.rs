@@ -248,7 +248,7 @@ mod tests {
             let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
             commits.iter().for_each(|number| scans.touch(&Committed::Keys([&key(*number)].into())));
             let rows = vec![ScannedRow { key: key(5), object: None, damaged: true }];
-            let read = ScannedRows { id, rows, nameless_count: 0, wasted_bytes: 0, finished, at: Default::default() };
+            let read = ScannedRows { id, rows, nameless_count: 0, finished, at: Default::default() };
             scans.running(&read).unwrap().1.must_repeat(true)
         };
         assert!(!is_repeated(false, false, &[6, 9]) && !is_repeated(true, false, &[4, 1]));

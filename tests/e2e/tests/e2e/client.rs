@@ -14,7 +14,15 @@ use shoal_server::testing::Cluster;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
     let class = ReplicationClass { n: 3, r: 0, w: 0 };
-    KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None }
+    KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    }
 }
 
 /// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and connects

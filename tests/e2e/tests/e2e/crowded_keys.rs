@@ -13,7 +13,15 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     let cluster = Cluster::start_with(3, limits).await.unwrap();
     let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
     let (class, layout, conflict) = (ReplicationClass { n: 3, r: 0, w: 3 }, KeyspaceLayout::Key, Conflict::Siblings);
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     first.create_keyspace("app", spec).await.unwrap();
     let early = first.keyspace("app").await.unwrap().key("likes").unwrap();
     let app = second.keyspace("app").await.unwrap();
@@ -41,7 +49,15 @@ async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
     let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
     let (class, layout, conflict) = (ReplicationClass { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     client.create_keyspace("app", spec).await.unwrap();
     let app = client.keyspace("app").await.unwrap();
     let keys = ["deleted", "cleared"].map(|name| app.key(name).unwrap());

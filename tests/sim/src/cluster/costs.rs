@@ -125,6 +125,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 const KEYS: u64 = 100;
 const SET_ELEMENTS: u64 = 1_000;

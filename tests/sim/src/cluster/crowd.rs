@@ -116,6 +116,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 /// Longest time to wait for a condition.
 const PATIENCE: Duration = Duration::from_secs(120);

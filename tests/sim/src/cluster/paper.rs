@@ -256,6 +256,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Sloppy,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 /// Number of keys to try. One of them is in a suitable partition.
 const KEYS_MAX: usize = 10_000;

@@ -258,6 +258,7 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
             quorum: QuorumMode::Strict,
             ttl_s: None,
             ttl_max_s: None,
+            no_dictionary: false,
         }
     };
     let name = |name: &str| KeyspaceName::new(name).expect("lower-case letters are a name");

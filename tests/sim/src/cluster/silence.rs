@@ -121,6 +121,7 @@ const SPEC: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 /// Number of keys to try. A node does not hold two of five keys.
 const KEYS_MAX: usize = 100;

@@ -303,6 +303,7 @@ pub const USUAL: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };
 /// The same for a consistent keyspace.
 pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Refuse, ..USUAL };

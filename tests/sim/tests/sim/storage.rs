@@ -5,6 +5,7 @@
 
 mod cells;
 mod compaction;
+mod compression;
 mod crash;
 mod damage;
 mod dropping;

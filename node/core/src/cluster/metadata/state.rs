@@ -329,6 +329,7 @@ mod tests {
             quorum: QuorumMode::Strict,
             ttl_s: None,
             ttl_max_s: None,
+            no_dictionary: false,
         }
     }
 

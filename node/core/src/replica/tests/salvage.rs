@@ -14,7 +14,7 @@ use super::*;
 /// Returns a replica that is behind the horizon of day 5, and has made all its changes without a majority.
 fn behind(conflict: Conflict) -> Bench {
     let (class, layout, quorum) = (PARTITION.class, KeyspaceLayout::Key, QuorumMode::Strict);
-    let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
     let info = KeyspaceInfo { id: KeyspaceId(1), name: KeyspaceName::new("app").unwrap(), spec };
     let mut bench = Bench::new();
     bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(5), trusted: Some(Day(6)) });

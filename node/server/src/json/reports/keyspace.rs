@@ -35,6 +35,9 @@ pub struct KeyspaceSettings {
     /// In seconds. Left out for other than expiring keyspaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl_max: Option<u32>,
+    /// Left out unless it is set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    no_dictionary: bool,
 }
 
 const fn three() -> u8 {
@@ -124,6 +127,7 @@ impl From<KeyspaceSpec> for KeyspaceSettings {
             },
             ttl: spec.ttl_s,
             ttl_max: spec.ttl_max_s,
+            no_dictionary: spec.no_dictionary,
         }
     }
 }
@@ -152,6 +156,7 @@ impl From<KeyspaceSettings> for KeyspaceSpec {
             },
             ttl_s: settings.ttl,
             ttl_max_s: settings.ttl_max,
+            no_dictionary: settings.no_dictionary,
         }
     }
 }

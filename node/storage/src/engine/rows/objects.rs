@@ -14,7 +14,7 @@ mod training;
 
 use std::borrow::Cow;
 
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, DigestKey};
 use shoal_protocol::time::WallTime;
@@ -22,12 +22,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::engine::inspect::Inspection;
 use crate::key::RowKey;
 use crate::row::{HEAD_BYTES_MAX, LONG_HEAD_BYTES, Packed, Row, RowSize};
 
-use super::snapshot::ReadBytes;
+use super::snapshot::{ReadBytes, Snapshot};
 use super::sorted::Bytes;
-use super::{Pairs, RowsWriter, STATE, put_state, state_number};
+use super::{Pairs, RowsWriter, STATE, put_state, row_counts, state_number};
 pub(super) use codec::Codec;
 use dictionaries::DictionaryName;
 pub(super) use training::training_bytes;
@@ -169,6 +170,18 @@ impl<'txn> Objects<Bytes<'txn>> {
     }
 }
 
+impl Snapshot {
+    /// Adds the sizes of this file's rows, and its pieces and dictionaries.
+    pub(in crate::engine) fn inspect_objects(&self, inspection: &mut Inspection) -> Result<(), StoreFailure> {
+        inspection.pieces_count += self.objects.pieces.len().map_err(failed)?;
+        inspection.dictionaries_count += self.objects.dictionaries.len().map_err(failed)?.div_ceil(2);
+        row_counts::read(&self.row_counts, &[], |_, _, counts| {
+            inspection.stored_bytes += counts.bytes;
+            inspection.plain_bytes += counts.plain_bytes;
+        })
+    }
+}
+
 impl RowsWriter {
     /// Stores the key of the digests before the first row. Short rows have no digest, so every reader needs the key.
     pub(super) fn keep_digest_key(&self, key: &DigestKey) -> Result<(), StoreFailure> {
@@ -177,6 +190,14 @@ impl RowsWriter {
         }
         self.commit(|transaction| put_digest_key(transaction, key))
     }
+}
+
+/// Returns a canonical object as a row without a dictionary stores it, so that it can be found in a file.
+#[must_use]
+pub fn packed(object: &[u8]) -> Vec<u8> {
+    codec::frame(object, None)
+        .filter(|_| object.len() >= codec::COMPRESSED_BYTES_MIN)
+        .unwrap_or_else(|| object.to_vec())
 }
 
 pub(super) fn put_digest_key(transaction: &WriteTransaction, key: &DigestKey) -> Result<(), StoreFailure> {

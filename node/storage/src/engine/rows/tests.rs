@@ -7,6 +7,8 @@
 mod cases;
 mod checks;
 mod compactions;
+mod compression;
+mod documents;
 mod space;
 mod sweeps;
 

@@ -187,7 +187,10 @@ fn a_command_ends_silently_when_its_reader_closes_the_pipe() {
 #[test]
 fn an_expiring_keyspace_takes_registers_and_deletes_and_keeps_its_limit() {
     let dev = Dev::start();
-    let created = dev.run(&["keyspace", "create", "visits", "--conflict", "lww", "--ttl-max", "600", "--json"]).ok();
+    let created = dev
+        .run(&["keyspace", "create", "visits", "--conflict", "lww", "--ttl-max", "600", "--no-dictionary", "--json"])
+        .ok();
+    assert_eq!(json_of(&created)["no_dictionary"], true);
     assert_eq!((&json_of(&created)["ttl"], &json_of(&created)["ttl_max"]), (&json!(600), &json!(600)));
     for ttl in ["none", "601"] {
         assert!(dev.run(&["keyspace", "set", "visits", "--ttl", ttl]).err.contains("`ttl` must be 1 to `ttl_max`"));

@@ -80,7 +80,9 @@ impl Drop for Small {
 #[test]
 fn a_full_disk_refuses_writes_but_serves_reads_and_deletes_until_there_is_space_again() {
     let small = Small::start();
-    let value = format!("\"{}\"", "x".repeat(100_000));
+    // These digits compress only to about a half.
+    let digits: String = (1..=6_250u64).map(|n| format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+    let value = format!("\"{digits}\"");
     small.run(&["put", "app/files/first", &value]).ok();
 
     // Another program fills the disk, except for a part of the node's reserve.

@@ -323,7 +323,7 @@ async fn a_fallback_does_not_acknowledge_a_numbered_write() {
 #[tokio::test]
 async fn an_expiring_keyspace_takes_deletes_and_refuses_long_lives_and_numbered_writes() {
     let api = Api::start().await;
-    let settings = r#"{"conflict": "lww", "layout": "key", "ttl_max": 60}"#;
+    let settings = r#"{"conflict": "lww", "layout": "key", "ttl_max": 60, "no_dictionary": true}"#;
     assert_eq!(api.send("PUT /v1/keyspaces/visits", &[], settings).await.status, 201);
     let json = ("content-type", "application/json");
     assert_eq!(api.send("PUT /v1/data/visits/a?expires_in=60", &[json], "1").await.status, 200);

@@ -87,4 +87,5 @@ pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };

@@ -108,7 +108,15 @@ fn creation() -> ClientRequest {
     let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Key;
     let conflict = Conflict::Lww;
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
 }
 

@@ -30,7 +30,8 @@ async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
     let quorum = QuorumMode::Strict;
-    let spec = KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
+    let spec =
+        KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else { panic!("no keyspace") };
     keyspace.id

@@ -167,4 +167,5 @@ const BY_KEY: KeyspaceSpec = KeyspaceSpec {
     quorum: QuorumMode::Strict,
     ttl_s: None,
     ttl_max_s: None,
+    no_dictionary: false,
 };

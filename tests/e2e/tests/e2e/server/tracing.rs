@@ -107,7 +107,15 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
     let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     client.create_keyspace("app", spec).await.unwrap();
     let people = client.keyspace("app").await.unwrap().collection("people").unwrap();
     people.counter("visits").unwrap().add(1).await.unwrap();

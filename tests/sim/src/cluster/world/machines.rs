@@ -242,7 +242,7 @@ impl World {
     /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
     /// copy.
     pub fn rot(&mut self, node: usize, object: &Object) -> bool {
-        let bytes = object.encode();
+        let bytes = shoal_storage::engine::inspect::packed(&object.encode());
         let disk = self.hosts[node].disk.clone();
         let mut found = false;
         for (name, _) in disk.files().into_iter().filter(|(name, _)| name.ends_with("rows.redb")) {

@@ -8,7 +8,7 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Operation, Value};
 use shoal_protocol::time::Instant;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
-use shoal_sim::storage::{History, Rig, check, partition, random};
+use shoal_sim::storage::{History, Rig, check, noise, partition, random};
 use shoal_storage::{Compaction, RowKey};
 use shoal_testkit::tier;
 
@@ -27,7 +27,7 @@ fn filled() -> SimDisk {
                 partition(),
                 &Place { keyspace, collection: "".into(), key: format!("{number:03}").into() },
             );
-            let value = Value::json(format!("\"{}\"", "x".repeat(7_000)));
+            let value = Value::json(format!("\"{}\"", noise(number, 7_000)));
             rows.push((key.clone(), History::default().delta(&key, Operation::Put { value }).encode()));
         }
     }

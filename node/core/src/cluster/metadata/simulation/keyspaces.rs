@@ -19,7 +19,7 @@ fn create(text: &str) -> KeyspaceCommand {
     let quorum = QuorumMode::Strict;
     KeyspaceCommand::Create {
         name: name(text),
-        spec: KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None },
+        spec: KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false },
     }
 }
 

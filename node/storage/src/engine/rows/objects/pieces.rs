@@ -1,7 +1,7 @@
 //! Pieces: the part of a long row that does not fit into a page.
 //!
 //! Shape: partition (5), hash of the row key (16), number (2) -> bytes. redb rounds a leaf up to a power of two, so
-//! each piece exactly fills a leaf of 64, 32, 16, 8 or 4 KiB, the largest first. A rest of up to half a page stays in
+//! each piece exactly fills a leaf of 64, 32, 16, 8 or 4 KiB, the largest first. A rest of under half a page stays in
 //! the row, and a larger one is the last piece.
 //! Invariant: the key of a row alone names its pieces, so those of an unreadable row are removed with it.
 
@@ -81,5 +81,5 @@ pub(super) const LEAF_BYTES: usize = PAGE_BYTES - 12;
 const OVERHEAD_BYTES: usize = PAGE_BYTES - LEAF_BYTES + KEY_BYTES;
 /// Largest leaf of a piece. The search for another piece can fetch it, and it needs contiguous free space.
 const PIECE_LEAF_BYTES_MAX: usize = 64 << 10;
-/// Most bytes that a row keeps besides its pieces. They fit into a page with the longest key.
-const TAIL_BYTES_MAX: usize = PAGE_BYTES / 2;
+/// Most bytes that a row keeps besides its pieces. Two such rows with usual keys share a page.
+const TAIL_BYTES_MAX: usize = PAGE_BYTES / 2 - 128;

@@ -84,7 +84,15 @@ async fn use_everything(client: &Client) {
     let class = ReplicationClass { n: 2, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     client.create_keyspace("app", spec).await.unwrap();
     client.set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() }).await.unwrap();
     client.show_keyspace("app").await.unwrap();

@@ -93,7 +93,15 @@ pub(super) async fn place(page: &mut Page) -> Place {
     let class = ReplicationClass { n: 1, r: 0, w: 0 };
     let layout = KeyspaceLayout::Key;
     let conflict = Conflict::Lww;
-    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    let spec = KeyspaceSpec {
+        class,
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }
