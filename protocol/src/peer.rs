@@ -342,12 +342,12 @@ pub enum NodeRequest {
     /// Drain the receiver: it must hand over its hints, and refuse client requests until it is restarted.
     /// Response: `Members`.
     Drain,
-    /// Read a row of a consistent keyspace for a store that has lost rows of its partition. Response: as for `Get`. The
+    /// Read rows of a consistent keyspace for a store that has lost rows of their partition. Response: as for `read`. The
     /// receiver refuses with `NotSynced` until it has noted the loss durably. Its later votes then make the sender's
     /// earlier ones void.
     Refill {
-        /// The key.
-        place: Place,
+        /// A `Get` of a whole object, or a `Scan`.
+        read: Box<ReplicaRequest>,
         /// The sender's store, with its refill count after the loss.
         store: StoreGeneration,
     },

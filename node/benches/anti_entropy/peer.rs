@@ -75,8 +75,11 @@ impl Pair {
         for index in 0..2 {
             let holding = Holding { others: [node(1 - index)].into(), heal_count: 1, is_leftover: false };
             let partitions = (0..PARTITIONS_COUNT).map(|index| (Partition { class: CLASS, index }, holding.clone()));
-            let held =
-                HeldData { partitions: partitions.collect(), keyspaces: [(CLASS, [KeyspaceId(1)].into())].into() };
+            let held = HeldData {
+                consistent: [].into(),
+                partitions: partitions.collect(),
+                keyspaces: [(CLASS, [KeyspaceId(1)].into())].into(),
+            };
             pair.todo.push_back((index, Todo::Repair(RepairInput::Held(held))));
         }
         pair.run()?;
@@ -191,6 +194,8 @@ impl Pair {
                 side.ingests.insert(id, request_id);
             }
             RepairEffect::Verify(_)
+            | RepairEffect::StoreScrubPosition(_)
+            | RepairEffect::Release { .. }
             | RepairEffect::Pulled { .. }
             | RepairEffect::NotPulled { .. }
             | RepairEffect::Equal { .. }
@@ -323,6 +328,7 @@ impl Side {
             cache_bytes: 64 << 20,
             wal: WalOptions::default(),
             reserve_bytes: 0,
+            fanout: shoal_storage::Fanout::default(),
             compaction_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
         };

@@ -86,6 +86,7 @@ impl ShoalStore {
             cache_bytes: memory.cache_bytes,
             wal: WalOptions::default(),
             reserve_bytes: 0,
+            fanout: shoal_storage::Fanout::default(),
             compaction_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
         };

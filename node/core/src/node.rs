@@ -42,16 +42,13 @@ mod worker;
 mod workers;
 mod writers;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
 use shoal_protocol::id::{Actor, NodeId, PrincipalId, RequestId};
 use shoal_protocol::layout::NodeRole;
-use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 
@@ -81,9 +78,7 @@ use crate::report::Gatherings;
 pub use crate::report::NodeMetrics;
 use shoal_storage::{CellId, Recovered, Store};
 
-use crate::cluster::metadata::{
-    ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, MetadataState, StateError,
-};
+use crate::cluster::metadata::{ClusterMetadata, FormationConfig, MetadataConfig, MetadataInput, StateError};
 use crate::cluster::rebalancing::Rebalancing;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
@@ -252,7 +247,7 @@ impl Node {
         let [state, spreading] = [METADATA_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
         let metadata =
             ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
-        let refills = home.blobs.get(REFILLS_BLOB).cloned();
+        let [refills, scrub] = [REFILLS_BLOB, SCRUB_BLOB].map(|name| home.blobs.get(name).cloned());
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
@@ -302,6 +297,7 @@ impl Node {
             rng,
             config,
         };
+        node.repairs.anti_entropy.resume_scrub(&scrub.unwrap_or_default());
 
         // Begin the work that the stored state calls for.
         for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
@@ -484,13 +480,6 @@ fn metadata_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng
     }
 }
 
-/// Returns the digest key of the cluster, if a store's blobs contain the cluster metadata.
-#[must_use]
-pub fn stored_digest_key(blobs: &BTreeMap<String, Bytes>) -> Option<DigestKey> {
-    let state = MetadataState::decode(blobs.get(METADATA_BLOB)?).ok()?;
-    Some(state.keys()?.digest.clone())
-}
-
 /// Returns the role with which a node enters a layout.
 fn role(zone: String, weight: u32) -> NodeRole {
     NodeRole { weight, ..NodeRole::active(zone) }
@@ -500,3 +489,5 @@ fn role(zone: String, weight: u32) -> NodeRole {
 pub(crate) const METADATA_BLOB: &str = "metadata";
 /// The name of the blob for `MetadataEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";
+/// Name of the blob with the position of the scrub.
+const SCRUB_BLOB: &str = "scrub";

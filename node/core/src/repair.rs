@@ -17,6 +17,7 @@ mod damage;
 mod heal;
 mod hinted_handoff;
 mod input;
+mod range_heal;
 mod rate_limit;
 mod scrub;
 #[cfg(test)]
@@ -133,6 +134,7 @@ impl Repair {
             RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
             RepairInput::Ingested { request_id } => self.ingested(request_id, out),
             RepairInput::Damaged { keys } => self.damaged(keys, out),
+            RepairInput::Quarantined { partition, quarantine } => self.quarantined(partition, quarantine, out),
             RepairInput::Verified { partition, report } => {
                 self.verified(partition, *report, out);
             }
@@ -161,7 +163,7 @@ impl Repair {
     /// Returns statistics since the process started.
     #[must_use]
     pub fn metrics(&self) -> RepairMetrics {
-        let (damaged_count, healed_count) = self.heals.counts();
+        let (damaged_count, healed_count) = self.heals.counts(&self.held);
         RepairMetrics { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.metrics }
     }
 
@@ -227,7 +229,7 @@ impl Repair {
     }
 
     fn restart(&mut self, out: &mut Vec<RepairEffect>) {
-        self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_)));
+        self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_) | CallPurpose::List(_)));
         self.heals.restart();
         self.give_up_exchanges(out);
         // The next anti-entropy exchanges look at all rows, and not only at those that have changed.
@@ -271,6 +273,7 @@ impl Repair {
                 }
                 self.heals.on_response(call.to, &key, found);
             }
+            CallPurpose::List(scan) => self.heals.listed(call.to, &scan, Some(response)),
             CallPurpose::Heal(key) => {
                 let is_healed = matches!(response, PeerResponse::Applied(_));
                 self.metrics.healed.objects += u64::from(is_healed);
@@ -326,6 +329,7 @@ impl Repair {
                 }
             }
             CallPurpose::Fetch(key) => self.heals.on_response(call.to, key, None),
+            CallPurpose::List(scan) => self.heals.listed(call.to, scan, None),
             CallPurpose::Heal(key) => self.heals.written(key, false),
             // These fail only with the store, and then `store_failed` ends the exchange.
             CallPurpose::Ingest { .. } => {}
@@ -395,9 +399,7 @@ impl Repair {
         while let Some(step) = self.heals.next(now, &self.held, |node| self.alive.contains(&node)) {
             self.heal(step, out);
         }
-        if let Some(partition) = self.scrub.next(now, self.held.keys().copied()) {
-            out.push(RepairEffect::Verify(partition));
-        }
+        out.extend(self.scrub.next(now, self.held.keys().copied()).map(RepairEffect::Verify));
     }
 
     fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {

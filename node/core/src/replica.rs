@@ -474,7 +474,7 @@ fn is_near_limit(object: &Object, limits: &Limits) -> bool {
 /// Returns the response to a scan. A page with damaged rows is refused: without these rows it would look
 /// complete. A page ends before a row that is too large for it, and such a row is only named.
 fn rows(mut page: ScanPage) -> PeerResponse {
-    if !page.damaged.is_empty() || page.nameless_count > 0 {
+    if !page.damaged.is_empty() || page.may_lack_rows {
         return PeerResponse::Refused(Refusal::NotSynced);
     }
     match page.rows.iter().position(|row| row.object.len() > PAGE_OBJECT_BYTES_MAX as usize) {

@@ -4,8 +4,6 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use shoal_core::node::stored_digest_key;
-use shoal_protocol::object::DigestKey;
 use shoal_server::StartError;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellPlace;
@@ -98,7 +96,6 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
         "partitions": inspection.partitions_count,
         "rows": inspection.rows_count,
         "hints": inspection.hints_count,
-        "digests": inspection.buckets_count,
     })
 }
 
@@ -114,10 +111,6 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
         inspection.rows_count,
         plural(inspection.partitions_count, "partition")
     ))?;
-    out.line(format_args!("digests      {}", plural(inspection.buckets_count, "bucket")))?;
-    let records = plural(inspection.wal_records_count, "record");
-    let after = inspection.at.replay_from.0;
-    let mode = wal_mode(inspection.wal_mode);
     out.line(format_args!("wal          {records} after lsn {after}, written {mode}"))?;
     let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
     for (name, bytes) in &inspection.files {
@@ -161,17 +154,13 @@ const fn state(state: SegmentState) -> &'static str {
     }
 }
 
-/// Checks every store with the digest key from the home store.
+/// Checks every store.
 fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError) -> Failure) -> Result<(), Failure> {
-    let mut digest_key: Option<DigestKey> = None;
     let mut found = Vec::new();
     for disk in disks {
         let store = StoppedStore::open(disk).map_err(&refused)?;
-        if store.identity.place.cell.is_home() {
-            digest_key = stored_digest_key(&store.blobs);
-        }
         let bar = progress::count();
-        let verified = store.verify(digest_key.as_ref(), &mut |_, partitions_count| {
+        let verified = store.verify(&mut |_, partitions_count| {
             bar.set_length(partitions_count as u64);
             bar.inc(1);
         });
@@ -182,13 +171,12 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
     let first_damage = found.iter().find_map(|(identity, found)| first_damage(identity, found));
     if out.is_json() {
         out.document(&json!({
-            "digests_compared": digest_key.is_some(),
             "stores": found.iter().map(|(_, found)| verdict(found)).collect::<Vec<_>>(),
             "first_damage": first_damage,
         }))?;
     } else {
         for (identity, found) in &found {
-            print_verdict(identity, found, digest_key.is_some(), out)?;
+            print_verdict(identity, found, out)?;
         }
     }
 
@@ -211,30 +199,24 @@ fn verdict(found: &Verification) -> Value {
     json!({
         "rows": rows.rows,
         "rows_bytes": rows.rows_bytes,
-        "rows_damaged": rows.damaged_rows.len() as u64 + rows.nameless_count,
+        "rows_damaged": rows.damaged_rows.len(),
         "partitions": rows.partitions,
-        "digests_wrong": rows.digests_wrong.len() + rows.counts_wrong.len(),
+        "ranges_wrong": rows.ranges_wrong.len() + rows.counts_wrong.len(),
         "feed_entries": rows.feed_entries,
-        "feed_wrong": rows.feed_damaged + rows.feed_missing,
+        "feed_wrong": rows.feed_missing,
         "wal_records": found.wal_records_count,
         "wal_damage": found.wal_damage.len() as u64 + found.wal_records_wrong,
     })
 }
 
-fn print_verdict(
-    identity: &IdentityReport,
-    found: &Verification,
-    is_compared: bool,
-    out: &mut Output,
-) -> Result<(), Failure> {
+fn print_verdict(identity: &IdentityReport, found: &Verification, out: &mut Output) -> Result<(), Failure> {
     let rows = &found.rows;
-    let damaged = rows.damaged_rows.len() as u64 + rows.nameless_count;
+    let damaged = rows.damaged_rows.len();
     out.line(format_args!("store    {}", identity.place))?;
     out.line(format_args!("rows     {} ({} bytes), {damaged} damaged", rows.rows, rows.rows_bytes))?;
-    let wrong = rows.digests_wrong.len() + rows.counts_wrong.len();
-    let compared = if is_compared { "" } else { "; not compared with the rows, because the digest key is missing" };
-    out.line(format_args!("digests  {}, {wrong} wrong{compared}", plural(rows.partitions, "partition")))?;
-    let feed_wrong = rows.feed_damaged + rows.feed_missing;
+    let wrong = rows.ranges_wrong.len() + rows.counts_wrong.len();
+    out.line(format_args!("ranges   {} in {}, {wrong} wrong", rows.ranges, plural(rows.partitions, "partition")))?;
+    let feed_wrong = rows.feed_missing;
     let entries = plural_as(rows.feed_entries, "entry", "entries");
     out.line(format_args!("feed     {entries}, {feed_wrong} damaged or missing"))?;
     let wal_wrong = found.wal_damage.len() as u64 + found.wal_records_wrong;

@@ -19,12 +19,14 @@ use crate::lease::StoreLeases;
 use crate::lww::LwwKeyspaces;
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::repair::{KeysId, KeysRequest};
+use crate::maintenance::scrubbing::{Mend, Mended, ScrubRequest};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
 use crate::rowset::{
     BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
 };
+use crate::tree::Quarantine;
 
 /// Work for the engine, grouped by I/O thread.
 #[derive(Clone, Debug)]
@@ -75,9 +77,8 @@ pub enum RowsEffect {
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
-    /// Verify the next chunk of a partition's rows. `PartlyVerified` follows, or `RepairEvent::Verified` after the
-    /// last.
-    Verify { partition: Partition, digest_key: DigestKey },
+    /// Check suspect ranges, or end a quarantine. `Mended` follows.
+    Mend(Mend),
 }
 
 /// Work that reads rows.
@@ -95,6 +96,8 @@ pub enum ReadEffect {
         /// Changes that are not durable yet have a higher lsn.
         limit: Lsn,
     },
+    /// Verify some ranges of a partition. `RepairEvent::Verified` follows.
+    Scrub(Box<ScrubRequest>),
     /// List the partitions that have rows. `RepairEvent::Partitions` follows.
     Partitions,
     /// List the rows of some buckets. `RepairEvent::Keys` follows.
@@ -240,8 +243,8 @@ pub enum StoreDone {
     FeedRead { id: FeedId, read: FeedRows },
     /// The estimated flush debt for the rows that a sample stands for.
     Weighed { weight: usize },
-    /// A chunk of the partition was verified, and more are left.
-    PartlyVerified { partition: Partition },
+    /// Ranges were checked, or a quarantine has ended.
+    Mended(Box<Mended>),
     /// The objects are in the rows, durably.
     Ingested {
         id: IngestId,
@@ -369,6 +372,9 @@ pub enum RepairEvent {
     },
     /// A sweep has removed rows from these partitions.
     Purged { partitions: BTreeSet<Partition> },
+    /// Rows may be missing in these ranges, until `Store::release`. Any work on the rows can report that, and the first after
+    /// each opening repeats it.
+    Quarantined { partition: Partition, quarantine: Quarantine },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// A sweep has found these locks held.
@@ -414,8 +420,8 @@ pub struct ScanPage {
     pub rows: Vec<ScanRow>,
     /// Keys within the page whose row cannot be read.
     pub damaged: Vec<RowKey>,
-    /// Number of rows within the page of which even the key cannot be read.
-    pub nameless_count: usize,
+    /// Whether rows with unknown keys may be missing within the page.
+    pub may_lack_rows: bool,
     /// Whether the range ends with this page.
     pub finished: bool,
 }

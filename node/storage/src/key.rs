@@ -38,6 +38,18 @@ impl RowKey {
         Some(Self(bytes.into()))
     }
 
+    /// Returns the key at a position of a partition; `None` if no row can have that position.
+    #[must_use]
+    pub fn at(partition: Partition, position: &[u8]) -> Option<Self> {
+        Self::decode(&[&encode_partition(partition), position].concat())
+    }
+
+    /// Returns the key without its partition.
+    #[must_use]
+    pub fn position(&self) -> &[u8] {
+        &self.0[PARTITION_BYTES..]
+    }
+
     #[must_use]
     pub fn partition(&self) -> Partition {
         let mut bytes = [0; PARTITION_BYTES];
@@ -211,6 +223,11 @@ pub(crate) fn encode_partition(partition: Partition) -> [u8; PARTITION_BYTES] {
 pub(crate) fn decode_partition(bytes: [u8; PARTITION_BYTES]) -> Partition {
     let [n, r, w, high, low] = bytes;
     Partition { class: ReplicationClass { n, r, w }, index: u16::from_be_bytes([high, low]) }
+}
+
+/// Splits a key of the rows file into its partition and the rest.
+pub(crate) fn split_partition(key: &[u8]) -> Option<(Partition, &[u8])> {
+    key.split_first_chunk().map(|(partition, rest)| (decode_partition(*partition), rest))
 }
 
 fn push_head(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, partition: Partition, keyspace: KeyspaceId) {

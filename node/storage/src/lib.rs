@@ -42,6 +42,7 @@ mod row;
 mod rowset;
 pub mod rules;
 pub mod table;
+mod tree;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::repair::{KeysId, KeysRequest};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
+pub use maintenance::scrubbing::{Mend, MendTask, Mended, ScrubRequest};
 pub use maintenance::sweeping::{LockLease, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
@@ -87,6 +89,7 @@ pub use rowset::{
     BucketDigest, BucketKeys, CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead,
     ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
 };
+pub use tree::{Fanout, KeySpan, ListedRow, Quarantine, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
 
 /// The visible state of an object.
 #[derive(Debug)]
@@ -123,6 +126,8 @@ pub struct Store {
     drops_count: u64,
     /// Everything up to here must be in the rows soon, even if the memtable is small.
     flush_to: Lsn,
+    /// The ends of quarantines, each with the lsn that must be flushed first.
+    releases: Vec<(Lsn, Mend)>,
 }
 
 /// Settings from the cluster metadata that affect rows.
@@ -158,6 +163,7 @@ impl Store {
             ingests_count: 0,
             drops_count: 0,
             flush_to: Lsn::default(),
+            releases: Vec::new(),
         };
         store.recover(recovered, out);
         store
@@ -373,8 +379,8 @@ impl Store {
                 self.memtables.add_work(weight);
                 self.flush_when_big(out);
             }
-            StoreDone::PartlyVerified { partition } => self.verify(partition, out),
-            StoreDone::Repair(event) => self.pass_on(event, events),
+            StoreDone::Mended(mended) => self.mended(*mended, out, events),
+            StoreDone::Repair(event) => self.pass_on(event, out, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
                 self.written.add(&written);
                 self.sweeper.rows_changed();
@@ -406,6 +412,7 @@ impl Store {
             }
         }
 
+        self.release_flushed(out);
         self.read_for_watches(out);
     }
 
@@ -422,6 +429,7 @@ impl Store {
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
+        read.suspect.iter().for_each(|key| self.refused(key, out));
         self.scans.finish(read.id, page);
         self.reveal(events);
     }
@@ -455,6 +463,7 @@ impl Store {
         self.loads.clear();
         self.scans.clear();
         self.feeds.clear();
+        self.releases.clear();
         self.free_space = free_space;
         self.salvage_bytes = 0;
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));

@@ -5,4 +5,5 @@ pub(crate) mod dropping;
 pub(crate) mod gc;
 pub(crate) mod repair;
 pub(crate) mod row_counts;
+pub(crate) mod scrubbing;
 pub(crate) mod sweeping;

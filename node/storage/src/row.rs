@@ -21,10 +21,11 @@ pub(crate) enum SealedKind {
     // 2 was the kind of WAL records before the WAL had its own format. It stays unused.
     State = 3,
     Meta = 4,
-    Digests = 5,
+    Range = 5,
     Feed = 6,
     Counts = 7,
     RowCounts = 8,
+    Quarantine = 9,
     Dictionary = 16,
 }
 
@@ -36,6 +37,16 @@ pub(crate) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
     let sum = checksum(kind, key, &sealed[CHECKSUM_BYTES..]);
     sealed[..CHECKSUM_BYTES].copy_from_slice(&sum);
     sealed
+}
+
+/// Returns whether a value was sealed under this key, even if it is damaged otherwise. Either part of the checksum shows that,
+/// and the first one without a look at the body.
+pub(crate) fn has_key(kind: SealedKind, key: &[u8], sealed: &[u8]) -> bool {
+    sealed.split_first_chunk().is_some_and(|(found, body)| {
+        let found = u64::from_be_bytes(*found);
+        (found ^ xxh3_64_with_seed(key, kind as u64)) & KEY_BITS == 0
+            || (found ^ u64::from_be_bytes(checksum(kind, key, body))) & !KEY_BITS == 0
+    })
 }
 
 /// Returns the body of a sealed value; `None` if it is damaged.
@@ -133,7 +144,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 fn checksum(kind: SealedKind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     if kind != SealedKind::Meta {
         let of_key = xxh3_64_with_seed(key, kind as u64);
-        return xxh3_64_with_seed(body, of_key).to_be_bytes();
+        return ((of_key & KEY_BITS) | (xxh3_64_with_seed(body, of_key) & !KEY_BITS)).to_be_bytes();
     }
     let mut hasher = blake3::Hasher::new();
     hasher.update(&[kind as u8]);
@@ -146,6 +157,8 @@ fn checksum(kind: SealedKind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 const CHECKSUM_BYTES: usize = 8;
+/// The three bytes of a checksum that depend on the key alone.
+const KEY_BITS: u64 = !0 << 40;
 const PARTIAL: u8 = 1;
 const HAS_END: u8 = 2;
 const COMPRESSED: u8 = 4;

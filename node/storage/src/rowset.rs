@@ -24,6 +24,8 @@ pub struct LoadedRow {
 pub enum RowRead {
     /// There is no row.
     Absent,
+    /// The row may be lost: a neighbor has a damaged key, or its range is in quarantine.
+    Unknown,
     /// A row with a correct checksum.
     Found(StoredRow),
     /// The row is unreadable, or replaced an unreadable one.
@@ -48,8 +50,8 @@ pub struct StoredRow {
 pub struct ScannedRows {
     pub id: ScanId,
     pub rows: Vec<ScannedRow>,
-    /// Number of rows with an unreadable key.
-    pub nameless_count: usize,
+    /// If rows may be missing among these: a key at the place of the damage.
+    pub suspect: Option<Vec<u8>>,
     /// Whether the range ends with these rows. An unfinished page has at least one row.
     pub finished: bool,
     /// State of the rows when they were read.
@@ -142,32 +144,28 @@ pub struct VerifyReport {
     pub rows_bytes: u64,
     /// Statistics of the rows.
     pub census: Census,
-    /// Rows that cannot be read, that replaced an unreadable one, or that have the wrong digest.
+    /// Rows that cannot be read, or that replaced an unreadable one.
     pub damaged_rows: Vec<RowKey>,
-    /// Number of rows of which even the key cannot be read.
-    pub nameless_count: u64,
-    /// Buckets with a digest that is unreadable or does not match their rows.
-    pub digests_wrong: Vec<(Partition, u16)>,
+    /// Number of the ranges of level 1 that have rows.
+    pub ranges: u64,
+    /// The partition of each range that is unreadable, in quarantine, or does not match its rows or children.
+    pub ranges_wrong: Vec<Partition>,
     /// Partitions with unreadable or wrong counts.
     pub counts_wrong: Vec<Partition>,
     /// Partitions with wrong row counts or missing expiries. No data is lost: a sweep computes both again.
     pub uncounted: Vec<Partition>,
-    /// Number of entries in the change feeds, including outdated ones.
+    /// Number of rows that were found in their change feed.
     pub feed_entries: u64,
-    /// Number of unreadable entries.
-    pub feed_damaged: u64,
     /// Number of rows above the feed's floor without an entry.
     pub feed_missing: u64,
     /// Description of the first damage found.
     pub first_damage: Option<String>,
-}
-
-impl VerifyReport {
-    /// Returns whether rows may be missing without a trace of their keys. Only digests and counts show that.
-    #[must_use]
-    pub const fn has_lost_rows(&self) -> bool {
-        self.nameless_count > 0 || !self.digests_wrong.is_empty() || !self.counts_wrong.is_empty()
-    }
+    /// Positions for `Store::check_ranges`.
+    pub suspects: Vec<Bytes>,
+    /// Where the next step of the scrub begins; `None` after the last one in the partition.
+    pub next: Option<Bytes>,
+    /// About how many steps the whole partition takes.
+    pub steps_count: u32,
 }
 
 /// Amount of data written by flushes and ingests: keys and values, not pages.

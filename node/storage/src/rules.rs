@@ -101,6 +101,14 @@ pub enum Rule {
     DroppedResultsCount,
     /// The age of a lease counts from its latest renewal.
     RenewalsResetAges,
+    /// A key is absent only if the keys of its neighbors are intact.
+    KeysAreVerified,
+    /// A range is compared with its sum before it splits.
+    SplitsAreChecked,
+    /// A range in quarantine equals nothing, and proves no absence.
+    QuarantineEqualsNothing,
+    /// A quarantine ends only when its ranges were pulled from enough other holders.
+    QuarantineAwaitsPull,
 }
 
 impl Rule {

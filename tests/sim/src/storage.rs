@@ -43,6 +43,7 @@ pub fn options() -> OpenOptions {
         cache_bytes: 1 << 20,
         wal: WalOptions { segment_bytes: 32 << 10, secret: 0 },
         reserve_bytes: 0,
+        fanout: shoal_storage::Fanout::PAIRS,
         compaction_bytes_min: 1 << 20,
         doubt: Doubt::Nothing,
     }
@@ -332,7 +333,7 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
 /// Checks that digests, change feed and checksums match the rows.
 pub fn verify(image: &SimDisk, what: &str) {
     let store = StoppedStore::open(image).unwrap_or_else(|error| panic!("{what}: does not open for looking: {error}"));
-    let found = store.verify(Some(&DIGEST_KEY), &mut |_, _| {}).unwrap();
+    let found = store.verify(&mut |_, _| {}).unwrap();
     assert_eq!((found.first_damage(), &found.rows.uncounted[..]), (None, &[][..]), "{what}: {found:?}");
 }
 

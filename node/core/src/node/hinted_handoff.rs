@@ -212,6 +212,7 @@ impl Node {
             | RepairEvent::Ingested { .. }
             | RepairEvent::Purged { .. }
             | RepairEvent::Locks(_)
+            | RepairEvent::Quarantined { .. }
             | RepairEvent::Verified { .. } => {}
         }
         self.perform_handoff(cx, effects);
@@ -359,7 +360,7 @@ impl Node {
             Some(HandoffRow { place, delta: row.object.clone(), is_hint: true })
         });
         let rows = rows.filter(|row| !self.cluster.metadata.state().is_dropped(row.place.keyspace));
-        let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
+        let is_damaged = !page.damaged.is_empty() || page.may_lack_rows;
 
         let receivers = page.rows.first().map(|row| {
             let HintGroup { target, partition } = HintGroup::of(&row.key);

@@ -151,8 +151,8 @@ impl Node {
             NodeRequest::NoteHandoff { target, partition, after } => {
                 self.on_handoff_notice(cx, target, partition, after)
             }
-            NodeRequest::Refill { place, store } => return self.on_refill_request(cx, peer, place, store),
             NodeRequest::Members => self.members_report(now.instant),
+            NodeRequest::Refill { read, store } => return self.on_refill_request(cx, peer, *read, store),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::address::Place;
+use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_storage::CellId;
 
@@ -15,15 +15,16 @@ use super::work::{StepContext, refused};
 use super::{Node, PeerTag, Requester};
 
 impl Node {
-    /// Adds this store's refill count to a request of repair, if it fetches a whole row of a consistent keyspace.
+    /// Adds this store's refill count to a request of repair, if it fetches whole rows of a consistent keyspace.
     pub(super) fn naming_loss(&self, request: PeerRequest) -> PeerRequest {
-        if let PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }) = &request
-            && let Some(info) = self.cluster.metadata.keyspace_by_id(place.keyspace)
+        if let PeerRequest::Replica(read) = &request
+            && is_refill(read)
+            && let Some(info) = self.cluster.metadata.keyspace_by_id(read.keyspace())
             && info.spec.is_consistent()
         {
-            let store = self.own_store_generation(place.partition(info.spec.class));
+            let store = self.own_store_generation(read.partition(info.spec.class));
             if store.refill.0 > 0 {
-                return PeerRequest::Node(NodeRequest::Refill { place: place.clone(), store });
+                return PeerRequest::Node(NodeRequest::Refill { read: Box::new(read.clone()), store });
             }
         }
         request
@@ -34,14 +35,14 @@ impl Node {
         &mut self,
         cx: &mut StepContext<'_>,
         peer: PeerTag,
-        place: Place,
+        read: ReplicaRequest,
         store: StoreGeneration,
     ) {
         let requester = Requester::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
-        match self.note_loss(cx, peer, &place, store) {
+        match self.note_loss(cx, peer, &read, store) {
             Ok(()) => {
                 let deadline = cx.now.instant + RESPONSE_TIMEOUT;
-                self.serve(cx, requester, deadline, ReplicaRequest::Get { place, have: None, bytes_max: None });
+                self.serve(cx, requester, deadline, read);
             }
             Err(why) => cx.work.push_back(refused(requester, why)),
         }
@@ -52,10 +53,14 @@ impl Node {
         &mut self,
         cx: &mut StepContext<'_>,
         peer: PeerTag,
-        place: &Place,
+        read: &ReplicaRequest,
         store: StoreGeneration,
     ) -> Result<(), Refusal> {
-        let partition = place.partition(self.class_of(place.keyspace)?);
+        let class = self.class_of(read.keyspace())?;
+        let partition = read.partition(class);
+        if !is_refill(read) || partition.class != class || partition.index >= PARTITIONS_COUNT {
+            return Err(Refusal::Malformed);
+        }
         // Votes name only the losses of the newest store that this node knows.
         let newest = self.cluster.metadata.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
         if (StoreGeneration { refill: store.refill, ..newest }) != store {
@@ -72,11 +77,17 @@ impl Node {
     }
 }
 
+/// Returns whether a request is one of those that restore a row or a range.
+const fn is_refill(read: &ReplicaRequest) -> bool {
+    matches!(read, ReplicaRequest::Get { have: None, bytes_max: None, .. } | ReplicaRequest::Scan(_))
+}
+
 /// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::address::Place;
     use shoal_protocol::id::RefillCount;
 
     use super::super::rig::{CLASS, Rig, now, place_in};

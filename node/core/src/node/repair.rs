@@ -23,7 +23,7 @@ use super::calls::{CallId, Owner};
 use super::hinted_handoff::HandoffCalls;
 use super::rebalancing::ListedFor;
 use super::work::{StepContext, Work};
-use super::{Effect, Node, NodeConfig, Requester};
+use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
 use crate::cluster::rebalancing;
 use crate::gc;
 use crate::repair::{
@@ -136,6 +136,8 @@ impl Node {
             }
         }
 
+        let consistent = self.cluster.metadata.keyspaces().values().filter(|info| info.spec.is_consistent());
+        held.consistent = consistent.map(|info| info.id).collect();
         held.keyspaces = held_by.keyspaces.clone();
         self.repairs.held_by = Some(held_by);
         Some(held)
@@ -177,11 +179,7 @@ impl Node {
                 replica.store().read_digests(partition, &mut effects);
                 cell
             }
-            ServeEffect::LostRows(partition) => {
-                // The loss counts before the digests are rebuilt, because nothing shows it afterwards.
-                self.refill(cx, &[partition].into());
-                return self.route_repair(cx, RepairEffect::Verify(partition));
-            }
+            ServeEffect::LostRows(_) => return,
             ServeEffect::Keys { query_id, partition, buckets, after, paging } => {
                 let (cell, replica) = self.cells.of(partition);
                 let id = KeysId(query_id);
@@ -269,13 +267,14 @@ impl Node {
                 self.purged(cx, cell, &partitions);
             }
             RepairEvent::Verified { partition, report } => {
-                if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
-                    server.changed(cell, Some(partition));
-                }
                 if let Some(damage) = &report.first_damage {
                     tracing::error!(?partition, damage, "the scrub found damage");
                 }
                 self.notify_repair(cx, RepairInput::Verified { partition, report });
+            }
+            RepairEvent::Quarantined { partition, quarantine } => {
+                tracing::error!(?partition, ?quarantine, "rows may be missing: restoring their ranges");
+                self.notify_repair(cx, RepairInput::Quarantined { partition, quarantine });
             }
             RepairEvent::Locks(locks) => self.found_locks(cx, cell, locks),
             RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
@@ -312,10 +311,17 @@ impl Node {
                     replica.heal(Requester::Repair(request_id), &key, &object, effects);
                 });
             }
-            RepairEffect::Verify(partition) => {
+            RepairEffect::Verify(step) => {
+                let mut effects = Vec::new();
+                let (cell, replica) = self.cells.of(step.partition);
+                replica.store().verify(step, &mut effects);
+                cx.store(cell, effects);
+            }
+            RepairEffect::StoreScrubPosition(position) => _ = self.cells.persist(SCRUB_BLOB, position, cx.out),
+            RepairEffect::Release { partition, rest } => {
                 let mut effects = Vec::new();
                 let (cell, replica) = self.cells.of(partition);
-                replica.store().verify(partition, &mut effects);
+                replica.store_mut().release(partition, rest, &mut effects);
                 cx.store(cell, effects);
             }
             RepairEffect::Refill(partitions) => self.refill(cx, &partitions),

@@ -104,7 +104,7 @@ impl Rig {
                     let id = request.id;
                     let at = RowsAt::default();
                     let rows = Vec::new();
-                    let nothing = ScannedRows { id, rows, nameless_count: 0, finished: true, at };
+                    let nothing = ScannedRows { id, rows, suspect: None, finished: true, at };
                     self.stored(cell.0, StoreDone::Scanned(nothing));
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {

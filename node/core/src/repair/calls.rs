@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, Partition, RequestId};
+use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
@@ -34,6 +35,8 @@ pub(super) enum CallPurpose {
     Ingest { with: ExchangeId, partition: Partition },
     /// Another replica's object for a damaged row.
     Fetch(RowKey),
+    /// Another replica's keys in a range that is in quarantine.
+    List(PeerScan),
     /// The restored object, which is being written in place of a damaged row.
     Heal(RowKey),
 }

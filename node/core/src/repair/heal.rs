@@ -1,4 +1,4 @@
-//! Restoring damaged rows from other replicas.
+//! Restoring damaged rows from other replicas, and those of ranges in quarantine (`range_heal`).
 //!
 //! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because acks from
 //! before may stand for data that is gone. Then enough other holders are asked for the object, so that one of
@@ -10,32 +10,93 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass};
 use shoal_protocol::object::Object;
+use shoal_protocol::peer::{PeerResponse, PeerScan};
 use shoal_protocol::time::Instant;
-use shoal_storage::RowKey;
+use shoal_storage::rules::Rule;
+use shoal_storage::{KeySpan, Quarantine, RowKey};
+
+use super::HeldData;
+use super::range_heal::RangeHeal;
 
 /// The damaged rows that are being restored.
 #[derive(Debug, Default)]
 pub(super) struct Heals {
     jobs: BTreeMap<RowKey, HealJob>,
+    /// These wait while the node does not hold their partition, because a store reports each quarantine once.
+    ranges: BTreeMap<Partition, RangeHeal>,
+    keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
+    consistent: BTreeSet<KeyspaceId>,
     /// Rows found damaged, without those that this node no longer has to hold.
     damaged_count: u64,
     healed_count: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct HealJob {
-    /// Whether the partition's refill count is durable.
-    is_counted: bool,
-    responses: BTreeMap<NodeId, Object>,
-    requested: BTreeSet<NodeId>,
-    /// Nodes that were asked and cannot provide the object.
-    refused: BTreeSet<NodeId>,
+    sources: Sources<Object>,
     /// Whether the merged object is being written.
     is_writing: bool,
-    /// The job backs off until then, after a round without success.
+}
+
+/// Collects the responses of enough other holders to one request.
+#[derive(Debug)]
+pub(super) struct Sources<T> {
+    /// Whether the partition's refill count is durable.
+    is_counted: bool,
+    responses: BTreeMap<NodeId, T>,
+    requested: BTreeSet<NodeId>,
+    /// Nodes that were asked and cannot respond.
+    refused: BTreeSet<NodeId>,
+    /// The end of the pause after a round without success.
     not_before: Instant,
+}
+
+impl<T> Sources<T> {
+    pub(super) fn new() -> Self {
+        let (responses, requested, refused, not_before) = Default::default();
+        Self { is_counted: false, responses, requested, refused, not_before }
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.responses.clear();
+        self.requested.clear();
+    }
+
+    pub(super) fn on_response(&mut self, from: NodeId, response: Option<T>) {
+        self.requested.remove(&from);
+        match response {
+            Some(response) => drop(self.responses.insert(from, response)),
+            None => drop(self.refused.insert(from)),
+        }
+    }
+
+    pub(super) fn responses(&self) -> impl Iterator<Item = &T> {
+        self.responses.values()
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.is_counted && self.not_before <= now
+    }
+
+    fn are_enough(&self, holding: &Holding) -> bool {
+        holding.heal_count > 0 && self.responses.len() >= holding.heal_count
+    }
+
+    /// Returns the next node to ask.
+    fn next(&mut self, now: Instant, holding: &Holding, is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let is_asked =
+            |node| self.requested.contains(node) || self.refused.contains(node) || self.responses.contains_key(node);
+        let to = holding.others.iter().find(|node| is_alive(**node) && !is_asked(*node)).copied();
+        self.requested.extend(to);
+        if self.requested.is_empty() {
+            // Nodes that refused or were away may respond later.
+            self.refused.clear();
+            self.not_before = now + RETRY;
+        }
+        to
+    }
 }
 
 /// The other holders of a partition.
@@ -53,6 +114,8 @@ pub struct Holding {
 pub(super) enum HealStep {
     Request { to: NodeId, key: RowKey },
     Write { key: RowKey, object: Box<Object> },
+    List { to: NodeId, scan: PeerScan },
+    Release { partition: Partition, rest: Quarantine },
 }
 
 impl Heals {
@@ -62,7 +125,7 @@ impl Heals {
         for key in keys {
             let partition = key.partition();
             if self.jobs.len() < JOBS_MAX && !self.jobs.contains_key(&key) {
-                self.jobs.insert(key, HealJob::default());
+                self.jobs.insert(key, HealJob { sources: Sources::new(), is_writing: false });
                 self.damaged_count += 1;
                 partitions.insert(partition);
             }
@@ -70,8 +133,21 @@ impl Heals {
         partitions
     }
 
-    /// Drops the rows that this node no longer has to hold.
-    pub(super) fn keep(&mut self, is_held: impl Fn(&RowKey) -> bool) {
+    /// Begins to restore the quarantine of a partition, in place of an earlier one.
+    pub(super) fn quarantined(&mut self, partition: Partition, quarantine: Quarantine) {
+        self.ranges.insert(partition, RangeHeal::new(quarantine));
+    }
+
+    /// Takes the keyspaces, and drops the rows that this node no longer has to hold.
+    pub(super) fn hold(&mut self, held: &HeldData) {
+        (self.keyspaces, self.consistent) = (held.keyspaces.clone(), held.consistent.clone());
+        self.keep(|key| {
+            let keyspaces = held.keyspaces.get(&key.partition().class);
+            held.partitions.contains_key(&key.partition()) && keyspaces.is_none_or(|all| all.contains(&key.keyspace()))
+        });
+    }
+
+    fn keep(&mut self, is_held: impl Fn(&RowKey) -> bool) {
         let before = self.jobs.len();
         self.jobs.retain(|key, _| is_held(key));
         self.damaged_count -= (before - self.jobs.len()) as u64;
@@ -79,15 +155,14 @@ impl Heals {
 
     /// Notes that the refill counts are durable, for all rows found so far.
     pub(super) fn counted(&mut self) {
-        self.jobs.values_mut().for_each(|job| job.is_counted = true);
+        self.jobs.values_mut().for_each(|job| job.sources.is_counted = true);
+        self.ranges.values_mut().for_each(|job| job.sources.is_counted = true);
     }
 
     /// Drops the responses so far, and the requests that are open.
     pub(super) fn restart(&mut self) {
-        for job in self.jobs.values_mut() {
-            job.responses.clear();
-            job.requested.clear();
-        }
+        self.jobs.values_mut().for_each(|job| job.sources.restart());
+        self.ranges.values_mut().for_each(|job| job.sources.restart());
     }
 
     /// Returns the next step that is possible now.
@@ -97,49 +172,87 @@ impl Heals {
         held: &BTreeMap<Partition, Holding>,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> Option<HealStep> {
-        let open = self.jobs.iter_mut().filter(|(_, job)| job.is_counted && !job.is_writing && job.not_before <= now);
+        if let Some(step) = self.next_for_ranges(now, held, &is_alive) {
+            return Some(step);
+        }
+        let open = self.jobs.iter_mut().filter(|(_, job)| !job.is_writing && job.sources.is_due(now));
         for (key, job) in open.take(OPEN_MAX) {
             let Some(holding) = held.get(&key.partition()) else { continue };
-            if holding.heal_count > 0 && job.responses.len() >= holding.heal_count {
+            if job.sources.are_enough(holding) {
                 let mut object = Object::default();
-                for response in job.responses.values() {
+                for response in job.sources.responses() {
                     object.merge_into(response);
                 }
                 job.is_writing = true;
                 return Some(HealStep::Write { key: key.clone(), object: Box::new(object) });
             }
-
-            let candidates = holding
-                .others
-                .iter()
-                .filter(|node| is_alive(**node) && !job.requested.contains(node) && !job.refused.contains(node));
-            let candidates = candidates.filter(|node| !job.responses.contains_key(node)).copied();
-            if let Some(to) = candidates.min() {
-                job.requested.insert(to);
+            if let Some(to) = job.sources.next(now, holding, &is_alive) {
                 return Some(HealStep::Request { to, key: key.clone() });
-            }
-
-            if job.requested.is_empty() {
-                // Nodes that refused or were away may have the object later.
-                job.refused.clear();
-                job.not_before = now + RETRY;
             }
         }
         None
     }
 
+    fn next_for_ranges(
+        &mut self,
+        now: Instant,
+        held: &BTreeMap<Partition, Holding>,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Option<HealStep> {
+        let none = BTreeSet::new();
+        for (&partition, job) in self.ranges.iter_mut().filter(|(_, job)| job.sources.is_due(now)) {
+            let Some(holding) = held.get(&partition) else { continue };
+            let keyspaces = self.keyspaces.get(&partition.class).unwrap_or(&none);
+            if holding.others.is_empty() {
+                let rest = job.unrecoverable(&(keyspaces & &self.consistent));
+                if rest == job.quarantine.spans {
+                    continue;
+                }
+                return self.release(partition, rest);
+            }
+
+            job.pending.retain(|key| self.jobs.contains_key(key));
+            while job.pending.is_empty() {
+                let scan = job.scan(partition, keyspaces).filter(|_| !Rule::QuarantineAwaitsPull.is_broken());
+                let Some(scan) = scan else { return self.release(partition, Vec::new()) };
+                if !job.sources.are_enough(holding) {
+                    let Some(to) = job.sources.next(now, holding, &is_alive) else { break };
+                    return Some(HealStep::List { to, scan });
+                }
+                job.turn_page();
+                for key in &job.pending {
+                    self.jobs.entry(key.clone()).or_insert_with(|| {
+                        self.damaged_count += 1;
+                        HealJob { sources: Sources { is_counted: true, ..Sources::new() }, is_writing: false }
+                    });
+                }
+            }
+        }
+        None
+    }
+
+    fn release(&mut self, partition: Partition, spans: Vec<KeySpan>) -> Option<HealStep> {
+        let job = self.ranges.remove(&partition)?;
+        Some(HealStep::Release { partition, rest: Quarantine { spans, ..job.quarantine } })
+    }
+
     /// Returns when the next delayed job continues.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
-        self.jobs.values().map(|job| job.not_before).filter(|at| *at > now).min()
+        let ranges = self.ranges.values().map(|job| job.sources.not_before);
+        self.jobs.values().map(|job| job.sources.not_before).chain(ranges).filter(|at| *at > now).min()
     }
 
     /// Handles a node's response; `None` if the node cannot provide the object.
     pub(super) fn on_response(&mut self, from: NodeId, key: &RowKey, object: Option<Object>) {
-        let Some(job) = self.jobs.get_mut(key) else { return };
-        job.requested.remove(&from);
-        match object {
-            Some(object) => drop(job.responses.insert(from, object)),
-            None => drop(job.refused.insert(from)),
+        if let Some(job) = self.jobs.get_mut(key) {
+            job.sources.on_response(from, object);
+        }
+    }
+
+    /// Handles a node's response to a `List`, or its silence.
+    pub(super) fn listed(&mut self, from: NodeId, scan: &PeerScan, response: Option<PeerResponse>) {
+        if let Some(job) = self.ranges.get_mut(&scan.partition) {
+            job.on_response(from, scan, response);
         }
     }
 
@@ -153,9 +266,11 @@ impl Heals {
         }
     }
 
-    /// Returns how many rows were found damaged, and how many of them were restored.
-    pub(super) fn counts(&self) -> (u64, u64) {
-        (self.damaged_count, self.healed_count)
+    /// Returns how many rows were found damaged, and how many of them were restored. A span in quarantine counts as one row.
+    pub(super) fn counts(&self, held: &BTreeMap<Partition, Holding>) -> (u64, u64) {
+        let ranges = self.ranges.iter().filter(|(partition, _)| held.contains_key(partition));
+        let spans_count: usize = ranges.map(|(_, job)| job.quarantine.spans.len()).sum();
+        (self.damaged_count + spans_count as u64, self.healed_count)
     }
 }
 
@@ -170,7 +285,6 @@ const RETRY: Duration = Duration::from_secs(5);
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 
     use super::*;
 
@@ -212,11 +326,62 @@ mod tests {
         heals.on_response(NodeId(3), &key("a"), Some(Object::default()));
         assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Write { .. })));
         heals.written(&key("a"), true);
-        assert_eq!(heals.counts(), (1, 1));
+        assert_eq!(heals.counts(&held()), (1, 1));
         assert!(heals.next(later, &held(), |_| true).is_none());
 
         heals.found(vec![key("b"), key("c")]);
         heals.keep(|kept| *kept == key("c"));
-        assert_eq!(heals.counts(), (2, 1), "another node holds b now");
+        assert_eq!(heals.counts(&held()), (2, 1), "another node holds b now");
+    }
+
+    /// Returns the restoration of the keys from "b" up to "y", whose loss is counted.
+    fn quarantined(has_lost_rows: bool, is_consistent: bool) -> Heals {
+        let keyspaces = [(PARTITION.class, [0, 1, 2].map(KeyspaceId).into())].into();
+        let consistent = is_consistent.then_some(KeyspaceId(1)).into_iter().collect();
+        let [from, to] = ["b", "y"].map(|name| Bytes::copy_from_slice(key(name).position()));
+
+        let mut heals = Heals::default();
+        heals.hold(&HeldData { partitions: held(), keyspaces, consistent });
+        heals.quarantined(
+            PARTITION,
+            Quarantine { serial: 1, spans: vec![KeySpan { from, to: Some(to) }], has_lost_rows },
+        );
+        assert!(heals.next(Instant(0), &held(), |_| true).is_none(), "not counted");
+        heals.counted();
+        heals
+    }
+
+    #[test]
+    fn a_quarantine_ends_when_each_key_that_enough_others_list_is_restored() {
+        let (mut heals, mut restored) = (quarantined(true, false), BTreeSet::new());
+        loop {
+            match heals.next(Instant(0), &held(), |_| true).unwrap() {
+                HealStep::List { to, scan } => {
+                    let names = if to == NodeId(2) { &["y", "x", "w", "v", "b", "a"][..] } else { &["x", "c"] };
+                    let mut names = names
+                        .iter()
+                        .map(|name| Bytes::from(*name))
+                        .filter(|name| *name < scan.after.as_ref().unwrap().1);
+                    let rows = names.by_ref().take(2).map(|name| (Bytes::new(), name, Bytes::new())).collect();
+                    heals.listed(to, &scan, Some(PeerResponse::Rows { rows, finished: names.next().is_none() }));
+                }
+                HealStep::Request { to, key } => heals.on_response(to, &key, Some(Object::default())),
+                HealStep::Write { key, .. } => {
+                    heals.written(&key, true);
+                    restored.insert(key);
+                }
+                HealStep::Release { rest, .. } => break assert_eq!(rest.spans, []),
+            }
+        }
+        assert_eq!((restored, heals.counts(&held())), (["b", "c", "v", "w", "x"].map(key).into(), (5, 5)));
+    }
+
+    #[test]
+    fn without_other_holders_only_lost_rows_of_consistent_keyspaces_stay_in_quarantine() {
+        let alone = BTreeMap::from([(PARTITION, Holding::default())]);
+        for (has_lost_rows, is_consistent, ends) in [(true, true, false), (true, false, true), (false, true, true)] {
+            let step = quarantined(has_lost_rows, is_consistent).next(Instant(0), &alone, |_| true);
+            assert_eq!(matches!(step, Some(HealStep::Release { .. })), ends);
+        }
     }
 }

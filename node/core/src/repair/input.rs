@@ -7,7 +7,7 @@ use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass, Reques
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::{Day, Instant};
-use shoal_storage::{RowKey, VerifyReport};
+use shoal_storage::{Quarantine, RowKey, ScrubRequest, VerifyReport};
 
 use super::heal::Holding;
 use super::rate_limit::Moved;
@@ -41,6 +41,8 @@ impl Default for RepairConfig {
 pub struct HeldData {
     pub partitions: BTreeMap<Partition, Holding>,
     pub keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
+    /// Those of the keyspaces that are consistent.
+    pub consistent: BTreeSet<KeyspaceId>,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,8 @@ pub enum RepairInput {
     Ingested { request_id: RequestId },
     /// These rows cannot be read.
     Damaged { keys: Vec<RowKey> },
+    /// Rows may be missing in these ranges. This replaces the partition's earlier quarantine.
+    Quarantined { partition: Partition, quarantine: Quarantine },
     /// The result of a `Verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// The refill counts of every `Refill` so far are durable.
@@ -108,8 +112,15 @@ pub enum RepairEffect {
         key: RowKey,
         object: Box<Object>,
     },
-    /// Verify the rows of a partition. Result: `Verified`.
-    Verify(Partition),
+    /// Verify the next rows of a partition. Result: `Verified`.
+    Verify(ScrubRequest),
+    /// Keep these bytes for `Repair::resume_scrub`.
+    StoreScrubPosition(Bytes),
+    /// End the quarantine of a partition, except for the spans in `rest`. Result: `Quarantined`, if some remain.
+    Release {
+        partition: Partition,
+        rest: Quarantine,
+    },
     /// Raise the refill counts of these partitions durably, because they lost rows. Result: `Refilled`.
     Refill(BTreeSet<Partition>),
     /// A wanted pull is done: everything that `from` had synced when the pull was first wanted is durable

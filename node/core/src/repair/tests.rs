@@ -16,7 +16,7 @@ use shoal_protocol::time::Hlc;
 
 use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-use shoal_storage::{BucketDigest, BucketKeys, PartitionDigests, RowKey, VerifyReport};
+use shoal_storage::{BucketDigest, BucketKeys, PartitionDigests, RowKey};
 
 use self::side::Side;
 use super::*;
@@ -82,6 +82,7 @@ impl Rig {
         for index in 0..COUNT {
             let holding = Holding { others: rig.others(index).collect(), heal_count: 1, is_leftover: false };
             let held = HeldData {
+                consistent: [].into(),
                 partitions: partitions.iter().map(|partition| (*partition, holding.clone())).collect(),
                 keyspaces: [(CLASS, KEYSPACES.into())].into(),
             };
@@ -147,9 +148,10 @@ impl Rig {
                     self.sides[index].respond(&PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause }));
                 self.inputs.push_back((index, RepairInput::Response { request_id, response: applied }));
             }
-            RepairEffect::Verify(partition) => {
+            RepairEffect::Verify(shoal_storage::ScrubRequest { partition, .. }) => {
                 self.inputs.push_back((index, RepairInput::Verified { partition, report: Box::default() }));
             }
+            RepairEffect::StoreScrubPosition(_) | RepairEffect::Release { .. } => {}
             RepairEffect::Refill(_) => self.inputs.push_back((index, RepairInput::Refilled)),
             RepairEffect::Pulled { partition, from } => self.sides[index].pulled.push((partition, from)),
             RepairEffect::Equal { partition, .. } if self.leftovers.partitions.remove(&partition).is_some() => {
@@ -322,6 +324,7 @@ fn a_partition_that_was_handed_over_to_one_peer_is_not_copied_back_from_another(
     let holding = Holding { others: rig.others(0).collect(), heal_count: 2, is_leftover: true };
     let partitions: BTreeSet<Partition> = with_dots(1).keys().map(RowKey::partition).collect();
     rig.leftovers = HeldData {
+        consistent: [].into(),
         partitions: partitions.iter().map(|partition| (*partition, holding.clone())).collect(),
         keyspaces: [(CLASS, KEYSPACES.into())].into(),
     };
@@ -365,21 +368,6 @@ fn what_gets_lost_is_requested_again_and_a_stream_goes_on_where_it_was() {
     assert_eq!(rig.sides[0].objects, rig.sides[1].objects);
     let streamed = rig.sides[0].repair.metrics().streamed.objects;
     assert!(before > 0 && streamed <= 300, "{before}, then {streamed}: pages came twice");
-}
-
-#[test]
-fn rows_that_vanish_without_a_trace_come_back_though_both_sides_were_equal() {
-    let whole = || objects((0..20).map(|number| (number, 4)));
-    let mut rig = Rig::new([whole(), whole()]);
-    rig.come(0);
-    rig.run();
-    rig.sides[0].objects.remove(&key(5));
-    rig.sides[0].server.changed(shoal_storage::CellId::HOME, None);
-    let partition = key(5).partition();
-    let report = Box::new(VerifyReport { digests_wrong: vec![(partition, 0)], ..VerifyReport::default() });
-    rig.inputs.push_back((0, RepairInput::Verified { partition, report }));
-    rig.run();
-    assert_eq!(rig.sides[0].objects, whole());
 }
 
 #[test]

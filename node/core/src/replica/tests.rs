@@ -90,13 +90,7 @@ impl Bench {
         let row = Some(RowRead::Found(StoredRow { object: object.encode(), lsn: Lsn(0), digest: Some(Digest(1)) }));
         for read in self.reads() {
             let done = if let ReadEffect::Scan(request) = read {
-                StoreDone::Scanned(ScannedRows {
-                    id: request.id,
-                    rows: Vec::new(),
-                    nameless_count: 0,
-                    finished: true,
-                    at,
-                })
+                StoreDone::Scanned(ScannedRows { id: request.id, rows: Vec::new(), suspect: None, finished: true, at })
             } else {
                 let ReadEffect::Load { keys } = read else { continue };
                 loaded.extend(keys.iter().cloned());

@@ -1,14 +1,14 @@
 //! Inspection of a store that is not running.
 //!
-//! Shape: `inspect` counts the content. `verify` reads every row, digest, feed entry and WAL record and
+//! Shape: `inspect` counts the content. `verify` reads every row, range and WAL record and
 //! checks it. Neither changes what the next start finds, except that a file that was not closed properly is
 //! repaired, as the next start would do.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shoal_protocol::id::{ClusterId, Lsn, NodeId, Partition};
-use shoal_protocol::object::{DigestKey, Object};
+use shoal_protocol::id::{ClusterId, NodeId, Partition};
+use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
 use super::meta::{Meta, MetaContent};
@@ -71,14 +71,12 @@ pub struct Inspection {
     pub rows_count: u64,
     /// Hints: writes kept for other nodes.
     pub hints_count: u64,
-    /// Digest buckets that have rows.
-    pub buckets_count: u64,
 }
 
 /// Result of verifying a store.
 #[derive(Clone, Debug, Default)]
 pub struct Verification {
-    /// Result for rows, digests and change feeds.
+    /// Result for rows, ranges and change feeds.
     pub rows: VerifyReport,
     /// WAL records read.
     pub wal_records_count: u64,
@@ -158,33 +156,26 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             partitions_count: 0,
             rows_count: 0,
             hints_count: 0,
-            buckets_count: 0,
         };
 
         for partition in in_file(ROWS_FILE, || snapshot.partitions())? {
-            let digests = in_file(ROWS_FILE, || snapshot.digests(partition, Lsn(u64::MAX)))?;
+            let root = in_file(ROWS_FILE, || snapshot.root(partition))?.range;
             if is_hint_partition(partition) {
-                inspection.hints_count += digests.rows_count;
+                inspection.hints_count += root.rows_count;
                 continue;
             }
-            inspection.partitions_count += u64::from(digests.rows_count > 0);
-            inspection.rows_count += digests.rows_count;
-            inspection.buckets_count += digests.buckets.len() as u64;
+            inspection.partitions_count += u64::from(root.rows_count > 0);
+            inspection.rows_count += root.rows_count;
         }
         in_file(ROWS_FILE, || snapshot.inspect_objects(&mut inspection))?;
         Ok(inspection)
     }
 
-    /// Reads and checks everything. Without the cluster's digest key, digests are not compared with their
-    /// rows. Calls `each` after every partition, with the total number of partitions.
+    /// Reads and checks everything. Calls `each` after every partition, with the total number of partitions.
     ///
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.
-    pub fn verify(
-        &self,
-        digest_key: Option<&DigestKey>,
-        each: &mut dyn FnMut(Partition, usize),
-    ) -> Result<Verification, OpenError> {
+    pub fn verify(&self, each: &mut dyn FnMut(Partition, usize)) -> Result<Verification, OpenError> {
         let snapshot = self.rows.reader().snapshot();
         let mut found = Verification::default();
         let (_, replayed) = in_file(WAL_FILES, || {
@@ -196,7 +187,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         found.wal_damage = replayed.damage;
         let partitions = in_file(ROWS_FILE, || snapshot.partitions())?;
         for partition in &partitions {
-            in_file(ROWS_FILE, || snapshot.verify(*partition, digest_key, &mut found.rows))?;
+            in_file(ROWS_FILE, || snapshot.verify(*partition, &mut found.rows))?;
             each(*partition, partitions.len());
         }
         Ok(found)

@@ -192,7 +192,7 @@ impl<D: Disk> WalWork<D> {
     }
 }
 
-/// Flushes, ingests, drops, sweeps and verifies rows.
+/// Flushes, ingests, drops, sweeps and mends rows.
 pub struct RowsThread {
     rows: Mortal<RowsWriter>,
     rest: Rest,
@@ -248,12 +248,10 @@ impl IoThread for RowsThread {
                         StoreDone::Dropped { work, written }
                     }
                     RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
-                    RowsEffect::Verify { partition, digest_key } => match rows.scrub(partition, &digest_key)? {
-                        Some(report) => StoreDone::Repair(RepairEvent::Verified { partition, report }),
-                        None => StoreDone::PartlyVerified { partition },
-                    },
+                    RowsEffect::Mend(work) => StoreDone::Mended(Box::new(rows.mend(work)?)),
                 });
             }
+            done.extend(rows.new_quarantines());
             Ok(())
         })
     }
@@ -329,6 +327,10 @@ impl IoThread for ReadThread {
                     ReadEffect::Digests { partition, limit } => {
                         StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
                     }
+                    ReadEffect::Scrub(step) => StoreDone::Repair(RepairEvent::Verified {
+                        partition: step.partition,
+                        report: rows.scrub(*step)?,
+                    }),
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
                     ReadEffect::Weigh { key, bytes, rows_count } => {
                         StoreDone::Weighed { weight: rows.flush_debt(&key, bytes)? * rows_count }

@@ -19,6 +19,7 @@ use crate::effect::{Recovered, StoreFailure, WalRecord};
 use crate::lease::StoreLeases;
 use crate::memtable::{Delta, Memtable};
 use crate::rules::Rule;
+use crate::tree::Fanout;
 
 use super::disk::Disk;
 use super::free_space::FreeSpaceMonitor;
@@ -48,6 +49,8 @@ pub struct OpenOptions {
     pub reserve_bytes: u64,
     /// The least number of bytes by which the rows must have shrunk before their file is compacted.
     pub compaction_bytes_min: u64,
+    /// The shape of the Merkle trees. It must be the same on all nodes, and never change.
+    pub fanout: Fanout,
     /// How thoroughly to check the files first.
     pub doubt: Doubt,
 }
@@ -161,7 +164,7 @@ impl<D: Disk> Engine<D> {
         let rows = open_file(disk, options, ROWS_FILE)?;
         let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
         let files = DiskRowsFiles { disk: disk.clone(), options: *options };
-        let rows = rows.compacting(Box::new(files), options.compaction_bytes_min);
+        let rows = rows.with_fanout(options.fanout).compacting(Box::new(files), options.compaction_bytes_min);
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
 
@@ -441,6 +444,7 @@ mod tests {
             wal: WalOptions::default(),
             reserve_bytes: 0,
             compaction_bytes_min: 1 << 20,
+            fanout: Fanout::default(),
             doubt: Doubt::Nothing,
         };
         let refused = check_identity(&meta, identity, &options);

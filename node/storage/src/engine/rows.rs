@@ -1,13 +1,13 @@
-//! The rows file: rows, their digests, and the order of their changes.
+//! The rows file: rows, their Merkle trees, and the order of their changes.
 //!
-//! Shape: seven tables. `rows` (row key -> row), `digests` (partition, group -> 64 bucket digests), `feed`
+//! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`, `feed`
 //! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `row_counts` (partition,
 //! keyspace -> rows by kind), `expiries` (time, row key), `state` (name -> number). One `RowsWriter` joins frozen
 //! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
 //! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
-//! Invariants: at every commit digests, feed and counts describe exactly the rows; repeated work changes
-//! nothing; every value is sealed, and a damaged one is never returned. Damaged digests, feeds and counts are
-//! computed again from the rows; damaged rows are reported.
+//! Invariants: at every commit ranges, feed and counts describe exactly the rows; repeated work changes
+//! nothing; every value is sealed, and a damaged one is never returned. Damaged ranges and counts are
+//! computed again from the rows; damaged and missing rows are reported.
 //! Source: docs/design/storage.md#rows.
 
 mod compaction;
@@ -21,24 +21,28 @@ mod gc;
 mod join;
 mod listing;
 mod marks;
+mod mend;
 mod objects;
 mod partition_counts;
+mod quarantine;
+mod ranges;
 mod read;
-mod rebuild;
+mod recount;
 mod row_counts;
+mod scrub;
 mod snapshot;
 mod sorted;
+mod strays;
 mod sweep;
 #[cfg(test)]
 mod tests;
-mod verify;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, WriteTransaction};
-use shoal_protocol::id::{KeyspaceId, Partition};
+use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::DigestKey;
 
 use crate::effect::{DiskSpace, StoreFailure};
@@ -46,6 +50,7 @@ use crate::key::successor;
 use crate::lww::LwwKeyspaces;
 use crate::progress::RowsAt;
 use crate::row::{SealedKind, seal, unseal};
+use crate::tree::Fanout;
 
 use super::failed;
 use compaction::Compactor;
@@ -67,14 +72,12 @@ pub(super) struct RowsWriter {
     bounds: Bounds,
     /// `None` if the file is only looked at.
     compactor: Option<Compactor>,
-    /// Partitions that a sweep has counted again since the file was opened.
-    recounted: BTreeSet<Partition>,
     /// The lap through the expiries that the next sweep continues.
     lap: Option<sweep::ExpiryLap>,
     /// The held lock at which the next sweep continues.
     next_lock: Option<Vec<u8>>,
-    /// The partitions whose scrub has chunks left.
-    scrubs: BTreeMap<Partition, verify::VerifiedObjects>,
+    /// The quarantines that the store was told of.
+    reported: quarantine::Quarantines,
 }
 
 /// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
@@ -129,7 +132,6 @@ impl RowsWriter {
         }
         let current = Arc::new(Mutex::new(Arc::new(snapshot)));
         let bounds = Bounds::within(cache_bytes);
-        let (recounted, scrubs) = Default::default();
         Ok(Self {
             current,
             database,
@@ -137,11 +139,16 @@ impl RowsWriter {
             training_bytes: objects::training_bytes(cache_bytes),
             bounds,
             compactor: None,
-            recounted,
             lap: None,
             next_lock: None,
-            scrubs,
+            reported: quarantine::Quarantines::new(),
         })
+    }
+
+    /// Sets the shape of the trees.
+    pub(super) const fn with_fanout(mut self, fanout: Fanout) -> Self {
+        self.bounds.fanout = fanout;
+        self
     }
 
     /// Returns a reader that works in parallel to this writer.
@@ -164,9 +171,13 @@ impl RowsWriter {
         work: impl FnOnce(&WriteTransaction, &mut RowTables<'_>) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
         let changed = self.is_compacting().then(Vec::new);
+        let at = self.reader().at();
+        let newest = at.replay_from.max(at.ingested);
         let (done, changed) = self.commit(|transaction| {
-            let mut tables = RowTables { changed, ..RowTables::open(transaction, &self.codec)? };
-            Ok((work(transaction, &mut tables)?, tables.changed))
+            let mut tables = RowTables { changed, newest, ..RowTables::open(transaction, &self.codec)? };
+            let done = work(transaction, &mut tables)?;
+            tables.update_trees(self.bounds.fanout)?;
+            Ok((done, tables.changed))
         })?;
         self.repeat_in_copy(changed)?;
         Ok(done)
@@ -229,8 +240,10 @@ type Pairs = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 /// Row key -> row.
 const ROWS: Pairs = TableDefinition::new("rows");
-/// Partition, group -> digests of its buckets.
-const DIGESTS: Pairs = TableDefinition::new("digests");
+/// Partition, level, position -> summary of a range.
+const RANGES: Pairs = TableDefinition::new("ranges");
+/// Partition -> spans in which rows may be missing.
+const QUARANTINE: Pairs = TableDefinition::new("quarantine");
 /// Partition, lsn -> rest of the row key.
 const FEED: Pairs = TableDefinition::new("feed");
 /// Partition -> counts.

@@ -75,14 +75,6 @@ impl Store {
         }
     }
 
-    /// Computes the digests of a partition's rows again and compares them. `RepairEvent::Verified` follows.
-    /// Does nothing before the digest key is set.
-    pub fn verify(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
-        if let Some(digest_key) = self.rules.digest_key.clone().filter(|_| self.progress.serving) {
-            out.push(StoreEffect::Rows(RowsEffect::Verify { partition, digest_key }));
-        }
-    }
-
     /// Joins canonical objects, in row order, into the rows without writing them to the WAL. They are durable
     /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
     /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
@@ -205,14 +197,18 @@ impl Store {
     }
 
     /// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
-    pub(crate) fn pass_on(&mut self, event: RepairEvent, events: &mut Vec<StoreEvent>) {
+    pub(crate) fn pass_on(&mut self, event: RepairEvent, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         if let RepairEvent::Keys { keys, .. } = &event
             && !keys.damaged.is_empty()
         {
             events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
         }
-        if matches!(&event, RepairEvent::Verified { report, .. } if !report.uncounted.is_empty()) {
-            self.sweeper.rows_changed();
+        if let RepairEvent::Verified { partition, report } = &event {
+            self.check_ranges(*partition, report.suspects.clone(), out);
+            self.report_damaged(report.damaged_rows.clone(), events);
+        } else if let RepairEvent::Quarantined { partition, .. } = &event {
+            // The cache can hold a lost row as absent.
+            self.cache.forget_extent(&Extent { partition: *partition, keyspace: None });
         }
         events.push(StoreEvent::Repair(event));
     }

@@ -38,9 +38,15 @@ impl Store {
                 keys.push(key);
                 continue;
             };
+            let is_unknown = matches!(row, RowRead::Unknown);
             let (cached, lost) = self.with_memtables(&key, row, &mut joined_bytes);
             if matches!(cached, Cached::Damaged) {
-                damaged.push(key.clone());
+                if is_unknown {
+                    self.refused(key.as_bytes(), out);
+                } else {
+                    self.check_ranges(key.partition(), vec![key.position().to_vec().into()], out);
+                    damaged.push(key.clone());
+                }
             }
             self.cache.insert(key.clone(), cached);
             if !lost.is_empty() {
@@ -69,7 +75,7 @@ impl Store {
             RowRead::Absent => None,
             RowRead::Found(stored) => Some(stored),
             RowRead::Damaged { rest } if entries.iter().flatten().any(|entry| entry.heals) => rest,
-            RowRead::Damaged { .. } => return (Cached::Damaged, lost),
+            RowRead::Damaged { .. } | RowRead::Unknown => return (Cached::Damaged, lost),
         };
 
         let mut visible = match stored {

@@ -110,7 +110,7 @@ pub(crate) fn join_page(
     cache: &mut Cache,
 ) -> ScanPage {
     let (found, mut finished) = gather(request, read, tables);
-    let mut page = ScanPage { nameless_count: read.nameless_count, ..ScanPage::default() };
+    let mut page = ScanPage { may_lack_rows: read.suspect.is_some(), ..ScanPage::default() };
     let (mut bytes, mut joined_bytes) = (0, 0);
 
     let in_order: Box<dyn Iterator<Item = _>> =
@@ -248,7 +248,7 @@ mod tests {
             let id = scans.begin(|id| ScanRequest { id, range, reverse, rows_max: 1, bytes_max: 1 }).id;
             commits.iter().for_each(|number| scans.touch(&Committed::Keys([&key(*number)].into())));
             let rows = vec![ScannedRow { key: key(5), object: None, damaged: true }];
-            let read = ScannedRows { id, rows, nameless_count: 0, finished, at: Default::default() };
+            let read = ScannedRows { id, rows, suspect: None, finished, at: Default::default() };
             scans.running(&read).unwrap().1.must_repeat(true)
         };
         assert!(!is_repeated(false, false, &[6, 9]) && !is_repeated(true, false, &[4, 1]));

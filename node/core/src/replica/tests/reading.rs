@@ -77,7 +77,7 @@ fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content(
 
     let object = Some((Object::of_context(large().context().clone()).encode(), Lsn(0)));
     let rows = keys.into_iter().map(|key| ScannedRow { key, object: object.clone(), damaged: false }).collect();
-    let read = ScannedRows { id: request.id, rows, nameless_count: 0, finished: true, at: RowsAt::default() };
+    let read = ScannedRows { id: request.id, rows, suspect: None, finished: true, at: RowsAt::default() };
     bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
     let (bytes, _) = bench.replica.take_heaviest().unwrap();
     assert_eq!(bytes / 3_000_000, 2);

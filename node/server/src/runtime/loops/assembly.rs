@@ -210,6 +210,7 @@ fn open_storage(
         cache_bytes: limits.page_cache_bytes,
         wal: WalOptions { segment_bytes: segment_bytes(limits.wal_segment_bytes), secret: entropy.next_u64() },
         reserve_bytes: limits.reserve_bytes as u64,
+        fanout: shoal_storage::Fanout::default(),
         compaction_bytes_min: COMPACTION_BYTES_MIN,
         doubt: Doubt::Nothing,
     };

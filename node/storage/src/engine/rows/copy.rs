@@ -25,7 +25,7 @@ use super::partition_counts::PartitionCounts;
 use super::row_counts::RowFacts;
 use super::snapshot::Snapshot;
 use super::sorted::{Bytes, KeyValue, write_sorted};
-use super::{COUNTS, DIGESTS, FEED, PEAK_BYTES, ROW_COUNTS, STATE, expiries, put_state, write};
+use super::{COUNTS, FEED, PEAK_BYTES, QUARANTINE, RANGES, ROW_COUNTS, STATE, expiries, put_state, write};
 
 #[derive(Debug)]
 pub(super) struct RowsCopy {
@@ -96,7 +96,7 @@ impl RowsCopy {
     /// Copies the tables that describe the rows. Returns the complete and durable file, whose rows have `bytes`.
     pub(super) fn finish(self, from: &Database, bytes: u64) -> Result<Database, StoreFailure> {
         let (from, transaction) = (from.begin_read().map_err(failed)?, write(&self.database)?);
-        for (table, are_counts) in [(DIGESTS, false), (ROW_COUNTS, false), (COUNTS, true)] {
+        for (table, are_counts) in [(RANGES, false), (QUARANTINE, false), (ROW_COUNTS, false), (COUNTS, true)] {
             let mut pairs = Vec::new();
             for pair in from.open_table(table).map_err(failed)?.iter().map_err(failed)? {
                 let (key, value) = pair.map_err(failed)?;

@@ -1,33 +1,29 @@
 //! Removing rows for good.
 //!
-//! Shape: rows are removed chunk by chunk, one transaction each, with their digests and counts. The first
+//! Shape: rows are removed chunk by chunk, one transaction each, with their ranges and counts. The first
 //! chunk cuts off the partition's change feed. The WAL may still have the removed rows, so a mark keeps them
 //! from being replayed, until the WAL no longer reaches back that far (`marks`).
-//! Invariants: a row with a newer last delta than the given lsn stays; at every commit digests, counts and
+//! Invariants: a row with a newer last delta than the given lsn stays; at every commit ranges, counts and
 //! feed describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
 
 use std::ops::Bound;
 
-use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
-use shoal_protocol::object::Digest;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::key::{Extent, RowKey, encode_partition, successor};
+use crate::key::{Extent, RowKey, successor};
 use crate::maintenance::dropping::DropRows;
 use crate::row::{Row, RowSize};
 use crate::rowset::{CommittedChunk, WriteVolume};
 
-use super::digests::bucket_of;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::marks::mark_dropped;
 use super::objects::Objects;
-use super::partition_counts::PartitionCounts;
-use super::rebuild::rebuild;
+use super::ranges::{RangeRow, Summary, Totals, TreeChange};
 use super::row_counts::{self, FactsChange, RowFacts};
 use super::sorted::Bytes;
-use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
+use super::{DROPS, RowsWriter, feed, partition_counts, put_state};
 
 /// The rows that one chunk may remove.
 pub(super) struct Removal<'a> {
@@ -40,18 +36,17 @@ pub(super) struct Removal<'a> {
 
 struct RemovedRow {
     key: RowKey,
-    /// `None` if the row was unreadable.
-    digest: Option<Digest>,
+    totals: Totals,
     facts: RowFacts,
 }
 
 impl RemovedRow {
     /// Describes a value that has left the table `rows`, and removes its pieces.
     fn take(objects: &mut Objects<Bytes<'_>>, key: RowKey, value: &[u8]) -> Result<Self, StoreFailure> {
-        let digest = Row::decode(key.as_bytes(), value).map_or(Ok(None), |row| objects.digest(&key, &row))?;
+        let RangeRow { key, totals, .. } = RangeRow::read(objects, key, value)?;
         let facts = RowFacts::of_stored(objects, &key, value)?;
         objects.remove(key.as_bytes(), value)?;
-        Ok(Self { key, digest, facts })
+        Ok(Self { key, totals, facts })
     }
 }
 
@@ -79,7 +74,7 @@ impl RowsWriter {
                 let next = remove_rows(tables, &removal, bounds, &mut chunk)?;
 
                 // The feed starts again from this lsn, even if the partition was empty.
-                let mut counts = counted(tables, extent.partition)?.unwrap_or_default();
+                let mut counts = partition_counts::load(tables, extent.partition)?;
                 feed::cut(&mut tables.feed, &mut counts, extent.partition, through)?;
                 chunk.feed_bytes += put_counts(&mut tables.counts, extent.partition, counts)?;
                 if next.is_none() {
@@ -94,7 +89,7 @@ impl RowsWriter {
     }
 }
 
-/// Removes rows with their digests, counts, row counts and expiries, until `chunk` is full. Their feed entries stay.
+/// Removes rows with their ranges, counts, row counts and expiries, until `chunk` is full. Their feed entries stay.
 /// Returns the start of the next chunk, or `None` after the last.
 pub(super) fn remove_rows(
     tables: &mut RowTables<'_>,
@@ -103,13 +98,13 @@ pub(super) fn remove_rows(
     chunk: &mut WriteVolume,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.extent.partition;
+    tables.remove_strays(removal.start, successor(removal.extent.prefix()).as_deref(), bounds.rows_max)?;
     let mut extracted = Vec::new();
     let next = extract(tables, removal, |key, value| {
         chunk.rows += 1;
         let size = RowSize::of(Row::decode(key, value).as_ref(), value);
         chunk.rows_bytes += (key.len() + size.stored) as u64;
         chunk.weight += (key.len() + size.plain) as u64;
-        // A row with an invalid key is in no bucket.
         extracted.extend(RowKey::decode(key).map(|key| (key, value.to_vec())));
         chunk.rows >= bounds.rows_max as u64 || chunk.weight >= bounds.bytes_max as u64
     })?;
@@ -136,15 +131,14 @@ pub(super) fn remove_ended(
         gone.push(row);
     }
 
-    if let Some(mut counts) = counted(tables, partition)? {
-        feed::unlist(&mut tables.feed, &mut counts, partition, lsns.iter().copied())?;
-        put_counts(&mut tables.counts, partition, counts)?;
-    }
+    let mut counts = partition_counts::load(tables, partition)?;
+    feed::unlist(&mut tables.feed, &mut counts, partition, lsns.iter().copied())?;
+    put_counts(&mut tables.counts, partition, counts)?;
     forget(tables, partition, &gone, chunk)?;
     Ok(lsns.into_iter().max().unwrap_or_default())
 }
 
-/// Takes removed rows out of the row counts, expiries, digests and counts.
+/// Takes removed rows out of the row counts, expiries, ranges and counts.
 fn forget(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -153,9 +147,14 @@ fn forget(
 ) -> Result<(), StoreFailure> {
     let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
     chunk.feed_bytes += row_counts::update(tables, partition, facts)?;
-    if !uncount(tables, partition, gone, chunk)? {
-        rebuild(tables, partition, chunk)?;
-    }
+    let changes =
+        gone.iter().map(|row| TreeChange { key: row.key.clone(), before: row.totals, after: Summary::default() });
+    tables.tree.changes.extend(changes);
+
+    let mut counts = partition_counts::load(tables, partition)?;
+    counts.rows = counts.rows.saturating_sub(gone.len() as u64);
+    counts.bytes = counts.bytes.saturating_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
+    chunk.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
     Ok(())
 }
 
@@ -180,38 +179,4 @@ fn extract(
     }
     rows.close().map_err(failed)?;
     Ok(next)
-}
-
-/// Subtracts removed rows from digests and counts. Returns false if the stored data is inconsistent.
-fn uncount(
-    tables: &mut RowTables<'_>,
-    partition: Partition,
-    gone: &[RemovedRow],
-    chunk: &mut WriteVolume,
-) -> Result<bool, StoreFailure> {
-    let digests: Vec<_> = gone.iter().map(|row| (bucket_of(&row.key.place()), row.digest)).collect();
-    let Some(digests_bytes) = digests::remove(&mut tables.digests, partition, &digests)? else { return Ok(false) };
-    chunk.digests_bytes += digests_bytes;
-
-    let Some(counts) = counted(tables, partition)? else {
-        // Without counts, the feed can only be trusted if there is nothing to list.
-        return Ok(gone.is_empty() && is_empty(tables, partition)?);
-    };
-    let rows = counts.rows.checked_sub(gone.len() as u64);
-    let bytes = counts.bytes.checked_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
-    let Some((rows, bytes)) = rows.zip(bytes) else { return Ok(false) };
-    chunk.feed_bytes += put_counts(&mut tables.counts, partition, PartitionCounts { rows, bytes, ..counts })?;
-    Ok(true)
-}
-
-fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
-    let mut rows =
-        with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)?;
-    Ok(rows.next().is_none())
-}
-
-pub(super) fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<PartitionCounts>, StoreFailure> {
-    let key = encode_partition(partition);
-    let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
-    Ok(sealed.and_then(|sealed| PartitionCounts::decode(&key, sealed.value())))
 }

@@ -13,6 +13,8 @@ use crate::engine::failed;
 use crate::key::RowKey;
 use crate::maintenance::sweeping::LockLease;
 
+use super::objects::ReadPairs;
+use super::row_counts::RowFacts;
 use super::sorted::Bytes;
 
 /// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
@@ -53,6 +55,24 @@ pub(super) fn reschedule(
     let key = entry_key(after, row);
     table.insert(key.as_slice(), [].as_slice()).map_err(failed)?;
     Ok(key.len() as u64)
+}
+
+/// Returns the entries that a row should have, and lacks.
+pub(super) fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec<Vec<u8>>, StoreFailure> {
+    let mut missing = Vec::new();
+    for entry in facts.expiry.iter().map(|at| entry_key(*at, row)) {
+        if table.get(entry.as_slice()).map_err(failed)?.is_none() {
+            missing.push(entry);
+        }
+    }
+    Ok(missing)
+}
+
+/// Adds the entries that a row lacks.
+pub(super) fn restore(table: &mut Bytes<'_>, row: &RowKey, facts: &RowFacts) -> Result<(), StoreFailure> {
+    missing(&*table, row, facts)?
+        .iter()
+        .try_for_each(|entry| table.insert(entry.as_slice(), [].as_slice()).map(drop).map_err(failed))
 }
 
 pub(super) fn entry_key(at: WallTime, row: &RowKey) -> Vec<u8> {

@@ -21,6 +21,7 @@ use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
+use super::objects::ReadPairs;
 use super::partition_counts::PartitionCounts;
 use super::snapshot::Snapshot;
 use super::sorted::{self, KeyValue, write_sorted};
@@ -69,6 +70,25 @@ pub(super) fn append(
         },
     )?;
     Ok(bytes)
+}
+
+/// Returns whether the feed has an intact entry for a row.
+pub(super) fn lists(feed: &impl ReadPairs, row: &RowKey, lsn: Lsn) -> Result<bool, StoreFailure> {
+    let entry = FeedEntry::new(row, lsn);
+    Ok(feed.get(entry.key.as_slice()).map_err(failed)?.is_some_and(|stored| stored.value() == entry.value))
+}
+
+/// Raises the floor above all entries, and at least to `through`.
+pub(super) fn reset(
+    feed: &sorted::Bytes<'_>,
+    counts: &mut PartitionCounts,
+    partition: Partition,
+    through: Lsn,
+) -> Result<(), StoreFailure> {
+    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?;
+    let last = entries.next_back().transpose().map_err(failed)?.and_then(|(key, _)| lsn_of(key.value()));
+    counts.floor = counts.floor.max(through).max(last.unwrap_or_default());
+    Ok(())
 }
 
 /// Reports that two rows have the same lsn: one of them would be missing in the feed.

@@ -1,7 +1,7 @@
 //! Writing rows in sorted chunks, one transaction each.
 //!
 //! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is small. They
-//! are joined with the stored rows; then digests, feed and counts are updated, partition by partition. The
+//! are joined with the stored rows; then feed, counts and trees are updated, partition by partition. The
 //! last chunk also records the progress of the flush or load. A small delta can cost as much as its whole object, so a
 //! flush pauses when it has merged much. Other work then runs.
 //! Invariant: interrupted work can be repeated from its beginning with the same result.
@@ -10,25 +10,26 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 
-use redb::{ReadableTable, WriteTransaction};
+use redb::WriteTransaction;
 use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{DiskSpace, Flush, StoreFailure};
 use crate::engine::failed;
 use crate::key::{RowKey, encode_partition};
 use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
+use crate::tree::Fanout;
 
 use super::feed::{self, FeedEntry};
-use super::join::{Before, FrozenEntry, JoinSource, RowChange};
+use super::join::{FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::objects::{Codec, Objects};
-use super::partition_counts::PartitionCounts;
-use super::rebuild::rebuild;
+use super::partition_counts::{self, PartitionCounts};
+use super::ranges::{SplitCost, TreeChange, TreeWork};
 use super::row_counts::{self, FactsChange};
 use super::sorted::{Bytes, write_sorted};
 use super::{
-    COUNTS, DIGESTS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules, RowsWriter, digests,
-    put_state, with_range,
+    COUNTS, EXPIRIES, FEED, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules, RowsWriter,
+    put_state,
 };
 
 /// Limits of chunks and feeds.
@@ -42,6 +43,7 @@ pub(super) struct Bounds {
     pub(super) weight_max: usize,
     /// Feed entries kept beyond two per row.
     pub(super) feed_slack: u64,
+    pub(super) fanout: Fanout,
 }
 
 impl Bounds {
@@ -54,7 +56,7 @@ impl Bounds {
         // chunk changes.
         let rows_max = (pages_max - pages_max / 8).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
         let bytes_max = (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX);
-        Self { rows_max, bytes_max, weight_max: 2 * bytes_max, feed_slack: FEED_SLACK }
+        Self { rows_max, bytes_max, weight_max: 2 * bytes_max, feed_slack: FEED_SLACK, fanout: Fanout::default() }
     }
 }
 
@@ -65,6 +67,7 @@ impl Default for Bounds {
             bytes_max: CHUNK_BYTES_MAX,
             weight_max: 2 * CHUNK_BYTES_MAX,
             feed_slack: FEED_SLACK,
+            fanout: Fanout::default(),
         }
     }
 }
@@ -153,11 +156,15 @@ impl RowsWriter {
 pub(super) struct RowTables<'txn> {
     pub(super) rows: Bytes<'txn>,
     pub(super) objects: Objects<Bytes<'txn>>,
-    pub(super) digests: Bytes<'txn>,
+    pub(super) ranges: Bytes<'txn>,
+    pub(super) quarantine: Bytes<'txn>,
     pub(super) feed: Bytes<'txn>,
     pub(super) counts: Bytes<'txn>,
     pub(super) row_counts: Bytes<'txn>,
     pub(super) expiries: Bytes<'txn>,
+    pub(super) tree: TreeWork,
+    /// The highest lsn of the flushes and ingests that have ended.
+    pub(super) newest: Lsn,
     /// The rows that were written or removed, if a compaction must know them. A repair of the tables sets it to `None`.
     pub(super) changed: Option<Vec<RowKey>>,
 }
@@ -167,7 +174,10 @@ impl<'txn> RowTables<'txn> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             objects: Objects::for_writing(transaction, codec)?,
-            digests: transaction.open_table(DIGESTS).map_err(failed)?,
+            ranges: transaction.open_table(RANGES).map_err(failed)?,
+            quarantine: transaction.open_table(QUARANTINE).map_err(failed)?,
+            tree: TreeWork::default(),
+            newest: Lsn(0),
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
@@ -187,18 +197,25 @@ fn write_chunk<T: JoinSource>(
     let mut written = WriteVolume::default();
     let mut changes = Vec::new();
     let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
-    let is_full = |_| plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let (mut splits, splits_much) = (SplitCost::default(), Cell::new(false));
+    let is_full = |_| splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
-        Ok(row.join(&rules, &mut tables.objects, beneath)?.map(|joined| {
-            plain_bytes.update(|sum| sum + joined.size.plain);
-            weight.update(|sum| sum + joined.weight);
-            written.weight += joined.weight as u64;
-            written.rows += 1;
-            written.rows_bytes += (row.key().len() + joined.size.stored) as u64;
-            changes.push(joined.change);
-            Cow::Owned(joined.value)
-        }))
+        let Some(joined) = row.join(&rules, &mut tables.objects, beneath)? else { return Ok(None) };
+        let (key, [before, after]) = (joined.change.key.clone(), joined.totals);
+        let change = TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
+        splits_much.set(splits.add(&tables.ranges, bounds.fanout, &change)?);
+        tables.tree.changes.push(change);
+
+        plain_bytes.update(|sum| sum + joined.size.plain);
+        weight.update(|sum| sum + joined.weight);
+        written.weight += joined.weight as u64;
+        written.rows += 1;
+        written.rows_bytes += (row.key().len() + joined.size.stored) as u64;
+        changes.push(joined.change);
+        Ok(Some(Cow::Owned(joined.value)))
     })?;
+    rows.get(done).map_or(Ok(()), |next| tables.remove_strays(next.key(), None, 0))?;
+
     for changes in changes.chunk_by(|a, b| a.key.partition() == b.key.partition()) {
         let partition = changes[0].key.partition();
         let facts = changes.iter().map(|change| FactsChange {
@@ -207,51 +224,37 @@ fn write_chunk<T: JoinSource>(
             after: Some(change.facts),
         });
         written.feed_bytes += row_counts::update(tables, partition, facts)?;
-        if !follow(tables, changes, bounds, rules.free_space, &mut written)? {
-            rebuild(tables, partition, &mut written)?;
-        }
+        follow(tables, changes, bounds, rules.free_space, &mut written)?;
     }
+    tables.update_trees(bounds.fanout)?;
+    written.digests_bytes = tables.tree.written_bytes;
     Ok((done, written))
 }
 
-/// Updates digests, feed and counts after `changes`, all of one partition. Returns false if the stored data
-/// is inconsistent.
+/// Updates feed and counts after `changes`, all of one partition.
 fn follow(
     tables: &mut RowTables<'_>,
     changes: &[RowChange<'_>],
     bounds: Bounds,
     free_space: DiskSpace,
     written: &mut WriteVolume,
-) -> Result<bool, StoreFailure> {
+) -> Result<(), StoreFailure> {
     let partition = changes[0].key.partition();
-    let added = changes.iter().filter(|change| change.before == Before::Absent).count();
-    let key = encode_partition(partition);
-    let counts = match tables.counts.get(key.as_slice()).map_err(failed)? {
-        Some(sealed) => PartitionCounts::decode(&key, sealed.value()),
-        // Without counts this is a new partition, unless the digests already have rows of it.
-        None => {
-            let digests = with_range(&key, |range| tables.digests.range::<&[u8]>(range)).map_err(failed)?;
-            (added == changes.len() && digests.count() == 0).then(PartitionCounts::default)
-        }
-    };
-    let Some(mut counts) = counts else { return Ok(false) };
-
-    let Some(digests_bytes) = digests::update(&mut tables.digests, partition, changes)? else { return Ok(false) };
-    written.digests_bytes += digests_bytes;
-    counts.rows += added as u64;
+    let mut counts = partition_counts::load(tables, partition)?;
+    counts.rows += changes.iter().filter(|change| change.facts_before.is_none()).count() as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
     feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
     // Removals and sweeps go on while space is scarce. Older entries then make space for theirs.
-    let replacing = listed.clone().filter(|change| free_space >= DiskSpace::Scarce && change.before != Before::Absent);
+    let replacing = listed.clone().filter(|change| free_space >= DiskSpace::Scarce && change.facts_before.is_some());
     let pending_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
     feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, pending_bytes)?;
 
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
-    Ok(true)
+    Ok(())
 }
 
 /// Writes the counts of `partition` and returns the number of bytes written.

@@ -17,10 +17,10 @@ use crate::maintenance::gc::{Pass, Passed};
 use crate::maintenance::sweeping::Swept;
 use crate::rules::Rule;
 
-use super::dropping::{counted, remove_ended};
+use super::dropping::remove_ended;
 use super::flush::put_counts;
 use super::objects::WholeRow;
-use super::{DROPS, RowsWriter, feed, put_state};
+use super::{DROPS, RowsWriter, feed, partition_counts, put_state};
 
 /// The findings in one chunk of rows.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl RowsWriter {
                 let (keys, lsns): (Vec<RowKey>, Vec<Lsn>) = rows.iter().cloned().unzip();
                 let partition = keys[0].partition();
                 remove_ended(tables, &keys, &mut swept.written)?;
-                let mut counts = counted(tables, partition)?.unwrap_or_default();
+                let mut counts = partition_counts::load(tables, partition)?;
                 feed::cut(&mut tables.feed, &mut counts, partition, lsns.into_iter().max().unwrap_or_default())?;
                 swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
                 swept.purged.insert(partition);

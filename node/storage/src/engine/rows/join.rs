@@ -17,6 +17,7 @@ use crate::rowset::IngestRow;
 
 use super::RowRules;
 use super::objects::{NewRow, Objects};
+use super::ranges::Totals;
 use super::row_counts::RowFacts;
 use super::sorted::{Bytes, KeyValue};
 
@@ -34,23 +35,21 @@ pub(super) trait JoinSource: KeyValue {
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
 
-/// The row to be written, and how it changes digests and counts.
+/// The row to be written, and how it changes its range and the counts.
 #[derive(Debug)]
 pub(super) struct JoinedRow<'a> {
     pub(super) value: Vec<u8>,
     pub(super) size: RowSize,
     /// The weight of the merged object, which tells the work of the join.
     pub(super) weight: usize,
+    /// What the row adds to its range, before and after.
+    pub(super) totals: [Totals; 2],
     pub(super) change: RowChange<'a>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct RowChange<'a> {
     pub(super) key: &'a RowKey,
-    /// The row's bucket in its partition.
-    pub(super) bucket: u16,
-    pub(super) before: Before,
-    pub(super) digest: Digest,
     pub(super) lsn: Lsn,
     /// The lsn of the row's earlier feed entry, if that must go. In an expiring keyspace each row has one entry, so
     /// that none is left when the row ends. So has a row with a long key, because the feed is limited by its number of entries.
@@ -68,15 +67,6 @@ impl RowChange<'_> {
     }
 }
 
-/// The row before the change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Before {
-    Absent,
-    Row(Digest),
-    /// The row was unreadable, so its digest is unknown.
-    Unreadable,
-}
-
 /// An entry of a memtable.
 pub(super) struct FrozenEntry<'a> {
     pub(super) key: &'a RowKey,
@@ -84,6 +74,8 @@ pub(super) struct FrozenEntry<'a> {
 }
 
 impl KeyValue for FrozenEntry<'_> {
+    const IS_ROW: bool = true;
+
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }
@@ -106,6 +98,8 @@ impl JoinSource for FrozenEntry<'_> {
 }
 
 impl KeyValue for IngestRow {
+    const IS_ROW: bool = true;
+
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }
@@ -134,7 +128,7 @@ impl JoinSource for IngestRow {
 /// The stored row.
 struct Beneath<'k, 'v> {
     key: &'k RowKey,
-    before: Before,
+    before: Totals,
     facts: Option<RowFacts>,
     /// Canonical bytes, if they are readable.
     stored: Option<Cow<'v, [u8]>>,
@@ -149,13 +143,13 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let object = Object::default();
         let lsn = Lsn::default();
         let absent =
-            Self { key, before: Before::Absent, facts: None, stored: None, value, object, lsn, partial: false };
+            Self { key, before: Totals::default(), facts: None, stored: None, value, object, lsn, partial: false };
         let Some(value) = value else { return Ok(absent) };
         if let Some((row, bytes)) = objects.read(key, value)?
             && let Ok(object) = Object::decode(&bytes)
         {
             return Ok(Self {
-                before: Before::Row(objects.digest_of(key, &row, &bytes)),
+                before: Totals::of_row(key, objects.digest_of(key, &row, &bytes), bytes.len(), row.partial),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
                 stored: Some(bytes),
                 object,
@@ -166,7 +160,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
         }
         let size = RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value);
         Ok(Self {
-            before: Before::Unreadable,
+            before: Totals::UNREADABLE,
             facts: Some(RowFacts::of(key, size, None, None)),
             partial: true,
             ..absent
@@ -176,7 +170,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
     /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those of `incoming`.
     fn merge(&mut self, incoming: Cow<'_, Object>, rules: &RowRules<'_>) -> Option<Vec<u8>> {
         let is_lww = rules.lww.contains(self.key.keyspace());
-        if self.before == Before::Absent {
+        if self.value.is_none() {
             self.object = incoming.into_owned();
         } else {
             self.object.merge_into(&incoming);
@@ -184,7 +178,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
         if is_lww {
             self.object.prune_lww();
         }
-        (is_lww || self.before != Before::Absent).then(|| self.object.encode().into())
+        (is_lww || self.value.is_some()).then(|| self.object.encode().into())
     }
 
     /// Returns the row that stores the merged object, whose canonical bytes are `bytes`.
@@ -205,10 +199,10 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let has_one_entry = ttl_max_s.is_some() || key.as_bytes().len() > SHORT_KEY_BYTES_MAX;
         let unlisted = (has_one_entry && self.stored.is_some()).then_some(self.lsn);
         let (value, size) = objects.put(key, &NewRow { lsn, digest, object: bytes, partial, ends_at }, self.value)?;
-        let bucket = super::digests::bucket_of(&place);
+        let totals = [before, Totals::of_row(key, digest, bytes.len(), partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
-        let change = RowChange { key, bucket, before, digest, lsn, unlisted, facts_before, facts };
-        Ok(JoinedRow { value, size, weight: self.object.weight(), change })
+        let change = RowChange { key, lsn, unlisted, facts_before, facts };
+        Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change })
     }
 }
 

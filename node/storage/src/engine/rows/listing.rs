@@ -68,7 +68,7 @@ impl Snapshot {
         let mut keys = list.finish();
         // The digest of a damaged row is unknown, so the sums say nothing until the row is restored.
         if is_first_page && keys.damaged.is_empty() {
-            keys.has_lost_rows = sums != BucketSums::read(&self.digests, request.partition)?.0;
+            keys.has_lost_rows = sums.rows_count() != self.root(request.partition)?.range.rows_count;
         }
         Ok(keys)
     }

@@ -3,11 +3,23 @@
 //!
 //! Shape: sealed; version (1), rows (8), bytes (8), entries (8), floor (8), big-endian. The key is the
 //! partition (5).
-//! Invariant: a partition without counts is empty, or its counts were lost, which `rebuild` finds out.
+//! Invariant: a partition without counts is empty, or its counts were lost, which its tree shows.
 
-use shoal_protocol::id::Lsn;
+use std::collections::{BTreeMap, BTreeSet};
 
+use redb::ReadableTable;
+use shoal_protocol::healing::Amount;
+use shoal_protocol::id::{Lsn, Partition};
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::key::{PARTITION_BYTES, decode_partition, encode_partition, successor};
 use crate::row::{SealedKind, seal, unseal};
+
+use super::flush::{RowTables, put_counts};
+use super::ranges::Level;
+use super::snapshot::Snapshot;
+use super::{feed, recount};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartitionCounts {
@@ -41,6 +53,57 @@ impl PartitionCounts {
             entries: u64::from_be_bytes(entries),
             floor: Lsn(u64::from_be_bytes(floor)),
         })
+    }
+}
+
+/// Returns the counts of a partition. If they are lost, its feed begins again, and sweeps count its rows.
+pub(super) fn load(tables: &mut RowTables<'_>, partition: Partition) -> Result<PartitionCounts, StoreFailure> {
+    let key = encode_partition(partition);
+    let stored =
+        tables.counts.get(key.as_slice()).map_err(failed)?.map(|sealed| PartitionCounts::decode(&key, sealed.value()));
+    let mut counts = stored.flatten().unwrap_or_default();
+    let is_lost = match stored {
+        Some(counts) => counts.is_none(),
+        None => Level::lowest(partition).find(&tables.ranges, &[])?.0.summary.is_some(),
+    };
+    if is_lost {
+        feed::reset(&tables.feed, &mut counts, partition, tables.newest)?;
+        put_counts(&mut tables.counts, partition, counts)?;
+        recount::begin(tables, partition)?;
+    }
+    Ok(counts)
+}
+
+impl Snapshot {
+    /// Returns every partition that has any data in the file.
+    pub(crate) fn partitions(&self) -> Result<BTreeSet<Partition>, StoreFailure> {
+        let mut found = BTreeSet::new();
+        for table in [&self.ranges, &self.counts] {
+            let mut from = Some(Vec::new());
+            while let Some(start) = from {
+                let Some(pair) = table.range(start.as_slice()..).map_err(failed)?.next() else { break };
+                // A damaged key must not lead back.
+                let key = pair.map_err(failed)?.0.value().to_vec().max(start);
+                from = match key.first_chunk::<PARTITION_BYTES>() {
+                    Some(partition) => {
+                        found.insert(decode_partition(*partition));
+                        successor(partition.to_vec())
+                    }
+                    None => Some([&key[..], &[0]].concat()),
+                };
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the partitions with the number and the plain bytes of their rows.
+    pub(crate) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, StoreFailure> {
+        let size = |partition: Partition| {
+            let root = self.root(partition)?.range;
+            // A partition with a damaged tree must not look empty.
+            Ok((partition, Amount { keys: root.rows_count.max(root.hash.is_none().into()), bytes: root.bytes }))
+        };
+        self.partitions()?.into_iter().map(size).collect()
     }
 }
 

@@ -1,20 +1,22 @@
 //! Reads: rows by key, and pages of rows in order.
 //!
-//! Invariant: data with a wrong checksum is reported as damaged, never as content and never as missing.
+//! Invariant: data with a wrong checksum is reported as damaged, never as content and never as missing. Nothing is read
+//! from a range in quarantine, and no key is absent beside a stray.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use shoal_protocol::object::Object;
 
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::failed;
-use crate::key::RowKey;
+use crate::key::{RowKey, encode_partition, successor};
 use crate::memtable::flush_debt::flush_debt;
-use crate::row::Row;
+use crate::row::{Row, SealedKind};
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
 use super::snapshot::Snapshot;
+use super::strays::Search;
 
 impl Snapshot {
     /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for which other clients
@@ -25,6 +27,10 @@ impl Snapshot {
         for key in keys {
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let row = match value.as_ref().map(|value| Row::decode(key.as_bytes(), value.value())) {
+                _ if self.quarantined(key.partition()).any(|span| span.contains(key.position())) => {
+                    Some(RowRead::Unknown)
+                }
+                None | Some(None) if self.is_beside_stray(&key)? => Some(RowRead::Unknown),
                 None => Some(RowRead::Absent),
                 Some(None) => Some(RowRead::Damaged { rest: None }),
                 Some(Some(row)) if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES => None,
@@ -46,32 +52,52 @@ impl Snapshot {
     }
 
     pub(crate) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
-        let mut page = ScannedRows { id: request.id, rows: Vec::new(), nameless_count: 0, finished: true, at: self.at };
+        let mut page = ScannedRows { id: request.id, rows: Vec::new(), suspect: None, finished: true, at: self.at };
         if request.range.is_empty() {
             return Ok(page);
         }
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
-        let mut rows = self.rows.range::<&[u8]>(bounds).map_err(failed)?;
-        let mut bytes = 0;
-        while let Some(row) = if request.reverse { rows.next_back() } else { rows.next() } {
-            let (key, value) = row.map_err(failed)?;
-            let Some(key) = RowKey::decode(key.value()) else {
-                page.nameless_count += 1;
-                continue;
-            };
-            if !request.range.accepts(&key) {
-                continue;
-            }
-            if page.rows.len() >= request.rows_max || bytes >= request.bytes_max {
-                page.finished = false;
-                break;
-            }
-            let row = self.scan_row(key, value.value())?;
-            bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
-            page.rows.push(row);
-        }
+        let (start, mut bytes) = (if request.reverse { bounds.1 } else { bounds.0 }, 0);
+        let stray =
+            Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(&self.rows, |key, value| {
+                if !RangeBounds::<[u8]>::contains(&bounds, key) {
+                    return Ok(false);
+                }
+                let Some(key) = RowKey::decode(key).filter(|key| request.range.accepts(key)) else { return Ok(true) };
+                page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
+                if page.finished {
+                    let row = self.scan_row(key, value)?;
+                    bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
+                    page.rows.push(row);
+                }
+                Ok(page.finished)
+            })?;
+
+        let covered = match page.rows.last().filter(|_| !page.finished).map(|row| Bound::Included(row.key.as_bytes())) {
+            Some(last) if request.reverse => (last, bounds.1),
+            Some(last) => (bounds.0, last),
+            None => bounds,
+        };
+        page.suspect = stray.or_else(|| self.quarantine_between(covered.0, covered.1));
         Ok(page)
+    }
+
+    /// Returns the first key of a span in quarantine that reaches between these bounds.
+    fn quarantine_between(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> Option<Vec<u8>> {
+        let mut spans =
+            self.quarantines.iter().flat_map(|(of, all)| all.spans.iter().map(|span| (encode_partition(*of), span)));
+        spans.find_map(|(prefix, span)| {
+            let from = [&prefix, &span.from[..]].concat();
+            let to = span.to.as_deref().map(|to| [&prefix, to].concat()).or_else(|| successor(prefix.to_vec()));
+            let is_below =
+                matches!((low, to), (Bound::Included(low) | Bound::Excluded(low), Some(to)) if to[..] <= *low);
+            (!is_below && RangeBounds::<[u8]>::contains(&(Bound::Unbounded, high), &from[..])).then_some(from)
+        })
+    }
+
+    fn is_beside_stray(&self, key: &RowKey) -> Result<bool, StoreFailure> {
+        Ok(Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |_, _| Ok(false))?.is_some())
     }
 
     fn read_row(&self, key: &RowKey, row: &Row<'_>) -> Result<RowRead, StoreFailure> {

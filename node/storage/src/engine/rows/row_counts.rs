@@ -3,7 +3,7 @@
 //! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, stored bytes,
 //! plain bytes (8 each, big-endian). A hint counts for the keyspace of the object that it changes.
 //! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged,
-//! and a sweep counts the partition again. That is not a loss of data.
+//! and sweeps count the partition again (`recount`). That is not a loss of data.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use shoal_protocol::time::WallTime;
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::hint::{is_hint_partition, keyspace_of};
-use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition, encode_partition};
+use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition};
 use crate::maintenance::row_counts::RowCounts;
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 
 use super::flush::RowTables;
 use super::objects::{Objects, ReadPairs};
 use super::sorted::Bytes;
-use super::{expiries, with_range};
+use super::{expiries, recount, with_range};
 
 /// The row counts of one partition.
 pub(super) type PartitionRowCounts = BTreeMap<KeyspaceId, RowCounts>;
@@ -77,47 +77,47 @@ pub(super) fn update<'a>(
     partition: Partition,
     changes: impl Iterator<Item = FactsChange<'a>>,
 ) -> Result<u64, StoreFailure> {
-    let (mut added, mut removed, mut bytes) = (PartitionRowCounts::new(), PartitionRowCounts::new(), 0);
+    let cursor = recount::cursor(&tables.row_counts, partition)?;
+    let (mut sums, mut bytes) = (BTreeMap::<_, [RowCounts; 2]>::new(), 0);
     for FactsChange { key, before, after } in changes {
         tables.changed.iter_mut().for_each(|changed| changed.push(key.clone()));
-        let keyspace = keyspace_of(key);
-        added.entry(keyspace).or_default().add(&after.map(|facts| facts.row_counts).unwrap_or_default());
-        removed.entry(keyspace).or_default().add(&before.map(|facts| facts.row_counts).unwrap_or_default());
+        // The rows that a recount has passed are in its interim counts, too.
+        let is_passed = cursor.as_deref().is_some_and(|cursor| key.position() < cursor);
+        for zeros_count in 0..=usize::from(is_passed) {
+            let [added, removed] = sums.entry((keyspace_of(key), zeros_count)).or_default();
+            added.add(&after.map(|facts| facts.row_counts).unwrap_or_default());
+            removed.add(&before.map(|facts| facts.row_counts).unwrap_or_default());
+        }
         let [before, after] = [before, after].map(|facts| facts?.expiry);
         bytes += expiries::reschedule(&mut tables.expiries, key, before, after)?;
     }
 
-    for (keyspace, mut more) in added {
-        let key = row_counts_key(partition, keyspace);
-        let stored = tables.row_counts.get(key.as_slice()).map_err(failed)?;
-        let stored = stored.map_or(Some(RowCounts::default()), |sealed| decode(&key, sealed.value()));
-        let counts = stored.and_then(|stored| {
-            more.add(&stored);
-            more.without(&removed[&keyspace])
-        });
-        // A row count that contradicts the rows is useless. Without any, the partition is counted again.
-        let Some(counts) = counts else { return clear(&mut tables.row_counts, partition).map(|()| bytes) };
-        bytes += put(&mut tables.row_counts, &key, counts)?;
+    let mut needs_recount = false;
+    for ((keyspace, zeros_count), [added, removed]) in sums {
+        let key = [row_counts_key(partition, keyspace), vec![0; zeros_count]].concat();
+        match adjust(&mut tables.row_counts, &key, added, &removed)? {
+            Some(written) => bytes += written,
+            None => needs_recount |= cursor.is_none() || zeros_count > 0,
+        }
+    }
+    if needs_recount {
+        recount::begin(tables, partition)?;
     }
     Ok(bytes)
 }
 
-/// Computes the row counts of `partition` again, and adds its missing expiries. Returns the number of bytes written.
-pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Result<u64, StoreFailure> {
-    let (mut row_counts, mut bytes) = (PartitionRowCounts::new(), 0);
-    for row in with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
-        let (key, value) = row.map_err(failed)?;
-        let Some(key) = RowKey::decode(key.value()) else { continue };
-        let facts = RowFacts::of_stored(&tables.objects, &key, value.value())?;
-        row_counts.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);
-        bytes += expiries::reschedule(&mut tables.expiries, &key, None, facts.expiry)?;
-    }
-
-    clear(&mut tables.row_counts, partition)?;
-    for (keyspace, counts) in row_counts {
-        bytes += put(&mut tables.row_counts, &row_counts_key(partition, keyspace), counts)?;
-    }
-    Ok(bytes)
+/// Changes a row count, and returns the number of bytes written; `None` if it is damaged, or contradicts the change.
+pub(super) fn adjust(
+    table: &mut Bytes<'_>,
+    key: &[u8],
+    mut added: RowCounts,
+    removed: &RowCounts,
+) -> Result<Option<u64>, StoreFailure> {
+    let stored =
+        table.get(key).map_err(failed)?.map_or(Some(RowCounts::default()), |sealed| decode(key, sealed.value()));
+    let Some(stored) = stored else { return Ok(None) };
+    added.add(&stored);
+    added.without(removed).map(|counts| put(table, key, counts)).transpose()
 }
 
 /// Reads the row counts whose keys begin with `prefix`, and leaves out damaged ones.
@@ -142,10 +142,6 @@ pub(super) fn row_counts_key(partition: Partition, keyspace: KeyspaceId) -> Vec<
     Extent { partition, keyspace: Some(keyspace) }.prefix()
 }
 
-fn clear(table: &mut Bytes<'_>, partition: Partition) -> Result<(), StoreFailure> {
-    with_range(&encode_partition(partition), |range| table.retain_in::<&[u8], _>(range, |_, _| false)).map_err(failed)
-}
-
 /// Writes a row count, or removes it if it has no rows. Returns the number of bytes written.
 fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, StoreFailure> {
     if counts.rows() == 0 {
@@ -159,7 +155,7 @@ fn put(table: &mut Bytes<'_>, key: &[u8], counts: RowCounts) -> Result<u64, Stor
     Ok((key.len() + sealed.len()) as u64)
 }
 
-fn decode(key: &[u8], sealed: &[u8]) -> Option<RowCounts> {
+pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<RowCounts> {
     let (&VERSION, numbers) = unseal(SealedKind::RowCounts, key, sealed)?.split_first()? else { return None };
     let (numbers, []) = numbers.as_chunks::<8>() else { return None };
     let [live, tombstones, expired, hints, bytes, plain_bytes] =

@@ -1,6 +1,6 @@
 //! A snapshot: the open tables as of one commit.
 //!
-//! Invariant: all data read from one snapshot is consistent: rows, digests, feed, and `replay_from`.
+//! Invariant: all data read from one snapshot is consistent: rows, ranges, feed, and `replay_from`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,16 +13,18 @@ use crate::engine::failed;
 use crate::progress::RowsAt;
 
 use super::objects::{Codec, Objects};
+use super::quarantine::{self, Quarantines};
 use super::{
-    COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
-    STORE_ID, state_number,
+    COUNTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS,
+    ROWS, STATE, STORE_ID, state_number,
 };
 
 /// The rows file as of one commit.
 pub(crate) struct Snapshot {
     pub(super) rows: ReadBytes,
     pub(super) objects: Objects<ReadBytes>,
-    pub(super) digests: ReadBytes,
+    pub(super) ranges: ReadBytes,
+    pub(super) quarantines: Quarantines,
     pub(super) feed: ReadBytes,
     pub(super) counts: ReadBytes,
     pub(super) row_counts: ReadBytes,
@@ -51,7 +53,8 @@ impl Snapshot {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             objects: Objects::for_reading(&transaction, codec)?,
-            digests: transaction.open_table(DIGESTS).map_err(failed)?,
+            ranges: transaction.open_table(RANGES).map_err(failed)?,
+            quarantines: quarantine::read(&transaction.open_table(QUARANTINE).map_err(failed)?)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,

@@ -11,12 +11,18 @@ use redb::{ReadableTable, Table};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::row::SealedKind;
+
+use super::strays::{Search, is_stray};
 
 /// A table of bytes in a write transaction.
 pub(super) type Bytes<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 
 /// A value to be written under its key.
 pub(super) trait KeyValue {
+    /// Whether this goes into the table `rows`. Writing then stops before a key that a stray may hide.
+    const IS_ROW: bool = false;
+
     fn key(&self) -> &[u8];
 }
 
@@ -32,6 +38,9 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
     while done < pairs.len() && !is_full(bytes) {
         let first = &pairs[done];
         let beneath = table.get(first.key()).map_err(failed)?;
+        if T::IS_ROW && beneath.as_ref().is_some_and(|value| is_stray(SealedKind::Row, first.key(), value.value())) {
+            break;
+        }
         let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
         if let Some(new) = replaced {
             if let Some(new) = new {
@@ -44,6 +53,13 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
 
         // The key is new. Insert it, and the following keys that fit before the next stored one.
         let mut gap = table.lower_bound_mut(Bound::Included(first.key())).map_err(failed)?;
+        let search = Search::ascending(SealedKind::Row, first.key());
+        if T::IS_ROW
+            && !(search.is_intact(gap.peek_prev().map_err(failed)?.as_ref(), false)?
+                && search.is_intact(gap.peek_next().map_err(failed)?.as_ref(), true)?)
+        {
+            break;
+        }
         let end = gap.peek_next().map_err(failed)?.map(|(key, _)| key.value().to_vec());
         while let Some(pair) = pairs.get(done)
             && !is_full(bytes)

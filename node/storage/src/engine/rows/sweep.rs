@@ -1,4 +1,4 @@
-//! One sweep of the rows: counts a partition that has no row counts, removes a chunk of the rows of dropped
+//! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of the rows of dropped
 //! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
 //! in a chunk, lists a chunk of the held locks, and copies a chunk into a smaller file.
 //!
@@ -20,14 +20,14 @@ use crate::key::{Extent, RowKey, decode_partition};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::row::Row;
-use crate::rowset::{CommittedChunk, WriteVolume};
+use crate::rowset::CommittedChunk;
 
-use super::dropping::{Removal, counted, remove_ended, remove_rows};
+use super::dropping::{Removal, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, put_counts};
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
-use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
+use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, partition_counts, put_state, recount};
 
 /// The findings of one pass over the row counts.
 #[derive(Default)]
@@ -87,7 +87,7 @@ impl RowsWriter {
         let mut swept = Swept::default();
         let mut survey = self.reader().snapshot().survey(work)?;
 
-        if let Some(partition) = self.next_uncounted(&survey)? {
+        if let Some(partition) = self.next_uncounted(&survey)?.filter(|_| work.free_space < DiskSpace::None) {
             swept.written = self.recount(partition)?;
             swept.is_unfinished = true;
         } else if !survey.dropped.is_empty() {
@@ -122,24 +122,19 @@ impl RowsWriter {
         Ok(swept)
     }
 
-    /// Computes the row counts of `partition` again, and adds its missing expiries.
-    pub(crate) fn recount(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
-        let feed_bytes =
-            self.commit(|transaction| row_counts::recount(&mut RowTables::open(transaction, &self.codec)?, partition))?;
-        Ok(WriteVolume { chunks: 1, feed_bytes, ..WriteVolume::default() })
-    }
-
-    /// Returns a partition whose row counts do not add up to its counts. Each partition is returned once only, because
-    /// the counts may be the wrong ones; the scrub repairs those.
-    fn next_uncounted(&mut self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
-        for pair in self.reader().snapshot().counts.iter().map_err(failed)? {
+    /// Returns a partition that is being counted again, or whose row counts do not add up to its counts.
+    fn next_uncounted(&self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        for pair in snapshot.counts.iter().map_err(failed)? {
             let (key, sealed) = pair.map_err(failed)?;
             let counts = PartitionCounts::decode(key.value(), sealed.value());
             let Some((counts, partition)) = counts.zip(key.value().try_into().ok().map(decode_partition)) else {
                 continue;
             };
             let sum = survey.partitions.get(&partition).copied().unwrap_or_default();
-            if (sum.rows(), sum.bytes) != (counts.rows, counts.bytes) && self.recounted.insert(partition) {
+            if (sum.rows(), sum.bytes) != (counts.rows, counts.bytes)
+                || recount::cursor(&snapshot.row_counts, partition)?.is_some()
+            {
                 return Ok(Some(partition));
             }
         }
@@ -308,7 +303,7 @@ fn remove_dropped(
         let row_counts_key = row_counts::row_counts_key(partition, keyspace);
         if next.is_none() || tables.row_counts.get(row_counts_key.as_slice()).map_err(failed)?.is_none() {
             tables.row_counts.remove(row_counts_key.as_slice()).map_err(failed)?;
-            let mut counts = counted(tables, partition)?.unwrap_or_default();
+            let mut counts = partition_counts::load(tables, partition)?;
             examined_count += counts.entries;
             feed::remove(&mut tables.feed, &mut counts, partition, |key| keyspace_of(key) == keyspace)?;
             swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;

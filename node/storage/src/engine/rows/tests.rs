@@ -1,14 +1,16 @@
 //! Compares the rows file with a simple model of it.
 //!
 //! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and damage, the
-//! digests, counts, row counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
+//! ranges, counts, row counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
 //! of a stored value.
 
 mod cases;
 mod checks;
 mod compactions;
 mod compression;
+mod damage;
 mod documents;
+mod ranges;
 mod space;
 mod sweeps;
 
@@ -33,10 +35,12 @@ use crate::effect::{Flush, ScanId, ScanRequest, StoreDone};
 use crate::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
+use crate::maintenance::scrubbing::{Mend, MendTask};
 use crate::maintenance::sweeping::Sweep;
 use crate::memtable::{Delta, Memtable};
 use crate::row::Row;
-use crate::rowset::{BucketDigest, FeedRows, IngestRow, RowRead, VerifyReport, WriteVolume};
+use crate::rowset::{FeedRows, IngestRow, RowRead, VerifyReport, WriteVolume};
+use crate::tree::{KeySpan, Quarantine, ROOT_LEVEL};
 
 const LWW: KeyspaceId = KeyspaceId(2);
 const DIGEST_KEY: DigestKey = DigestKey([7; 32]);
@@ -63,7 +67,7 @@ enum Step {
     /// The disk has this free space from now on.
     FreeSpace(DiskSpace),
     SpoilRow(usize, usize),
-    SpoilDigests(u8, usize),
+    SpoilRanges(u8, usize),
     SpoilCounts(u8, usize),
 }
 
@@ -80,7 +84,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         8 => Just(Step::Compact),
         2 => prop_oneof![Just(DiskSpace::Enough), Just(DiskSpace::Scarce)].prop_map(Step::FreeSpace),
         1 => (0..KEYS_COUNT, any::<usize>()).prop_map(|(row, bit)| Step::SpoilRow(row, bit)),
-        1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilDigests(which, bit)),
+        1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilRanges(which, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilCounts(which, bit)),
     ];
     proptest::collection::vec(step, 1..25)
@@ -88,15 +92,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn digests_counts_and_feed_describe_exactly_the_rows(steps in steps()) {
+    fn ranges_counts_and_feed_describe_exactly_the_rows(steps in steps()) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
             world.check();
         }
-        for partition in world.partitions() {
-            world.writer.rebuild(partition).unwrap();
-        }
+        world.mend();
+        world.release();
         world.spoiled.clear();
         world.check();
     }
@@ -105,18 +108,22 @@ proptest! {
     fn a_scrub_in_chunks_finds_the_same_as_a_verification_in_one_piece(steps in steps()) {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.step(step));
-        world.writer.bounds.weight_max = 1;
         for partition in world.partitions() {
-            let mut whole = VerifyReport::default();
-            world.reader().verify(partition, Some(&DIGEST_KEY), &mut whole).unwrap();
-            let chunked = (0..=KEYS_COUNT).find_map(|_| world.writer.scrub(partition, &DIGEST_KEY).unwrap());
-            prop_assert_eq!(chunked, Some(Box::new(whole)));
+            let [whole, chunked] = [usize::MAX, 1].map(|bytes_max| {
+                let mut report = VerifyReport { next: Some(Bytes::new()), ..VerifyReport::default() };
+                while let Some(from) = report.next.take() {
+                    world.reader().verify_step(partition, from, bytes_max, &mut report).unwrap();
+                }
+                (report.rows, report.census, report.damaged_rows, report.ranges_wrong.is_empty())
+            });
+            prop_assert_eq!(chunked, whole);
         }
     }
 }
 
 /// Small limits, so that short histories have several chunks and trimmed feeds.
-const BOUNDS: Bounds = Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_slack: 4 };
+const BOUNDS: Bounds =
+    Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_slack: 4, fanout: Fanout::PAIRS };
 
 struct World {
     writer: RowsWriter,
@@ -198,11 +205,11 @@ impl World {
             Step::SpoilRow(row, bit) => {
                 // The model cannot tell whether the copy has the row from before the damage.
                 self.writer.repeat_in_copy(None).unwrap();
-                if self.spoil(ROWS, row_key(row).as_bytes(), bit) {
+                if !self.damaged.contains(&row_key(row)) && self.spoil(ROWS, row_key(row).as_bytes(), bit) {
                     self.damaged.insert(row_key(row));
                 }
             }
-            Step::SpoilDigests(which, bit) => self.spoil_any(DIGESTS, which, bit),
+            Step::SpoilRanges(which, bit) => self.spoil_any(RANGES, which, bit),
             Step::SpoilCounts(which, bit) => self.spoil_any(COUNTS, which, bit),
         }
     }
@@ -373,7 +380,7 @@ impl World {
     fn verified(&self) -> VerifyReport {
         let mut report = VerifyReport::default();
         for partition in self.partitions() {
-            self.reader().verify(partition, Some(&DIGEST_KEY), &mut report).unwrap();
+            self.reader().verify(partition, &mut report).unwrap();
         }
         report
     }
@@ -388,7 +395,7 @@ impl World {
     }
 
     fn every_pair(&self) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
-        [ROWS, DIGESTS, FEED, COUNTS, ROW_COUNTS, EXPIRIES].map(|table| self.pairs(table)).to_vec()
+        [ROWS, RANGES, FEED, COUNTS, ROW_COUNTS, EXPIRIES].map(|table| self.pairs(table)).to_vec()
     }
 
     fn put(&self, table: Pairs, key: &[u8], value: &[u8]) {

@@ -197,6 +197,7 @@ impl World {
             cache_bytes: CACHE_BYTES,
             wal: WalOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
             reserve_bytes: 0,
+            fanout: shoal_storage::Fanout::PAIRS,
             compaction_bytes_min: COMPACTION_BYTES_MIN,
             doubt: host.doubt[usize::from(place.cell.0)],
         }

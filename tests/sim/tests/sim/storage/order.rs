@@ -233,7 +233,7 @@ impl World {
                 StoreDone::FeedRead { .. } => 6,
                 StoreDone::Repair(RepairEvent::Digests { .. }) => 7,
                 StoreDone::Ingested { .. } => 8,
-                StoreDone::PartlyVerified { .. } | StoreDone::Repair(RepairEvent::Verified { .. }) => 9,
+                StoreDone::Mended(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Swept(_) => 13,
                 StoreDone::Weighed { .. } => 14,

@@ -1,9 +1,6 @@
 //! Single cases: one flipped bit, one lost value, one load.
 
-use shoal_protocol::repair::{KeyPaging, bucket_of};
-
 use super::*;
-use crate::maintenance::repair::{KeysId, KeysRequest};
 
 #[test]
 fn repeating_a_flush_changes_no_byte() {
@@ -21,35 +18,6 @@ fn repeating_a_flush_changes_no_byte() {
 }
 
 #[test]
-fn every_flipped_bit_of_a_digest_is_detected_and_never_returned() {
-    let world = World::flushed();
-    let partition = partition(0);
-    let right = world.reader().digests(partition, Lsn(u64::MAX)).unwrap();
-    assert!(!right.recomputed);
-    for (key, value) in world.pairs(DIGESTS) {
-        for bit in 0..value.len() * 8 {
-            world.put(DIGESTS, &key, &flipped(&value, bit));
-            let read = world.reader().digests(partition, Lsn(u64::MAX)).unwrap();
-            assert_eq!((&read.buckets, read.rows_count), (&right.buckets, right.rows_count));
-            assert!(!world.verified().digests_wrong.is_empty());
-        }
-        world.put(DIGESTS, &key, &value);
-    }
-    assert_eq!(world.verified().first_damage, None);
-}
-
-#[test]
-fn a_missing_group_of_digests_is_detected_by_the_counts() {
-    let world = World::flushed();
-    let right = world.reader().digests(partition(0), Lsn(u64::MAX)).unwrap();
-    let (key, _) = world.pairs(DIGESTS).remove(0);
-    world.remove(DIGESTS, &key);
-    let read = world.reader().digests(partition(0), Lsn(u64::MAX)).unwrap();
-    assert_eq!((read.buckets, read.recomputed), (right.buckets, true));
-    assert!(!world.verified().digests_wrong.is_empty());
-}
-
-#[test]
 fn a_flipped_bit_of_the_feed_raises_the_floor_for_its_reader() {
     let world = World::flushed();
     let partition = partition(0);
@@ -61,7 +29,7 @@ fn a_flipped_bit_of_the_feed_raises_the_floor_for_its_reader() {
             let read = world.feed(partition, 100);
             assert!(read.floor >= lsn, "the reader is not told that {lsn:?} may be missing");
             assert_eq!(read.rows, right.rows.iter().filter(|row| row.lsn != lsn).cloned().collect::<Vec<_>>());
-            assert_eq!(world.verified().feed_damaged, 1);
+            assert_eq!(world.verified().feed_missing, 1);
         }
         world.put(FEED, &key, &value);
     }
@@ -71,7 +39,7 @@ fn a_flipped_bit_of_the_feed_raises_the_floor_for_its_reader() {
 }
 
 #[test]
-fn a_feed_without_counts_is_unusable_until_the_next_flush_rebuilds_them() {
+fn a_feed_without_counts_is_unusable_until_it_begins_again() {
     let mut world = World::flushed();
     let partition = partition(0);
     let key = encode_partition(partition);
@@ -82,17 +50,19 @@ fn a_feed_without_counts_is_unusable_until_the_next_flush_rebuilds_them() {
         assert!(world.verified().counts_wrong.contains(&partition));
     }
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 1)).collect()));
+    world.sweep(0, None);
     world.check();
-    assert_eq!(world.feed(partition, 100).floor, Lsn(0));
+    assert_eq!(world.feed(partition, 100).floor, Lsn(KEYS_COUNT as u64));
     world.remove(COUNTS, &key);
     world.step(Step::Flush(vec![(KEYS_COUNT, 1)]));
+    world.sweep(0, None);
     world.check();
 }
 
 #[test]
 fn an_empty_partition_is_not_reported_as_damaged() {
     let mut report = VerifyReport::default();
-    World::new().reader().verify(partition(0), Some(&DIGEST_KEY), &mut report).unwrap();
+    World::new().reader().verify(partition(0), &mut report).unwrap();
     assert_eq!(report, VerifyReport { partitions: 1, ..VerifyReport::default() });
 }
 
@@ -153,28 +123,4 @@ pub(super) fn flipped(value: &[u8], bit: usize) -> Vec<u8> {
     let mut flipped = value.to_vec();
     flipped[bit / 8] ^= 1 << (bit % 8);
     flipped
-}
-
-#[test]
-fn a_row_with_a_damaged_key_is_not_just_missing_from_the_list_of_its_bucket() {
-    let world = World::flushed();
-    let (key, value) = world.pairs(ROWS).into_iter().find(|(key, _)| key == row_key(0).as_bytes()).unwrap();
-    let changed = RowKey::new(partition(0), &Place { key: "0p".into(), ..row_key(0).place() });
-    world.remove(ROWS, &key);
-    world.put(ROWS, changed.as_bytes(), &value);
-
-    let (buckets, paging) = ([bucket_of(&row_key(0).place())].into(), KeyPaging::FirstPage);
-    let request =
-        KeysRequest { id: KeysId(1), partition: partition(0), buckets, after: None, paging, bytes_max: 1 << 20 };
-    assert_eq!(world.reader().bucket_keys(&request).unwrap().damaged, [changed]);
-}
-
-#[test]
-fn a_list_of_keys_says_so_if_a_row_has_vanished_with_its_key() {
-    let world = World::flushed();
-    let (buckets, paging) = ([bucket_of(&row_key(0).place())].into(), KeyPaging::FirstPage);
-    let request = KeysRequest { id: KeysId(1), partition: partition(0), buckets, after: None, paging, bytes_max: 1 };
-    assert!(!world.reader().bucket_keys(&request).unwrap().has_lost_rows);
-    world.remove(ROWS, row_key(0).as_bytes());
-    assert!(world.reader().bucket_keys(&request).unwrap().has_lost_rows);
 }

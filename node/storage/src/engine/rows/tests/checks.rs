@@ -1,4 +1,4 @@
-//! Compares rows, scans, digests and feeds with the model of a history.
+//! Compares rows, scans, trees and feeds with the model of a history.
 
 use super::*;
 
@@ -12,40 +12,31 @@ impl World {
             match rows[0].row.as_ref().unwrap() {
                 RowRead::Found(stored) => assert_eq!(stored.object, object.encode()),
                 RowRead::Damaged { .. } => assert!(self.damaged.contains(key)),
+                RowRead::Unknown => assert!(self.spoiled.contains(&key.partition())),
                 RowRead::Absent => panic!("{key:?} is gone"),
             }
         }
         let report = self.verified();
-        let sound = |partition: &Partition| !self.spoiled.contains(partition);
-        assert_eq!(report.digests_wrong.iter().filter(|(partition, _)| sound(partition)).count(), 0, "{report:?}");
-        assert_eq!(report.counts_wrong.iter().filter(|partition| sound(partition)).count(), 0, "{report:?}");
-        assert!(report.uncounted.is_empty() || !self.damaged.is_empty(), "{report:?}");
+        // A damaged range hides the bounds of its neighbors, also in another partition.
+        assert!(report.ranges_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
+        assert!(report.counts_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
+        assert!(report.uncounted.is_empty() || !self.damaged.is_empty() || self.is_recounting(), "{report:?}");
         assert_eq!(BTreeSet::from_iter(report.damaged_rows), self.damaged);
         if self.spoiled.is_empty() {
-            assert_eq!((report.feed_missing, report.feed_damaged, report.nameless_count), (0, 0, 0));
+            assert_eq!(report.feed_missing, 0);
         }
     }
 
-    /// Compares digests and feed with the table of rows.
+    /// Compares trees and feed with the table of rows.
     pub(super) fn check_rows(&self) {
-        let mut sums: BTreeMap<(Partition, u16), Option<BucketDigest>> = BTreeMap::new();
         let mut listed = BTreeMap::new();
         let mut unlisted = BTreeSet::new();
         for (key, value) in self.pairs(ROWS) {
             let key = RowKey::decode(&key).unwrap();
-            let bucket = u16::try_from(key.place().row_hash() >> 54).unwrap();
-            let sum = sums.entry((key.partition(), bucket)).or_insert_with(|| Some(BucketDigest::default()));
-
             let Some((row, bytes)) = self.reader().objects.read(&key, &value).unwrap() else {
-                *sum = None;
                 unlisted.insert(key);
                 continue;
             };
-            let object = Object::decode(&bytes).unwrap();
-            *sum = sum.map(|sum| BucketDigest {
-                sum: sum.sum.wrapping_add(object.digest(&DIGEST_KEY, &key.place()).0),
-                count: sum.count + 1,
-            });
             if row.partial {
                 unlisted.insert(key);
             } else {
@@ -54,14 +45,10 @@ impl World {
         }
 
         for partition in self.partitions() {
-            let digests = self.reader().digests(partition, Lsn(u64::MAX)).unwrap();
-            let expected: BTreeMap<_, _> =
-                sums.iter().filter(|((at, _), _)| *at == partition).map(|((_, bucket), sum)| (*bucket, *sum)).collect();
-            assert_eq!(digests.buckets.len(), expected.len());
-            for (bucket, digest) in digests.buckets {
-                assert!(expected[&bucket].is_none_or(|expected| expected == digest));
-            }
             self.check_feed(partition, &listed, &unlisted);
+        }
+        if self.spoiled.is_empty() && unlisted.is_empty() {
+            assert_eq!(self.pairs(RANGES), self.rewritten().pairs(RANGES), "the tree depends on its history");
         }
         self.check_scan(false);
         self.check_scan(true);
@@ -112,7 +99,7 @@ impl World {
             assert!(page.damaged.iter().all(|key| unlisted.contains(key)));
             assert!(page.rows.iter().all(|row| after < row.lsn && row.lsn <= page.through));
             assert!(page.finished || after < page.through);
-            found.extend(page.rows);
+            found.extend(page.rows.into_iter().filter(|row| row.lsn > page.floor));
             (after, floor) = (page.through, floor.max(page.floor));
             if page.finished {
                 break;

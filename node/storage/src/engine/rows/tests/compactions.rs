@@ -85,7 +85,7 @@ fn a_row_that_the_old_file_has_lost_is_still_missed_after_a_compaction() {
     let mut world = World::flushed();
     world.remove(ROWS, row_key(5).as_bytes());
     while world.compact() == Compaction::Running {}
-    assert_eq!(world.verified().digests_wrong.len(), 1);
+    assert_eq!(world.verified().ranges_wrong.len(), 1);
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
     world.compact();
     assert_eq!(world.sweep(61_000, None).keyspaces, BTreeMap::new());
     world.check();
-    for table in [ROWS, DIGESTS, FEED, ROW_COUNTS, EXPIRIES] {
+    for table in [ROWS, RANGES, FEED, ROW_COUNTS, EXPIRIES] {
         assert_eq!(world.pairs(table), [], "{table}");
     }
     assert_eq!(world.feed(partition(0), 100).floor, Lsn(0), "watches and handoff must be able to go on");
@@ -148,9 +148,9 @@ fn rows_that_are_missing_from_the_derived_tables_are_counted_and_expire() {
     }
     transaction.commit().unwrap();
 
-    world.writer = RowsWriter::open(database, 1, 0).unwrap();
+    world.writer = RowsWriter::open(database, 1, 0).unwrap().with_fanout(Fanout::PAIRS);
     let report = world.verified();
-    assert_eq!((report.first_damage, report.uncounted.len()), (None, 2));
+    assert_eq!((report.first_damage, BTreeSet::from_iter(report.uncounted).len()), (None, 2));
     world.step(Step::Flush(vec![(0, 0), (1, 2)]));
     world.step(Step::Sweep(204, None));
     world.check();
@@ -167,9 +167,7 @@ fn a_lost_expiry_is_found_by_the_scrub_and_a_damaged_one_is_removed() {
     assert_eq!(world.sweep(204, None).next_expiry, None);
     assert!(world.has_expiring());
 
-    for partition in world.verified().uncounted {
-        world.writer.recount(partition).unwrap();
-    }
+    world.mend();
     world.sweep(204, None);
     assert!(!world.has_expiring());
 }
@@ -185,7 +183,7 @@ fn removing_a_keyspace_keeps_the_feed_of_the_others() {
     }
 
     world.step(Step::Sweep(0, Some(false)));
-    assert!([ROWS, DIGESTS, FEED, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
+    assert!([ROWS, RANGES, FEED, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
 }
 
 #[test]

@@ -1,0 +1,118 @@
+//! Restoring ranges that are in quarantine. Rows may be missing there, and their keys are unknown.
+//!
+//! Shape: when the loss is counted, enough other holders list their keys, a page at a time. Each key is restored like a
+//! damaged row (`heal`). Pages descend, because a scan begins after a key, and a range ends before one.
+//! Source: docs/design/repair.md#damaged-ranges.
+//! Invariant: a quarantine ends only when all its pages are restored. Without other holders the loss is final, and only
+//! consistent keyspaces stay in quarantine.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
+use shoal_protocol::peer::{PeerResponse, PeerScan};
+use shoal_storage::{KeySpan, Quarantine, RowKey};
+
+use super::heal::Sources;
+
+/// The restoration of one partition's quarantine.
+#[derive(Debug)]
+pub(super) struct RangeHeal {
+    pub(super) quarantine: Quarantine,
+    /// The spans whose keys are not listed yet.
+    left: Vec<KeySpan>,
+    /// The request for the current page.
+    scan: Option<PeerScan>,
+    pub(super) sources: Sources<KeysPage>,
+    /// The keys of the last page that are not restored yet.
+    pub(super) pending: Vec<RowKey>,
+}
+
+/// The keys that one holder has listed, descending.
+#[derive(Debug)]
+pub(super) struct KeysPage {
+    keys: Vec<RowKey>,
+    is_last: bool,
+}
+
+impl RangeHeal {
+    pub(super) fn new(quarantine: Quarantine) -> Self {
+        Self { left: quarantine.spans.clone(), quarantine, scan: None, sources: Sources::new(), pending: Vec::new() }
+    }
+
+    /// Returns the request for the current page; `None` when all keys were listed.
+    pub(super) fn scan(&mut self, partition: Partition, keyspaces: &BTreeSet<KeyspaceId>) -> Option<PeerScan> {
+        let (keyspace, span) = loop {
+            let span = self.left.last()?;
+            match keyspaces.iter().rev().find_map(|keyspace| Some((*keyspace, part_in(span, *keyspace)?))) {
+                Some(part) => break part,
+                None => self.left.pop(),
+            };
+        };
+        let end = span.to.and_then(|to| RowKey::at(partition, &to)).map(|key| key.place());
+        let scan = Some(PeerScan {
+            partition,
+            keyspace,
+            collection: None,
+            prefix: Bytes::new(),
+            after: end.map(|place| (place.collection, place.key)),
+            reverse: true,
+            rows_max: PAGE_ROWS,
+            bytes_max: PAGE_BYTES,
+        });
+        if self.scan != scan {
+            self.scan.clone_from(&scan);
+            self.sources.restart();
+        }
+        scan
+    }
+
+    /// Handles a node's response to `scan`, or its silence.
+    pub(super) fn on_response(&mut self, from: NodeId, scan: &PeerScan, response: Option<PeerResponse>) {
+        let key = |collection, key| RowKey::new(scan.partition, &Place { keyspace: scan.keyspace, collection, key });
+        let mut page = None;
+        if let Some(PeerResponse::Rows { rows, finished }) = response {
+            let keys = rows.into_iter().map(|(collection, name, _)| key(collection, name)).collect();
+            page = Some(KeysPage { keys, is_last: finished });
+        } else if let Some(PeerResponse::TooLarge { collection, key: name, .. }) = response {
+            page = Some(KeysPage { keys: vec![key(collection, name)], is_last: false });
+        }
+        if self.scan.as_ref() == Some(scan) {
+            self.sources.on_response(from, page.filter(|page| page.is_last || !page.keys.is_empty()));
+        }
+    }
+
+    /// Takes the keys of the part that all responses cover as `pending`, and moves on.
+    pub(super) fn turn_page(&mut self) {
+        let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return };
+        let ends = self.sources.responses().filter(|page| !page.is_last).filter_map(|page| page.keys.last());
+        let end = ends.max().map_or_else(|| start_of(scan.keyspace.0), |key| Bytes::copy_from_slice(key.position()));
+
+        let keys = self.sources.responses().flat_map(|page| &page.keys);
+        let keys: BTreeSet<_> = keys.filter(|key| span.contains(key.position()) && end <= key.position()).collect();
+        self.pending = keys.into_iter().cloned().collect();
+        span.to = Some(end);
+    }
+
+    /// Returns the spans that stay in quarantine if no other node has their rows. A lock must not be granted again.
+    pub(super) fn unrecoverable(&self, consistent: &BTreeSet<KeyspaceId>) -> Vec<KeySpan> {
+        let lost = self.quarantine.spans.iter().filter(|_| self.quarantine.has_lost_rows);
+        lost.flat_map(|span| consistent.iter().filter_map(|keyspace| part_in(span, *keyspace))).collect()
+    }
+}
+
+/// Returns the part of a span that lies in a keyspace, unless it is empty.
+fn part_in(span: &KeySpan, keyspace: KeyspaceId) -> Option<KeySpan> {
+    let to = keyspace.0.checked_add(1).map(start_of).into_iter().chain(span.to.clone()).min();
+    Some(KeySpan { from: start_of(keyspace.0).max(span.from.clone()), to }).filter(|part| part.ends_after(&part.from))
+}
+
+/// Returns a position between the keys of this keyspace and those of the one before.
+fn start_of(keyspace: u64) -> Bytes {
+    Bytes::copy_from_slice(&keyspace.to_be_bytes())
+}
+
+/// Rows and bytes of a page: those of an average range.
+const PAGE_ROWS: u32 = 64;
+const PAGE_BYTES: u32 = 256 << 10;

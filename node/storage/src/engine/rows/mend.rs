@@ -1,0 +1,100 @@
+//! The writer's part in the repair of damage: checks suspect ranges, and ends quarantines.
+//!
+//! Shape: a check removes strays, sums its range and that one's ancestors again, and restores the entries of its rows in other
+//! tables. If the rows do not match the old sum, `ranges` puts them into quarantine.
+//! Source: docs/design/repair.md#damaged-ranges.
+
+use bytes::Bytes;
+use shoal_protocol::id::Partition;
+
+use crate::effect::{RepairEvent, StoreDone, StoreFailure};
+use crate::key::RowKey;
+use crate::maintenance::scrubbing::{Mend, MendTask, Mended};
+use crate::tree::KeySpan;
+
+use super::flush::{RowTables, put_counts};
+use super::ranges::RangeRow;
+use super::row_counts::RowFacts;
+use super::snapshot::Snapshot;
+use super::{RowsWriter, expiries, feed, partition_counts, quarantine, recount};
+
+impl RowsWriter {
+    pub(crate) fn mend(&mut self, work: Mend) -> Result<Mended, StoreFailure> {
+        let (partition, snapshot) = (work.partition, self.reader().snapshot());
+        let positions = match &work.task {
+            MendTask::Check(positions) => positions.clone(),
+            MendTask::Refused(position) if snapshot.quarantined(partition).any(|span| span.contains(position)) => {
+                Vec::new()
+            }
+            MendTask::Refused(position) => vec![position.clone()],
+            MendTask::Release(rest) => {
+                if snapshot.quarantines.get(&partition).is_some_and(|quarantine| quarantine.serial == rest.serial) {
+                    self.change_rows(|_, tables| quarantine::put(&mut tables.quarantine, partition, rest))?;
+                    self.reported.remove(&partition);
+                }
+                Vec::new()
+            }
+        };
+
+        let (now, later) = positions.split_at(positions.len().min(CHECKS_MAX));
+        let mut mended = Mended { work, damaged: Vec::new(), suspects: later.to_vec() };
+        if !now.is_empty() {
+            let fanout = self.bounds.fanout;
+            self.change_rows(|_, tables| {
+                mended.damaged = restore_entries(tables, &snapshot, partition, now)?;
+                tables.tree.suspects.extend(now.iter().map(|position| (partition, KeySpan::only(position))));
+                tables.update_trees(fanout)?;
+                let unchecked = tables.tree.unchecked.drain(..).filter(|(of, _)| *of == partition);
+                mended.suspects.extend(unchecked.map(|(_, position)| position));
+                Ok(())
+            })?;
+        }
+        Ok(mended)
+    }
+
+    /// Reports the quarantines that have begun or changed since the last call, or since the file was opened.
+    pub(crate) fn new_quarantines(&mut self) -> Vec<StoreDone> {
+        let current = self.reader().snapshot().quarantines.clone();
+        let reported = std::mem::replace(&mut self.reported, current.clone());
+        let new = current.into_iter().filter(|(partition, quarantine)| reported.get(partition) != Some(quarantine));
+        new.map(|(partition, quarantine)| StoreDone::Repair(RepairEvent::Quarantined { partition, quarantine }))
+            .collect()
+    }
+}
+
+/// Makes counts, feed and expiries fit the rows of the ranges at `positions`. Returns the damaged rows among these.
+fn restore_entries(
+    tables: &mut RowTables<'_>,
+    snapshot: &Snapshot,
+    partition: Partition,
+    positions: &[Bytes],
+) -> Result<Vec<RowKey>, StoreFailure> {
+    let stored = partition_counts::load(tables, partition)?;
+    if stored.rows != snapshot.root(partition)?.range.rows_count
+        && recount::cursor(&tables.row_counts, partition)?.is_none()
+    {
+        recount::begin(tables, partition)?;
+    }
+
+    let (mut counts, mut damaged) = (stored, Vec::new());
+    for position in positions {
+        snapshot.check_range(partition, position, |RangeRow { key, value, content, .. }| {
+            let Some((row, _)) = content.filter(|(row, _)| !row.partial) else {
+                damaged.push(key);
+                return Ok(());
+            };
+            // Entries of removed rows may be lost as well, so the feed's readers must see a gap.
+            if row.lsn > counts.floor && !feed::lists(&tables.feed, &key, row.lsn)? {
+                feed::reset(&tables.feed, &mut counts, partition, row.lsn)?;
+            }
+            expiries::restore(&mut tables.expiries, &key, &RowFacts::of_stored(&tables.objects, &key, value)?)
+        })?;
+    }
+    if counts != stored {
+        put_counts(&mut tables.counts, partition, counts)?;
+    }
+    Ok(damaged)
+}
+
+/// Ranges that one transaction checks. At worst, they have as many bytes as the splits of a chunk.
+const CHECKS_MAX: usize = 8;

@@ -1,0 +1,237 @@
+//! Lost rows, damaged keys and damaged ranges: how they are found, and what a quarantine does.
+
+use redb::StorageBackend;
+
+use super::*;
+
+impl World {
+    /// Scrubs all partitions, checks the suspects, and finishes the recounts.
+    pub(super) fn mend(&mut self) {
+        for partition in self.partitions() {
+            let mut report = VerifyReport::default();
+            self.reader().verify(partition, &mut report).unwrap();
+            let mut suspects = report.suspects;
+            while !suspects.is_empty() {
+                suspects = self.writer.mend(Mend { partition, task: MendTask::Check(suspects) }).unwrap().suspects;
+            }
+        }
+        for partition in self.partitions() {
+            while recount::cursor(&self.reader().row_counts, partition).unwrap().is_some() {
+                self.writer.recount(partition).unwrap();
+            }
+        }
+    }
+
+    pub(super) fn release(&mut self) {
+        for (partition, quarantine) in self.reader().quarantines.clone() {
+            let task = MendTask::Release(Quarantine { spans: Vec::new(), ..quarantine });
+            self.writer.mend(Mend { partition, task }).unwrap();
+        }
+    }
+
+    pub(super) fn is_recounting(&self) -> bool {
+        self.partitions().into_iter().any(|of| recount::cursor(&self.reader().row_counts, of).unwrap().is_some())
+    }
+
+    fn read(&self, row: usize) -> Result<RowRead, StoreFailure> {
+        let StoreDone::Loaded { mut rows, .. } = self.reader().load(vec![row_key(row)])? else { panic!("no rows") };
+        Ok(rows.remove(0).row.unwrap())
+    }
+
+    /// Returns whether a scan of just this row says that there is none.
+    fn is_absent_in_scan(&self, row: usize, reverse: bool) -> bool {
+        let bound = Bound::Included(Bytes::copy_from_slice(row_key(row).as_bytes()));
+        let range = RowRange { keyspace: LWW, from: bound.clone(), to: bound, key_prefix: Bytes::new() };
+        let page = self.reader().scan(&ScanRequest { id: ScanId(1), range, reverse, rows_max: 9, bytes_max: 999 });
+        page.is_ok_and(|page| page.rows.is_empty() && page.suspect.is_none())
+    }
+
+    /// Continues with another file.
+    fn open(&mut self, file: &SharedFile) {
+        let is_new = file.0.len().unwrap() == 0;
+        let database = Database::builder().create_with_backend(file.clone()).unwrap();
+        if is_new {
+            begin(&database, 1).unwrap();
+        }
+        self.writer = RowsWriter::open(database, 1, 1 << 20).unwrap().with_fanout(Fanout::PAIRS);
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct SharedFile(Arc<InMemoryBackend>);
+
+impl StorageBackend for SharedFile {
+    fn len(&self) -> std::io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> std::io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+        self.0.write(offset, data)
+    }
+}
+
+const ROWS_COUNT: usize = 100;
+const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
+
+/// Returns worlds in each of which one bit of one key has flipped, in any table, and in a page of this kind.
+fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World> {
+    let (mut world, file) = (World::new(), SharedFile::default());
+    world.open(&file);
+    world.add_rows(0..ROWS_COUNT);
+    world.writer = World::new().writer;
+    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+    file.read(0, &mut bytes).unwrap();
+
+    let pages = (0..bytes.len()).step_by(4096).filter(|page| bytes[*page] == page_kind);
+    let names: Vec<_> =
+        pages.flat_map(|page| page..page + 4090).filter(|at| bytes[*at..].starts_with(b"\x01c\0\0")).collect();
+    assert!(!names.is_empty());
+    // The bits are in the name, in the end of the collection, and in the keyspace.
+    let flips = names.into_iter().flat_map(|at| [(at + 4, 1), (at + 4, 0x20), (at + 3, 4), (at, 0x40)]);
+    flips.step_by(stride).map(move |(at, bit)| {
+        let file = SharedFile::default();
+        file.set_len(bytes.len() as u64).unwrap();
+        file.write(0, &bytes).unwrap();
+        file.write(at as u64, &[bytes[at] ^ bit]).unwrap();
+        let mut damaged = World { model: world.model.clone(), dots: world.dots, lsn: world.lsn, ..World::new() };
+        damaged.open(&file);
+        damaged
+    })
+}
+
+#[test]
+fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
+    for (page_kind, stride) in [(LEAF, 11), (BRANCH, 1)] {
+        let mut hidden_max = 0;
+        for world in with_flipped_keys(page_kind, stride) {
+            let hidden: Vec<_> =
+                (0..ROWS_COUNT).filter(|row| !matches!(world.read(*row), Ok(RowRead::Found(_)))).collect();
+            hidden_max = hidden.len().max(hidden_max);
+            for row in hidden {
+                assert!(matches!((world.read(row), page_kind), (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)));
+                assert!(!world.is_absent_in_scan(row, false) && !world.is_absent_in_scan(row, true));
+            }
+        }
+        assert!(hidden_max > 1, "no search for a neighbor was misdirected");
+    }
+}
+
+#[test]
+fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
+    for (index, mut world) in with_flipped_keys(LEAF, 23).enumerate() {
+        if index % 2 == 0 {
+            world.mend();
+        }
+        world.step(Step::Flush((0..ROWS_COUNT).map(|row| (row, 7)).collect()));
+        world.mend();
+
+        let mut lost = BTreeSet::new();
+        for row in 0..ROWS_COUNT {
+            match world.read(row).unwrap() {
+                RowRead::Found(stored) => assert_eq!(stored.object, world.model[&row_key(row)].encode()),
+                read => assert!(matches!(read, RowRead::Unknown) && lost.insert(row)),
+            }
+        }
+        assert!(lost.len() < ROWS_COUNT / 4);
+        world.heal(&lost);
+        world.release();
+        world.check();
+    }
+}
+
+#[test]
+fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_until_its_release() {
+    let mut world = World::shaped(Fanout::PAIRS);
+    let (bounds, others): (Vec<_>, Vec<_>) = (0..40).step_by(2).partition(|row| world.rank(*row) > 0);
+    let (lost, span) = (others[3], KeySpan::only(row_key(others[3]).position()));
+    world.add_rows(others);
+    world.remove(ROWS, row_key(lost).as_bytes());
+    let page = world.reader().list_rows(partition(0), &span, 0).unwrap();
+    assert!(page.is_damaged && !page.suspects.is_empty());
+
+    world.add_rows(bounds);
+    assert_eq!([(); 2].map(|()| world.writer.new_quarantines().len()), [1, 0]);
+    let outdated = MendTask::Release(Quarantine::default());
+    world.writer.mend(Mend { partition: partition(0), task: outdated }).unwrap();
+    assert!((1..=ROOT_LEVEL).all(|level| world.level(level, &span)[0].hash.is_none()));
+    assert!(world.reader().list_rows(partition(0), &span, 0).unwrap().is_damaged);
+    assert!(matches!(world.read(lost), Ok(RowRead::Unknown)) && !world.is_absent_in_scan(lost, false));
+
+    world.heal(&[lost].into());
+    world.release();
+    world.mend();
+    world.check();
+}
+
+#[test]
+fn an_unreadable_row_equals_nothing_and_leaves_its_neighbors_in_service() {
+    let mut world = World::flushed();
+    world.step(Step::SpoilRow(0, 99));
+    world.mend();
+    assert!(world.reader().quarantines.is_empty() && world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash.is_none());
+    world.heal(&[0].into());
+    world.check();
+}
+
+#[test]
+fn the_scrub_restores_each_damaged_or_missing_range_and_reports_no_lost_rows() {
+    let mut world = World::shaped(Fanout::PAIRS);
+    world.add_rows(0..24);
+    let right = world.pairs(RANGES);
+    for ((key, _), is_missing) in right.iter().flat_map(|pair| [(pair, false), (pair, true)]) {
+        if is_missing {
+            world.remove(RANGES, key)
+        } else {
+            _ = world.spoil(RANGES, key, 77)
+        }
+        world.mend();
+        assert!(world.reader().quarantines.values().all(|quarantine| !quarantine.has_lost_rows), "{key:?}");
+        assert!(world.pairs(RANGES) == right, "{key:?}, {is_missing}");
+        world.release();
+    }
+}
+
+#[test]
+fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
+    let mut world = World::shaped(Fanout::PAIRS);
+    world.add_rows((0..600).step_by(2));
+    let right = world.pairs(RANGES);
+    world
+        .writer
+        .commit(|transaction| transaction.open_table(RANGES).unwrap().retain(|_, _| false).map_err(failed))
+        .unwrap();
+    assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash, None);
+
+    let first = world.writer.mend(Mend { partition: partition(0), task: MendTask::Check(vec![Bytes::new()]) }).unwrap();
+    assert_eq!(first.suspects.len(), 1);
+    world.mend();
+    assert!(world.pairs(RANGES) == right);
+}
+
+#[test]
+fn a_recount_takes_chunks_and_flushes_correct_the_part_that_it_has_passed() {
+    let mut world = World::new();
+    world.add_rows(0..30);
+    world.spoil(COUNTS, &encode_partition(partition(0)), 99);
+    let mut steps_count = 0;
+    while steps_count == 0 || world.is_recounting() {
+        world.step(Step::Flush((0..30).map(|row| (row, steps_count)).collect()));
+        world.writer.recount(partition(0)).unwrap();
+        steps_count += 1;
+    }
+    assert!(steps_count >= 5);
+    world.check();
+}

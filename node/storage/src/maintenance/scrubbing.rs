@@ -1,0 +1,129 @@
+//! Finding and mending damage: steps of the scrub, checks of suspect ranges, and the end of a quarantine.
+//!
+//! Shape: readers only name *suspects*. The writer checks each again, and mends the tables or quarantines the range.
+//! Source: docs/design/repair.md#damaged-ranges.
+//! Invariant: a quarantine ends only when the restored objects are in the rows, because anti-entropy reads no memtable.
+
+use bytes::Bytes;
+use shoal_protocol::id::Partition;
+
+use super::census::Census;
+use crate::Store;
+use crate::effect::{DiskSpace, ReadEffect, RowsEffect, StoreEffect, StoreEvent};
+use crate::key::{RowKey, split_partition};
+use crate::tree::Quarantine;
+
+/// A request for one step of the scrub.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScrubRequest {
+    pub partition: Partition,
+    /// The position at which the step begins.
+    pub from: Bytes,
+    /// The statistics of the rows before it.
+    pub census: Census,
+}
+
+impl ScrubRequest {
+    /// Returns the first step in a partition.
+    #[must_use]
+    pub fn first(partition: Partition) -> Self {
+        Self { partition, from: Bytes::new(), census: Census::default() }
+    }
+}
+
+/// The writer's work on the damage in one partition.
+#[derive(Clone, Debug)]
+pub struct Mend {
+    pub partition: Partition,
+    pub task: MendTask,
+}
+
+#[derive(Clone, Debug)]
+pub enum MendTask {
+    /// Check the ranges at these positions.
+    Check(Vec<Bytes>),
+    /// A read was refused at this position. Check its range, unless that is in quarantine.
+    Refused(Bytes),
+    /// Replace the quarantine of the same serial by this rest of it.
+    Release(Quarantine),
+}
+
+/// The result of a `Mend`.
+#[derive(Clone, Debug)]
+pub struct Mended {
+    pub work: Mend,
+    /// The damaged rows in the checked ranges.
+    pub damaged: Vec<RowKey>,
+    /// Positions that are left for another check.
+    pub suspects: Vec<Bytes>,
+}
+
+impl Store {
+    /// Verifies about 4 MiB of a partition's rows, and mends what it can. `RepairEvent::Verified` follows.
+    pub fn verify(&self, request: ScrubRequest, out: &mut Vec<StoreEffect>) {
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Scrub(Box::new(request))));
+        }
+    }
+
+    /// Checks the ranges in which a read has met damage. `StoreEvent::Damaged` follows for unreadable rows, and
+    /// `RepairEvent::Quarantined` if rows may be missing.
+    pub fn check_ranges(&self, partition: Partition, suspects: Vec<Bytes>, out: &mut Vec<StoreEffect>) {
+        if !suspects.is_empty() {
+            self.mend(Mend { partition, task: MendTask::Check(suspects) }, out);
+        }
+    }
+
+    /// Ends a quarantine except for the spans in `rest`, after a flush. Does nothing if its serial has changed. A store
+    /// that fails before reports the quarantine again.
+    pub fn release(&mut self, partition: Partition, rest: Quarantine, out: &mut Vec<StoreEffect>) {
+        let after = self.flush_all(out);
+        self.releases.push((after, Mend { partition, task: MendTask::Release(rest) }));
+        self.release_flushed(out);
+    }
+
+    pub(crate) fn release_flushed(&mut self, out: &mut Vec<StoreEffect>) {
+        if !self.releases.is_empty() && self.may_mend() {
+            let flushed = self.flushed_through();
+            let due = self.releases.extract_if(.., |(after, _)| *after <= flushed);
+            out.extend(due.map(|(_, work)| StoreEffect::Rows(RowsEffect::Mend(work))));
+        }
+    }
+
+    /// Follows up a read that has met damage at `key`.
+    pub(crate) fn refused(&self, key: &[u8], out: &mut Vec<StoreEffect>) {
+        if let Some((partition, position)) = split_partition(key) {
+            self.mend(Mend { partition, task: MendTask::Refused(Bytes::copy_from_slice(position)) }, out);
+        }
+    }
+
+    pub(crate) fn mended(&mut self, mended: Mended, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let Mended { work, damaged, suspects } = mended;
+        // A refusal is cached only until now, because the damage may have been that of a neighbor, or be over.
+        if let MendTask::Refused(position) = &work.task {
+            self.cache.forget(RowKey::at(work.partition, position).iter());
+        }
+        self.sweeper.rows_changed();
+        self.check_ranges(work.partition, suspects, out);
+        self.report_damaged(damaged, events);
+    }
+
+    /// Reports damaged rows, except those that a memtable has restored.
+    pub(crate) fn report_damaged(&self, mut damaged: Vec<RowKey>, events: &mut Vec<StoreEvent>) {
+        damaged.retain(|key| !self.memtables.entries(key).iter().flatten().any(|entry| entry.heals));
+        if !damaged.is_empty() {
+            events.push(StoreEvent::Damaged { keys: damaged });
+        }
+    }
+
+    fn mend(&self, work: Mend, out: &mut Vec<StoreEffect>) {
+        if self.may_mend() {
+            out.push(StoreEffect::Rows(RowsEffect::Mend(work)));
+        }
+    }
+
+    /// Without free space a commit would fail, and stop the reads of all other rows.
+    fn may_mend(&self) -> bool {
+        self.progress.serving && self.free_space < DiskSpace::None
+    }
+}
