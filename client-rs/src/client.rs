@@ -8,6 +8,7 @@
 //! Source: docs/design/data-model.md#binding.
 
 mod admin;
+mod backup;
 mod batch;
 mod builder;
 mod collections;
@@ -34,6 +35,7 @@ use shoal_protocol::address::{Address, KeyspaceName};
 use shoal_protocol::client::Written;
 use shoal_protocol::time::WallTime;
 
+pub use backup::{BackupPosition, PartitionChanges, PartitionReader};
 pub use batch::{Batch, BatchResponse};
 pub use builder::Builder;
 pub use collections::CollectionList;

@@ -52,8 +52,9 @@ pub use shoal_protocol::object::{Conflict, ContentType, Element, LeaseTerms, Ope
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor, Entry, Flag,
-    Key, Keyspace, Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchFrom,
+    BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor,
+    Entry, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader, Register, Row, Rows, Scan,
+    Set, Snapshot, Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 /// Gives `Rows` and `Watch` their method `next`.

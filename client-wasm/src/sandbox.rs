@@ -186,6 +186,8 @@ impl Sandbox {
                 };
                 Ok(ClientResponse::Changes(changes))
             }
+            #[cfg(not(target_family = "wasm"))]
+            ClientRequest::Data(DataRequest::Backup(_)) => Err(RequestError::Unsupported),
             ClientRequest::Batch(batch) if batch.is_empty() => Ok(ClientResponse::Batch(Vec::new())),
             ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_))
             | ClientRequest::Batch(_)

@@ -238,6 +238,9 @@ pub enum ClientResponse {
     Decided(Outcome),
     /// The rate limit of repair that the cluster has now.
     RepairRate(RateOverride),
+    /// A page of changed keys, for a backup.
+    #[cfg(not(target_family = "wasm"))]
+    ChangedKeys(crate::backup::ChangedKeys),
 }
 
 impl ClientResponse {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
+use crate::backup::{FeedKeys, PeerChanges};
 use crate::causality::Context;
 use crate::client::{MemberStatus, brings_content};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
@@ -192,6 +193,8 @@ pub enum ReplicaRequest {
         /// The request.
         request: VoteRequest,
     },
+    /// Name keys from the change feed, for a backup. Response: `ChangedKeys`.
+    ChangedKeys(PeerChanges),
 }
 
 impl ReplicaRequest {
@@ -210,10 +213,11 @@ impl ReplicaRequest {
             | Self::Vote { place, .. } => place.keyspace,
             Self::Watch(request) => request.place().keyspace,
             Self::Scan(scan) => scan.keyspace,
+            Self::ChangedKeys(request) => request.keyspace,
         }
     }
 
-    /// Returns the object; `None` for a watch or a scan.
+    /// Returns the object; `None` for a watch, a scan or a feed.
     #[must_use]
     pub const fn place(&self) -> Option<&Place> {
         match self {
@@ -226,7 +230,7 @@ impl ReplicaRequest {
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
-            Self::Watch(_) | Self::Scan(_) => None,
+            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) => None,
         }
     }
 
@@ -246,6 +250,7 @@ impl ReplicaRequest {
             | Self::Held { .. }
             | Self::Watch(_)
             | Self::Scan(_)
+            | Self::ChangedKeys(_)
             | Self::Propose(_)
             | Self::Vote { .. } => None,
         }
@@ -264,6 +269,7 @@ impl ReplicaRequest {
             | Self::Held { .. }
             | Self::Watch(_)
             | Self::Scan(_)
+            | Self::ChangedKeys(_)
             | Self::Vote { .. } => false,
         }
     }
@@ -283,6 +289,7 @@ impl ReplicaRequest {
             | Self::Vote { place, .. } => place.partition(class),
             Self::Watch(request) => request.partition(class),
             Self::Scan(scan) => scan.partition,
+            Self::ChangedKeys(request) => request.partition,
         }
     }
 }
@@ -474,6 +481,13 @@ pub enum PeerResponse {
     },
     /// The outcome of a conditional write. A majority has stored it.
     Decided(Outcome),
+    /// Keys from the change feed of a partition.
+    ChangedKeys {
+        /// The store whose feed this is.
+        store: StoreGeneration,
+        /// The keys.
+        found: FeedKeys,
+    },
 }
 
 impl PeerResponse {
@@ -493,6 +507,8 @@ impl PeerResponse {
             object.len()
         } else if let Self::Voted(voted) = self {
             voted.vote.object.as_ref().map_or(0, Bytes::len)
+        } else if let Self::ChangedKeys { found, .. } = self {
+            found.keys.iter().map(|(collection, key)| collection.len() + key.len()).sum()
         } else if let Self::Rows { rows, .. } = self {
             rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
         } else {

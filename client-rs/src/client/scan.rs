@@ -17,6 +17,7 @@ use futures_core::Stream;
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
@@ -24,6 +25,7 @@ use shoal_protocol::client::{
 use shoal_protocol::codec;
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::{Element, LeaseTerms, Operation, View};
 
 use super::engine::Call;
@@ -47,6 +49,8 @@ pub struct Scan {
     values: bool,
     r: Option<u8>,
     deadline: Option<Duration>,
+    /// The replicas that the scan of a backup must read.
+    pinned: Option<Vec<NodeId>>,
 }
 
 /// A position where a scan can continue, also later or in another process.
@@ -151,6 +155,7 @@ impl Scan {
             values: true,
             r: None,
             deadline: None,
+            pinned: None,
         }
     }
 
@@ -200,6 +205,10 @@ impl Scan {
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self { deadline: Some(deadline), ..self }
+    }
+
+    pub(super) fn pinned(self, replicas: Vec<NodeId>) -> Self {
+        Self { pinned: Some(replicas), ..self }
     }
 
     /// Returns the next rows, from one request. A page may be empty although the scan is not finished.
@@ -306,10 +315,7 @@ impl Scan {
         cursor: Option<Bytes>,
         limit: u32,
     ) -> Result<client::Page, Error> {
-        let engine = &self.client.engine;
         let class = self.info.spec.class;
-        engine.refresh_routes(class);
-
         let partition = match &scope {
             ScanScope::Collection(collection) => {
                 let place = shoal_protocol::address::Place {
@@ -319,9 +325,9 @@ impl Scan {
                 };
                 place.partition(class)
             }
-            ScanScope::Partition(index) => shoal_protocol::id::Partition { class, index: *index },
+            ScanScope::Partition(index) => Partition { class, index: *index },
         };
-        let request = ClientRequest::Data(DataRequest::Scan(client::Scan {
+        let scan = client::Scan {
             keyspace: self.info.id,
             scope,
             prefix: self.prefix.clone(),
@@ -330,13 +336,12 @@ impl Scan {
             limit,
             values: self.values,
             r: self.r,
-        }));
-
-        let deadline = engine.deadline(self.deadline);
-        let session = engine.session(deadline).await?;
-        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
-        let response = engine.send_request(session.grant(), call).await;
-        let response = response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))?;
+        };
+        let request = match self.pinned.clone() {
+            Some(pinned) => DataRequest::Backup(Box::new(BackupRequest::Scan { scan, pinned })),
+            None => DataRequest::Scan(scan),
+        };
+        let response = self.send(partition, request).await?;
         let ClientResponse::Page(page) = response else { return Err(not_a("page")) };
 
         // Check the limit, because `limit - rows` below would underflow.
@@ -346,7 +351,18 @@ impl Scan {
         Ok(page)
     }
 
-    fn row(&self, row: client::Row) -> Result<Row, Error> {
+    /// Sends a request that only reads.
+    pub(super) async fn send(&self, partition: Partition, request: DataRequest) -> Result<ClientResponse, Error> {
+        let engine = &self.client.engine;
+        engine.refresh_routes(partition.class);
+        let (request, deadline) = (ClientRequest::Data(request), engine.deadline(self.deadline));
+        let session = engine.session(deadline).await?;
+        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
+        let response = engine.send_request(session.grant(), call).await;
+        response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))
+    }
+
+    pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
         let object = self.values.then(|| decode(&row.object)).transpose()?;
         let view = object.as_ref().map(|object| object.view(self.info.spec.conflict, self.client.time()));
         let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
@@ -435,12 +451,12 @@ impl FromStr for Cursor {
 }
 
 /// Writes a cursor as text.
-fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(super) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
 /// Reads a cursor from text.
-fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let wrong = || Error::Config { reason: format!("invalid cursor `{text:.64}`") };
     if !text.len().is_multiple_of(2) || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(wrong());

@@ -273,6 +273,7 @@ impl Pair {
             | ReplicaEffect::Dropped { .. }
             | ReplicaEffect::Leased
             | ReplicaEffect::Voted { .. }
+            | ReplicaEffect::ChangedKeys { .. }
             | ReplicaEffect::Reopened { .. }
             | ReplicaEffect::Damaged(_)
             | ReplicaEffect::Refilled => {}

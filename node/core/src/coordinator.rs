@@ -6,13 +6,14 @@
 //! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and `tick`. After each call
 //! it sends the replica requests of `poll_request`, and performs the `Effect`s that were appended.
 //! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
-//! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `proposing` and `batch`, and `Coordinator::step` calls it for every
+//! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `backup`, `proposing` and `batch`, and `Coordinator::step` calls it for every
 //! event.
 //! Invariants: every request gets exactly one response, at its deadline at the latest. If some replica may have
 //! stored a write, the response is success or `unknown`, never a failure. The coordinator uses no sockets and
 //! no storage; all it knows about other nodes is in `ClusterView`.
 
 mod admission;
+mod backup;
 mod batch;
 mod call;
 mod cluster_view;

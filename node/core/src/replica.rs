@@ -16,6 +16,7 @@
 
 mod authors;
 mod backpressure;
+mod backup;
 mod losses;
 mod minting;
 mod oversize;
@@ -38,6 +39,7 @@ use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::address::Place;
+use shoal_protocol::backup::FeedKeys;
 use shoal_protocol::conditional::Vote;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
@@ -56,13 +58,14 @@ pub use self::voting::vote;
 use self::authors::Authors;
 use self::backpressure::growth::Growth;
 use self::backpressure::wal_shares::WalShares;
+use self::backup::KeysRequest;
 use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::rules::Rule;
 use shoal_storage::{
-    PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent, StoreFailure,
-    Visible, slowdown,
+    FeedId, PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure, Visible, slowdown,
 };
 
 use self::backpressure::amplification::WriteAmplification;
@@ -95,6 +98,12 @@ pub enum ReplicaEffect<T> {
         /// Position of the key's last change in the partition's change feed.
         lsn: Lsn,
         vote: Vote,
+    },
+    /// Respond with keys from a change feed. The node adds its store generation of the partition.
+    ChangedKeys {
+        to: T,
+        partition: Partition,
+        found: FeedKeys,
     },
     /// The request gets no response, because its caller no longer waits or its outcome is unknown.
     Dropped {
@@ -164,6 +173,7 @@ pub struct Replica<T> {
     unsynced: Unsynced<T>,
     backpressure: Backpressure<T>,
     scans: BTreeMap<ScanId, (T, Option<PrincipalId>)>,
+    feeds: BTreeMap<FeedId, KeysRequest<T>>,
     watches: Watchers<T>,
     /// Mints that wait for a lease of dots.
     unleased: Vec<IncomingRequest<T>>,
@@ -202,6 +212,7 @@ impl<T: Clone> Replica<T> {
             unsynced: Unsynced::default(),
             backpressure: Backpressure::default(),
             scans: BTreeMap::new(),
+            feeds: BTreeMap::new(),
             watches: Watchers::default(),
             unleased: Vec::new(),
             store_effects: Vec::new(),
@@ -228,7 +239,7 @@ impl<T: Clone> Replica<T> {
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len();
-        unserved + self.unsynced.len() + self.backpressure.len() + self.scans.len()
+        unserved + self.unsynced.len() + self.backpressure.len() + self.scans.len() + self.feeds.len()
     }
 
     /// Returns how many requests of a principal wait in its queue.
@@ -367,6 +378,7 @@ impl<T: Clone> Replica<T> {
                 });
             }
             StoreEvent::Changed(found) => self.watch_found(found, out),
+            StoreEvent::Repair(RepairEvent::Feed { id, page }) => out.push(self.on_feed_page(id, page)),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
             StoreEvent::FreeSpace => self.repaired_when_full = 0,
             StoreEvent::Persisted { persist_id } => {
@@ -402,6 +414,7 @@ impl<T: Clone> Replica<T> {
         self.salvage.recent.clear();
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
+        let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
         let parked =
             self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
         let watches = self.watches.take_all();

@@ -47,6 +47,12 @@ pub enum Rule {
     PutsWin,
     /// A node that has just rejoined the others does not rely on the dates that it holds.
     RejoinersCheckDates,
+    /// The reads of a backup include each replica whose feed position it notes.
+    BackupReadsArePinned,
+    /// A feed position counts only in its own store, and with its refill count.
+    PositionsNameTheirStores,
+    /// An incremental backup needs the feeds of a read quorum in each active layout.
+    FeedsNeedQuorum,
     /// A reset by a context is refused if it may take later additions.
     ResetsAreExact,
     /// The writes of an actor that has ended are refused.

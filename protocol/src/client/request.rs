@@ -55,6 +55,9 @@ pub enum DataRequest {
     /// `Got` for a read, `Decided` for a write.
     #[serde(rename = "P")]
     Propose(Proposal),
+    /// Read for a backup. Browsers make none.
+    #[cfg(not(target_family = "wasm"))]
+    Backup(Box<crate::backup::BackupRequest>),
 }
 
 /// A request that may stand in a batch. It has the same response as the `DataRequest` of this name.

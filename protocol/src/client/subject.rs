@@ -45,6 +45,8 @@ impl ClientRequest {
             | Self::Keyspace(_)
             | Self::Cluster(_)
             | Self::Access(_) => false,
+            #[cfg(not(target_family = "wasm"))]
+            Self::Data(DataRequest::Backup(_)) => false,
         }
     }
 }
@@ -59,7 +61,19 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => operate.operation.bytes_count(),
             Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
+            #[cfg(not(target_family = "wasm"))]
+            Self::Backup(_) => 0,
         }
+    }
+
+    /// Returns whether the request is for a page of a scan.
+    #[must_use]
+    pub fn is_scan(&self) -> bool {
+        #[cfg(not(target_family = "wasm"))]
+        if let Self::Backup(request) = self {
+            return matches!(**request, crate::backup::BackupRequest::Scan { .. });
+        }
+        matches!(self, Self::Scan(_))
     }
 
     /// Returns the bytes of the contexts that the request presents.
@@ -71,6 +85,8 @@ impl DataRequest {
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
+            #[cfg(not(target_family = "wasm"))]
+            Self::Backup(_) => 0,
         }
     }
 
@@ -85,6 +101,8 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
             Self::Propose(proposal) if proposal.write.is_some() => at(Right::Write, &proposal.place),
             Self::Propose(proposal) => at(Right::Read, &proposal.place),
+            #[cfg(not(target_family = "wasm"))]
+            Self::Backup(request) => Subject { right: Right::Read, keyspace: request.keyspace(), collection: None },
             Self::Scan(scan) => {
                 let collection = match &scan.scope {
                     ScanScope::Collection(collection) => Some(&collection[..]),

@@ -307,7 +307,7 @@ impl FakeCluster {
             }
             ClientRequest::Keyspace(KeyspaceRequest::List) => Ok(ClientResponse::Keyspaces(world.keyspaces.clone())),
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
-            ClientRequest::Data(DataRequest::OperateOnCopy(_))
+            ClientRequest::Data(DataRequest::OperateOnCopy(_) | DataRequest::Backup(_))
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => {

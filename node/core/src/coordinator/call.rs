@@ -97,7 +97,8 @@ impl<T: Copy> Coordinator<T> {
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, reservation }, entry.deadline);
             match (entry.op.unconfirmed_keyspace(), result) {
                 (Some(keyspace), Ok(response)) => {
-                    self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
+                    let is_pinned = entry.op.is_pinned();
+                    self.confirm(around, reply, Unconfirmed { keyspace, is_pinned, deadline, response }, out)
                 }
                 (_, result) => self.deliver(around, reply, result, out),
             }
@@ -118,9 +119,13 @@ impl<T: Copy> Coordinator<T> {
             Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
             Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
                 Op::Write(write) => write.start_after(cx, result),
-                Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {
-                    Step::Pending
-                }
+                Op::Read(_)
+                | Op::Scan(_)
+                | Op::Watch(_)
+                | Op::Changes(_)
+                | Op::Batch(_)
+                | Op::Proposing(_)
+                | Op::Confirming(_) => Step::Pending,
             }),
             Origin::Batch { op, index } => {
                 // The batch counts the bytes of its items' responses itself.
@@ -128,7 +133,9 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, op, out, |op, cx| match op {
                     Op::Batch(batch) => batch.record(cx, index, result),
                     Op::Confirming(confirming) => confirming.record(index, result),
-                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) => Step::Pending,
+                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) => {
+                        Step::Pending
+                    }
                 });
                 self.confirm_more(around, op, out);
             }

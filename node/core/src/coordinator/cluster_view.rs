@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
-use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ViewId};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now};
@@ -54,6 +54,13 @@ impl ClusterView<'_> {
     /// Returns whether a node cannot be read from, because it has yet to pull its data.
     pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
         self.replaced.get(&node).is_some_and(|store| !self.partial.contains(&store.incarnation))
+    }
+
+    /// Returns the replicas that can be read from now.
+    pub(crate) fn readable_replicas(&self, partition: Partition) -> Vec<NodeId> {
+        let mut owners = self.rings.owners(partition);
+        owners.retain(|node| self.alive.contains(node) && !self.is_catching_up(*node));
+        owners
     }
 
     /// Returns the distance of the farthest node.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use shoal_protocol::access::Rights;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, Page, Row};
+use shoal_protocol::conditional::Standing;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Object};
@@ -27,6 +28,7 @@ pub(super) struct Confirming {
     /// `None` once the client has its response.
     response: Option<ClientResponse>,
     keyspace: KeyspaceId,
+    is_pinned: bool,
     /// Rows whose read has begun.
     begun_count: usize,
     /// Rows whose read has begun and not ended.
@@ -39,6 +41,8 @@ pub(super) struct Confirming {
 /// The response of a scan or a watch in a consistent keyspace.
 pub(super) struct Unconfirmed {
     pub(super) keyspace: KeyspaceId,
+    /// Whether the rows are for a backup.
+    pub(super) is_pinned: bool,
     pub(super) deadline: Instant,
     pub(super) response: ClientResponse,
 }
@@ -52,7 +56,7 @@ impl<T: Copy> Coordinator<T> {
         found: Unconfirmed,
         out: &mut Vec<Effect<T>>,
     ) {
-        let Unconfirmed { keyspace, deadline, mut response } = found;
+        let Unconfirmed { keyspace, is_pinned, deadline, mut response } = found;
         if rows_of(&mut response).is_empty() {
             return self.deliver(around, reply, Ok(response), out);
         }
@@ -60,6 +64,7 @@ impl<T: Copy> Coordinator<T> {
         let confirming = Confirming {
             response: Some(response),
             keyspace,
+            is_pinned,
             begun_count: 0,
             reading_count: 0,
             absent: BTreeSet::new(),
@@ -109,6 +114,13 @@ impl Confirming {
             Ok(_) => return self.fail(RequestError::Unsupported),
             Err(error) => return self.fail(error),
         };
+
+        // A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
+        // is spreading it, so the next attempt of the backup finds it decided or replaced.
+        let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
+        if self.is_pinned && accepted(&got.object) < accepted(&rows_of(response)[index].object) {
+            return self.fail(RequestError::Unavailable { replied: 0, needed: 1 });
+        }
 
         // A page has no absent rows, and no objects if it has no contexts.
         let is_page = matches!(response, ClientResponse::Page(_));
@@ -160,10 +172,32 @@ pub(super) const CONFIRMED_ROWS_MAX: usize = 256;
 mod tests {
     use shoal_protocol::causality::{Dot, EncodedContext};
     use shoal_protocol::client::Got;
-    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::conditional::Ballot;
+    use shoal_protocol::object::{Mint, Operation, Value, Versioned, bind};
     use shoal_protocol::time::{Day, Hlc};
 
     use super::*;
+
+    #[test]
+    fn a_backup_gets_no_older_state_than_a_pinned_replica_has_accepted() {
+        let state = |ballot| Versioned { ballot: Ballot(Ballot::PER_EPOCH + ballot), ..Versioned::default() };
+        let is_confirmed = |is_pinned, ballot| {
+            let rows = vec![Row {
+                collection: "c".into(),
+                key: "k".into(),
+                object: state(2).object().encode(),
+                context: None,
+            }];
+            let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+            let (response, keyspace, absent) = (Some(ClientResponse::Page(page)), KeyspaceId(1), BTreeSet::new());
+            let mut confirming =
+                Confirming { response, keyspace, is_pinned, begun_count: 1, reading_count: 1, absent, bytes: 0 };
+            let (object, context) = (state(ballot).shown().encode(), EncodedContext(Bytes::new()));
+            let got = Got { object, context, replies: 2, weak: false, horizon: Day::NONE };
+            matches!(confirming.record(0, Ok(ClientResponse::Got(got))), Step::Respond(Ok(_)))
+        };
+        assert_eq!([is_confirmed(true, 1), is_confirmed(true, 2), is_confirmed(false, 1)], [false, true, true]);
+    }
 
     #[test]
     fn a_page_of_keys_keeps_no_value_while_it_is_confirmed() {
@@ -187,8 +221,15 @@ mod tests {
             bind(&Operation::Put { value: Value::json("1".repeat(100_000)) }, &mint, &Object::default()).unwrap();
 
         let (response, absent) = (Some(page(vec![row("absent"), row("long")])), BTreeSet::new());
-        let mut confirming =
-            Confirming { response, keyspace: KeyspaceId(1), begun_count: 2, reading_count: 2, absent, bytes: 0 };
+        let mut confirming = Confirming {
+            response,
+            keyspace: KeyspaceId(1),
+            is_pinned: false,
+            begun_count: 2,
+            reading_count: 2,
+            absent,
+            bytes: 0,
+        };
         confirming.record(1, got(large));
         assert_eq!(confirming.held_bytes(), 0);
         let step = confirming.record(0, got(Object::default()));

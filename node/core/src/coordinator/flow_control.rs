@@ -19,6 +19,7 @@ mod queue;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
@@ -305,7 +306,7 @@ fn delta_bytes(request: &ReplicaRequest) -> usize {
 }
 
 const fn is_scan(request: &ReplicaRequest) -> bool {
-    matches!(request, ReplicaRequest::Scan(_))
+    matches!(request, ReplicaRequest::Scan(_) | ReplicaRequest::ChangedKeys(_))
 }
 
 const fn is_reading(request: &ReplicaRequest) -> bool {
@@ -313,6 +314,7 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
         request,
         ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
+            | ReplicaRequest::ChangedKeys(_)
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(Proposal { write: None, .. })
     )
@@ -326,6 +328,7 @@ fn weight(request: &ReplicaRequest) -> usize {
     };
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
+        ReplicaRequest::ChangedKeys(_) => FEED_KEYS_BYTES,
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize)
         }

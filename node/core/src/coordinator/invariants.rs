@@ -30,7 +30,7 @@ impl<T: Copy> Coordinator<T> {
                 Op::Write(write) => write.check_invariants()?,
                 Op::Scan(scan) => scan.tally.check_invariants()?,
                 Op::Watch(watch) => watch.check_invariants()?,
-                Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {}
+                Op::Changes(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {}
             }
         }
 

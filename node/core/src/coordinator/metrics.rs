@@ -66,7 +66,7 @@ impl CoordinatorMetrics {
             Op::Write(_) => self.writes.note(took),
             Op::Proposing(proposing) if proposing.is_write() => self.writes.note(took),
             Op::Proposing(_) => self.reads.note(took),
-            Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Confirming(_) => {}
+            Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Batch(_) | Op::Confirming(_) => {}
         }
     }
 

@@ -2,12 +2,14 @@
 //! gets a variant here and a file of its own.
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::DataRequest;
+use shoal_protocol::backup::BackupRequest;
+use shoal_protocol::client::{DataRequest, Get};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition};
 use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
+use super::backup::ChangeListing;
 use super::batch::Batch;
 use super::confirming::Confirming;
 use super::proposing::Proposing;
@@ -24,6 +26,7 @@ pub(super) enum Op {
     Write(Box<Write>),
     Scan(Box<ScanPages>),
     Watch(Box<Watch>),
+    Changes(Box<ChangeListing>),
     Batch(Batch),
     Proposing(Box<Proposing>),
     Confirming(Box<Confirming>),
@@ -46,6 +49,16 @@ impl Op {
             }
             DataRequest::Scan(scan) => ScanPages::new(around, scan).map(|scan| Self::Scan(Box::new(scan))),
             DataRequest::Watch(watch) => Watch::new(around, watch).map(|watch| Self::Watch(Box::new(watch))),
+            DataRequest::Backup(request) => Ok(match *request {
+                BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(around, list)?)),
+                BackupRequest::Scan { scan, pinned } => {
+                    Self::Scan(Box::new(ScanPages::new(around, scan)?.pin(around, &pinned)?))
+                }
+                BackupRequest::Get { place, r, pinned } => {
+                    let read = Read::new(around, Get { place, r, min_ctx: None })?;
+                    Self::Read(Box::new(read.pin(around, &pinned)?))
+                }
+            }),
         }
     }
 
@@ -60,17 +73,28 @@ impl Op {
         match self {
             Self::Read(read) => Some(read.partition),
             Self::Write(write) => Some(write.partition),
-            Self::Scan(_) | Self::Watch(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
+            Self::Scan(_)
+            | Self::Watch(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_)
+            | Self::Confirming(_) => None,
         }
     }
 
-    /// Returns the keyspace of a scan or a watch, if it is a consistent one.
+    /// Returns the keyspace of a scan, a watch or a pinned read, if it is a consistent one.
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         match self {
             Self::Scan(scan) => scan.unconfirmed_keyspace(),
             Self::Watch(watch) => watch.unconfirmed_keyspace(),
-            Self::Read(_) | Self::Write(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
+            Self::Read(read) => read.unconfirmed_keyspace(),
+            Self::Write(_) | Self::Changes(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
         }
+    }
+
+    /// Returns whether this is a read or a scan of a backup.
+    pub(super) fn is_pinned(&self) -> bool {
+        matches!(self, Self::Read(read) if read.is_pinned) || matches!(self, Self::Scan(scan) if scan.is_pinned)
     }
 
     pub(super) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
@@ -79,6 +103,7 @@ impl Op {
             Self::Write(write) => write.start(cx),
             Self::Scan(scan) => scan.advance(cx),
             Self::Watch(watch) => watch.start(cx),
+            Self::Changes(listing) => listing.start(cx),
             Self::Proposing(proposing) => proposing.send_to_next(cx),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
@@ -90,6 +115,7 @@ impl Op {
             Self::Write(write) => write.on_response(cx, from, response),
             Self::Scan(scan) => scan.on_response(cx, from, response),
             Self::Watch(watch) => watch.on_response(cx, from, response),
+            Self::Changes(listing) => listing.on_response(cx, from, response),
             Self::Proposing(proposing) => proposing.on_response(cx, from, response),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
@@ -102,6 +128,7 @@ impl Op {
             Self::Write(write) => write.lost(cx, node),
             Self::Scan(scan) => scan.lost(cx, node),
             Self::Watch(watch) => watch.lost(cx, node),
+            Self::Changes(listing) => listing.lost(cx, node),
             Self::Proposing(proposing) => proposing.lost(cx, node),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
@@ -127,6 +154,7 @@ impl Op {
             Self::Write(write) => write.expired(cx),
             Self::Scan(scan) => scan.expired(cx),
             Self::Watch(watch) => watch.expired(cx),
+            Self::Changes(listing) => listing.expired(cx),
             Self::Batch(batch) => batch.expired(),
             Self::Proposing(proposing) => proposing.give_up(),
             Self::Confirming(confirming) => confirming.fail(RequestError::Unavailable { replied: 0, needed: 1 }),
@@ -139,6 +167,7 @@ impl Op {
             Self::Read(read) => read.woken(cx),
             Self::Write(write) => write.woken(cx),
             Self::Watch(watch) => watch.woken(cx),
+            Self::Changes(listing) => listing.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
             Self::Proposing(proposing) => proposing.send_to_next(cx),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
@@ -152,6 +181,7 @@ impl Op {
             Self::Write(write) => write.view_changed(cx),
             Self::Scan(scan) => scan.view_changed(cx),
             Self::Watch(watch) => watch.view_changed(cx),
+            Self::Changes(listing) => listing.view_changed(cx),
             Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => {}
         }
     }
@@ -163,6 +193,7 @@ impl Op {
             Self::Write(write) => write.is_finished(),
             Self::Scan(scan) => scan.is_finished(),
             Self::Watch(watch) => watch.is_finished(),
+            Self::Changes(listing) => listing.is_finished(),
             Self::Batch(batch) => batch.is_finished(),
             Self::Proposing(proposing) => proposing.is_finished(),
             Self::Confirming(confirming) => confirming.is_finished(),
@@ -175,6 +206,7 @@ impl Op {
         match self {
             Self::Read(read) => read.held_bytes(),
             Self::Watch(watch) => watch.held_bytes(),
+            Self::Changes(listing) => listing.held_bytes(),
             Self::Batch(batch) => batch.held_bytes(),
             Self::Confirming(confirming) => confirming.held_bytes(),
             Self::Write(write) => write.held_bytes(),
@@ -189,6 +221,7 @@ impl Op {
             Self::Read(read) => read.held_bytes(),
             Self::Scan(scan) => scan.unmerged_bytes(),
             Self::Watch(watch) => watch.unmerged_bytes(),
+            Self::Changes(listing) => listing.held_bytes(),
             Self::Write(_) | Self::Proposing(_) | Self::Batch(_) | Self::Confirming(_) => 0,
         };
         response.shown_bytes().max(earlier_bytes)

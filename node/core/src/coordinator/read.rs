@@ -13,9 +13,9 @@ mod read_repair;
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{ClientResponse, Get, Got};
+use shoal_protocol::client::{ClientResponse, Get, Got, Page, Row};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::object::{Conflict, DecodeError, Digest, Object};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
@@ -24,7 +24,7 @@ use shoal_storage::invariants::{Violation, ensure};
 
 use super::flow_control::{MEDIUM_BYTES, SMALL_BYTES, bytes_max_for};
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
 
 /// One read in flight.
 #[derive(Debug)]
@@ -54,6 +54,7 @@ pub(crate) struct Read {
     horizon: Day,
     merged: Merged,
     pub(super) tally: Tally,
+    pub(super) is_pinned: bool,
     responded: bool,
 }
 
@@ -127,8 +128,15 @@ impl Read {
             bytes_max: None,
             horizon: around.calendar.horizon,
             merged: Merged::Same(Bytes::new()),
+            is_pinned: false,
             responded: false,
         })
+    }
+
+    /// Makes this a read of a backup, which needs these replicas in addition to its quorum.
+    pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
+        self.tally.also(backup::all_of(around, self.partition, pinned)?);
+        Ok(Self { is_pinned: true, ..self })
     }
 
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
@@ -330,7 +338,7 @@ impl Read {
             QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);
-                self.respond(Ok(ClientResponse::Got(got)))
+                self.respond(Ok(if self.is_pinned { self.page_of(got) } else { ClientResponse::Got(got) }))
             }
         }
     }
@@ -348,6 +356,17 @@ impl Read {
             weak: self.weak,
             horizon: if self.weak { Day::NONE } else { self.horizon },
         }
+    }
+
+    /// Returns the response to a pinned read. As a page, it is confirmed like that of a scan.
+    fn page_of(&self, Got { object, context, horizon, .. }: Got) -> ClientResponse {
+        let Place { collection, key, .. } = self.place.clone();
+        let rows = vec![Row { collection, key, object, context: Some(context) }];
+        ClientResponse::Page(Page { rows, cursor: None, complete: true, left_out: None, horizon })
+    }
+
+    pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
+        (self.is_pinned && self.conflict == Conflict::Refuse).then_some(self.place.keyspace)
     }
 
     fn respond(&mut self, result: Result<ClientResponse, RequestError>) -> Step {

@@ -26,7 +26,7 @@ use shoal_protocol::time::{Day, Instant};
 
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::quorum::Tally;
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
 
 /// The collection and the key of a row.
 type ScanPosition = (Bytes, Bytes);
@@ -59,6 +59,7 @@ pub(crate) struct ScanPages {
     left_out: Option<ScanPosition>,
     /// The horizon at which the rows of the feeds were read.
     horizon: Day,
+    pub(super) is_pinned: bool,
     responded: bool,
 }
 
@@ -154,9 +155,16 @@ impl ScanPages {
             complete: true,
             left_out: None,
             horizon: around.calendar.horizon,
+            is_pinned: false,
             responded: false,
             scan,
         })
+    }
+
+    /// Makes this a scan of a backup, which needs these replicas in addition to its quorum.
+    pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
+        self.tally.also(backup::all_of(around, self.partition, pinned)?);
+        Ok(Self { is_pinned: true, ..self })
     }
 
     /// Adds the quorums of newly active layouts, and their replicas as candidates. After a new horizon, rows that are
@@ -229,10 +237,7 @@ impl ScanPages {
 
     /// Responds with `unavailable` at the deadline.
     pub(crate) fn expired(&mut self, _cx: &mut OpContext<'_>) -> Step {
-        if self.responded {
-            return Step::Pending;
-        }
-        self.unavailable()
+        if self.responded { Step::Pending } else { self.unavailable() }
     }
 
     /// Returns the size of the objects that wait in the feeds.

@@ -28,7 +28,6 @@ use shoal_protocol::time::Day;
 use shoal_protocol::watch::{self, Changes, Mark, WatchRequest, WatchResponse};
 
 use self::cursor::{Marks, ReplicaProgress};
-use self::replicas::readable_replicas;
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::flow_control::{MEDIUM_BYTES, bytes_max_for};
 use super::quorum::{QuorumVerdict, Tally};
@@ -160,7 +159,7 @@ impl Watch {
 
     /// Asks every replica for its changes.
     pub(crate) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
-        let owners = readable_replicas(cx.around, self.partition);
+        let owners = cx.around.readable_replicas(self.partition);
         let (found, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if found < needed {
             return self.respond(Err(RequestError::Unavailable { replied: found, needed }));
@@ -396,7 +395,7 @@ impl Watch {
     /// Reads the changed keys, a few at a time, and responds after the last one.
     fn read(&mut self, cx: &mut OpContext<'_>) -> Step {
         self.stage = WatchStage::Reading;
-        let owners = readable_replicas(cx.around, self.partition);
+        let owners = cx.around.readable_replicas(self.partition);
         let (replied, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if replied < needed {
             return self.respond(Err(RequestError::Unavailable { replied, needed }));

@@ -154,6 +154,7 @@ mod tests {
     use bytes::Bytes;
     use shoal_protocol::access::{Grant, Proof};
     use shoal_protocol::address::{KeyspaceName, Place};
+    use shoal_protocol::backup::BackupRequest;
     use shoal_protocol::client::{
         AccessRequest, BatchItem, DataRequest, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
     };
@@ -228,7 +229,10 @@ mod tests {
                 let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
                 DataRequest::Propose(Proposal { place, write, is_failover: false })
             }
-            DataRequest::Propose(_) => return None,
+            DataRequest::Propose(_) => {
+                DataRequest::Backup(Box::new(BackupRequest::Get { place, r: None, pinned: Vec::new() }))
+            }
+            DataRequest::Backup(_) => return None,
         })
     }
 

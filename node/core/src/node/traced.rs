@@ -51,6 +51,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Apply { .. } => "apply",
         ReplicaRequest::Get { .. } => "get",
         ReplicaRequest::Scan(_) => "scan",
+        ReplicaRequest::ChangedKeys(_) => "changed keys",
         ReplicaRequest::Validate { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",

@@ -161,6 +161,7 @@ impl Node {
             ReplicaEffect::Respond { .. }
             | ReplicaEffect::Ack { .. }
             | ReplicaEffect::Voted { .. }
+            | ReplicaEffect::ChangedKeys { .. }
             | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers responses"),
             ReplicaEffect::Leased => self.leased(cx.now, cell, cx.out),
             ReplicaEffect::Persisted(persist_id) => {

@@ -255,6 +255,10 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             // The node gives these to its proposer.
             ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
+            ReplicaRequest::ChangedKeys(request) => {
+                self.list_changes(cx, *request);
+                Ok(())
+            }
             ReplicaRequest::Scan(scan) => {
                 self.scan(cx, scan);
                 Ok(())

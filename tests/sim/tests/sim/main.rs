@@ -7,6 +7,7 @@
 )]
 
 mod accidents;
+mod backups;
 mod clocks;
 mod conditional;
 mod crowds;

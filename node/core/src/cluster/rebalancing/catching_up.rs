@@ -57,7 +57,10 @@ impl Rebalancing {
             ReplicaRequest::Apply { .. } | ReplicaRequest::Validate { .. } | ReplicaRequest::StoreHint { .. } => {
                 is_repair || self.is_synced(view) || view.has_met_owners(partition)
             }
-            ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Held { .. } => {
+            ReplicaRequest::Get { .. }
+            | ReplicaRequest::Scan(_)
+            | ReplicaRequest::ChangedKeys(_)
+            | ReplicaRequest::Held { .. } => {
                 Rule::NeverAbsent.is_broken() || (is_repair && view.may_show_remains(partition)) || self.is_synced(view)
             }
             ReplicaRequest::Vote { .. } => Rule::VotesNeedMemory.is_broken() || self.is_synced(view),

@@ -1,5 +1,6 @@
 //! Counts the memory of responses against the client's share.
 
+use bytes::Bytes;
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
 
@@ -27,12 +28,12 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step) -> (St
         Op::Proposing(proposing) if proposing.is_write() => {}
         // Otherwise one large row could keep a backup from passing it while another client holds the budget.
         Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_)
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_)
             if !reservation.grow_to(needed) =>
         {
             return (overloaded(), true);
         }
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) => {
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) | Op::Confirming(_) => {
             // The response can be smaller than all that replicas have shown.
             if matches!(step, Step::Respond(_)) {
                 reservation.set(needed);
@@ -56,6 +57,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         ClientResponse::Got(got) => got.object.len(),
         ClientResponse::Page(page) => rows_bytes(&page.rows),
         ClientResponse::Changes(changes) => rows_bytes(&changes.rows),
+        ClientResponse::ChangedKeys(page) => keys_bytes(&page.keys),
         ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
         ClientResponse::Written(written) => written.context.0.len() + written.delta.len(),
         ClientResponse::Keyspace(_)
@@ -70,6 +72,10 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::RepairRate(_)
         | ClientResponse::Decided(_) => 0,
     }
+}
+
+pub(crate) fn keys_bytes(keys: &[(Bytes, Bytes)]) -> usize {
+    size_of_val(keys) + keys.iter().map(|(collection, key)| collection.len() + key.len()).sum::<usize>()
 }
 
 fn rows_bytes(rows: &[Row]) -> usize {
@@ -96,7 +102,7 @@ mod tests {
             context,
             weak: false,
             hlc: Hlc(0),
-            delta: bytes::Bytes::new(),
+            delta: Bytes::new(),
             at_least_once: false,
         };
         assert_eq!(bytes_of(&ClientResponse::Written(written)), 500);

@@ -18,7 +18,12 @@ impl Scene {
         let rows = (0..CONFIRMED_ROWS_MAX).map(row).collect();
         let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
         let Call { account, deadline, .. } = self.call(());
-        let found = Unconfirmed { keyspace: place().keyspace, deadline, response: ClientResponse::Page(page) };
+        let found = Unconfirmed {
+            keyspace: place().keyspace,
+            is_pinned: false,
+            deadline,
+            response: ClientResponse::Page(page),
+        };
         let reply = ReplySlot { origin: Origin::Outside(9), caller: 9, reservation: account.reservation() };
         self.run(|coordinator, around, out| coordinator.confirm(around, reply, found, out));
     }

@@ -22,6 +22,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Propose(_) => "propose".into(),
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
+        ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
         ReplicaRequest::Watch(WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
@@ -47,6 +48,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Metadata { .. }
         | PeerResponse::Voted(_)
         | PeerResponse::Current { .. }
+        | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Decided(_)
         | PeerResponse::Leases { .. }
         | PeerResponse::Members(_)

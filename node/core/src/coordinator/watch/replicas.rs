@@ -1,13 +1,12 @@
 //! Which replicas a watch can ask, and how many of them it needs.
 
 use shoal_protocol::error::{RequestError, saturating_u8};
-use shoal_protocol::id::{NodeId, Partition};
 use shoal_storage::invariants::Violation;
 
 use super::cursor::Marks;
 use super::{Watch, WatchStage};
 use crate::coordinator::quorum::Tally;
-use crate::coordinator::{ClusterView, OpContext, Step, validate};
+use crate::coordinator::{OpContext, Step, validate};
 
 impl Watch {
     /// Returns a tally that needs enough replicas of each active layout to include one with every
@@ -49,11 +48,4 @@ impl Watch {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.reading.values().try_for_each(|reading| reading.tally.check_invariants())
     }
-}
-
-/// Returns the replicas that can be read from now.
-pub(super) fn readable_replicas(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
-    let mut owners = around.rings.owners(partition);
-    owners.retain(|node| around.alive.contains(node) && !around.is_catching_up(*node));
-    owners
 }

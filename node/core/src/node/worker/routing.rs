@@ -173,6 +173,10 @@ impl WorkerRun<'_> {
                 let voted = Voted { vote, applied: self.node.applied(partition, lsn) };
                 self.respond_to(cx, to, PeerResponse::Voted(Box::new(voted)));
             }
+            ReplicaEffect::ChangedKeys { to, partition, found } => {
+                let store = self.node.own_store_generation(partition);
+                self.respond_to(cx, to, PeerResponse::ChangedKeys { store, found });
+            }
             ReplicaEffect::Dropped { to } => {
                 // The modules of this node have deadlines for their requests.
                 if let Requester::Peer { link, request, .. } = to {

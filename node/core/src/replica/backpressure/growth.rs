@@ -53,6 +53,7 @@ impl Growth {
             ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
             | ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
+            | ReplicaRequest::ChangedKeys(_)
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_)

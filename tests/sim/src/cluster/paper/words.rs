@@ -159,6 +159,7 @@ impl Tale {
             PeerResponse::Metadata { .. }
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
+            | PeerResponse::ChangedKeys { .. }
             | PeerResponse::Decided(_)
             | PeerResponse::Leases { .. }
             | PeerResponse::Members(_)

@@ -10,6 +10,7 @@ use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, TestRunner};
 use shoal_client::Client;
 use shoal_protocol::address::Place;
+use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
     BatchItem, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Got, Operate, Scan,
@@ -124,10 +125,13 @@ impl Inventory {
     }
 
     fn requests(&self) -> impl Strategy<Value = ClientRequest> + use<> {
+        let backup = |request| ClientRequest::Data(DataRequest::Backup(Box::new(request)));
         prop_oneof![
             self.items().prop_map(|item| ClientRequest::Data(item.into())),
             prop::collection::vec(self.items(), 1..5).prop_map(ClientRequest::Batch),
             self.scans().prop_map(|scan| ClientRequest::Data(DataRequest::Scan(scan))),
+            self.scans().prop_map(move |scan| backup(BackupRequest::Scan { scan, pinned: Vec::new() })),
+            self.places().prop_map(move |place| backup(BackupRequest::Get { place, r: None, pinned: Vec::new() })),
             self.watches().prop_map(|watch| ClientRequest::Data(DataRequest::Watch(watch))),
             self.places().prop_map(|place| ClientRequest::Cluster(ClusterRequest::Explain { place })),
         ]

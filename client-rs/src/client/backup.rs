@@ -1,0 +1,198 @@
+//! Reads a partition for a backup: all of it, or the keys that have changed since the last backup.
+//!
+//! Source: docs/design/backups.md.
+//! Shape of a position: MessagePack of a position in the change feed of each replica, as hex text.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges};
+use shoal_protocol::client::{ClientResponse, DataRequest, ScanScope};
+use shoal_protocol::codec;
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
+
+use super::operate::not_a;
+use super::scan::{read_hex, write_hex};
+use super::{Keyspace, Row, Scan};
+use crate::error::Error;
+
+/// One partition of a keyspace, as a backup reads it. This needs the right to read the whole keyspace.
+///
+/// The first backup takes the `position`, and then runs a `scan` with it. The next one asks for the `changes` since that
+/// position, and reads each of these keys with `get`. All errors are listed in docs/errors.md.
+#[derive(Clone, Debug)]
+pub struct PartitionReader {
+    scan: Scan,
+    keyspace: KeyspaceId,
+    partition: Partition,
+    r: Option<u8>,
+}
+
+/// How far a backup has come in the change feeds of a partition's replicas. The default has no replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupPosition(Vec<FeedPosition>);
+
+/// The keys of a partition that have changed after a position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionChanges {
+    /// Collections and keys, also of deleted rows.
+    pub keys: BTreeSet<(Bytes, Bytes)>,
+    /// The position of a backup that has read these keys with it.
+    pub position: BackupPosition,
+    /// Whether no acknowledged write from before the call is left. Otherwise more changes follow `position`.
+    pub finished: bool,
+}
+
+impl Keyspace {
+    /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a read quorum.
+    #[must_use]
+    pub fn partition_reader(&self, index: u16, r: Option<u8>) -> PartitionReader {
+        let (client, info) = self.parts();
+        let scan = Scan::new(client.clone(), Arc::clone(info), vec![ScanScope::Partition(index)]);
+        let partition = Partition { class: info.spec.class, index };
+        PartitionReader { scan: r.into_iter().fold(scan, Scan::r), keyspace: info.id, partition, r }
+    }
+}
+
+impl PartitionReader {
+    /// Returns the present position of all replicas that respond.
+    ///
+    /// # Errors
+    /// `unavailable`: they are too few.
+    pub async fn position(&self) -> Result<BackupPosition, Error> {
+        Ok(BackupPosition(self.list(None).await?.next))
+    }
+
+    /// Returns the keys that have changed since a position, as far as they fit into about `bytes_max` of memory. Returns
+    /// `None` if too few replicas can tell; the partition must then be scanned.
+    ///
+    /// # Errors
+    /// `unavailable`: too few replicas respond.
+    pub async fn changes(&self, since: &BackupPosition, bytes_max: usize) -> Result<Option<PartitionChanges>, Error> {
+        // A key that changes again moves to the end of a feed. So the feeds are read beyond this position, to their ends.
+        let present = self.position().await?;
+        let mut cursor = since.within(&present);
+        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+
+        while !cursor.is_empty() {
+            let page = self.list(Some(cursor.0.clone())).await?;
+            let next = BackupPosition(page.next);
+            if next.0.len() < cursor.0.len() {
+                // The other replicas may have got the rows of the missing one behind their cursors.
+                cursor = since.within(&cursor).within(&next);
+                continue;
+            }
+
+            cursor = next;
+            bytes += PAGE_BYTES;
+            for (collection, key) in page.keys {
+                bytes += KEY_BYTES + collection.len() + key.len();
+                keys.insert((collection, key));
+            }
+            if page.finished || bytes >= bytes_max {
+                return Ok(Some(PartitionChanges { keys, position: cursor.within(&present), finished: page.finished }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a scan that reads all replicas of a position. Without one of them, a page fails or is not complete.
+    #[must_use]
+    pub fn scan(&self, position: &BackupPosition) -> Scan {
+        self.scan.clone().pinned(position.nodes())
+    }
+
+    /// Reads a key from all replicas of a position. An absent key has no row, or one without content.
+    ///
+    /// # Errors
+    /// `unavailable`: one of them does not respond. The backup can go on `within` the present position.
+    pub async fn get(&self, position: &BackupPosition, collection: Bytes, key: Bytes) -> Result<Option<Row>, Error> {
+        let place = Place { keyspace: self.keyspace, collection, key };
+        let response = self.send(BackupRequest::Get { place, r: self.r, pinned: position.nodes() }).await?;
+        let ClientResponse::Page(mut page) = response else { return Err(not_a("page")) };
+        page.rows.pop().map(|row| self.scan.row(row)).transpose()
+    }
+
+    async fn list(&self, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {
+        let list = ListChanges { keyspace: self.keyspace, partition: self.partition.index, after, r: self.r };
+        let response = self.send(BackupRequest::Changes(list)).await?;
+        if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { Err(not_a("list of keys")) }
+    }
+
+    async fn send(&self, request: BackupRequest) -> Result<ClientResponse, Error> {
+        self.scan.send(self.partition, DataRequest::Backup(Box::new(request))).await
+    }
+}
+
+impl BackupPosition {
+    /// Returns whether the position has no replica.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the earlier of both positions, for the stores that both have.
+    #[must_use]
+    pub fn within(&self, other: &Self) -> Self {
+        Self(self.pairs(other).map(|(own, other)| FeedPosition { lsn: own.lsn.min(other.lsn), ..*own }).collect())
+    }
+
+    /// Returns an upper bound of the writes that one replica has taken since an earlier position.
+    #[must_use]
+    pub fn writes_since(&self, earlier: &Self) -> u64 {
+        self.pairs(earlier).map(|(own, earlier)| own.lsn.0.saturating_sub(earlier.lsn.0)).min().unwrap_or(u64::MAX)
+    }
+
+    fn pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a FeedPosition, &'a FeedPosition)> {
+        self.0
+            .iter()
+            .filter_map(|own| Some((own, other.0.iter().find(|at| (at.node, at.store) == (own.node, own.store))?)))
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.0.iter().map(|position| position.node).collect()
+    }
+}
+
+impl fmt::Display for BackupPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_hex(&codec::encode(&self.0), f)
+    }
+}
+
+impl FromStr for BackupPosition {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        read_hex(text).map(Self)
+    }
+}
+
+/// Memory of a listed key without its names.
+const KEY_BYTES: usize = 100;
+/// Bytes that count for each page, so that a listing also ends if writers of other keyspaces stay ahead of it.
+const PAGE_BYTES: usize = 16 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Actor, Lsn, RefillCount};
+    use shoal_protocol::peer::StoreGeneration;
+
+    use super::*;
+
+    #[test]
+    fn a_position_within_another_gains_no_store_and_does_not_advance() {
+        let at = |node, refill, lsn| {
+            let store = StoreGeneration { generation: 0, incarnation: Actor(node), refill: RefillCount(refill) };
+            FeedPosition { node: NodeId(node), store, lsn: Lsn(lsn) }
+        };
+        let own = BackupPosition(vec![at(1, 0, 5), at(2, 0, 9), at(3, 0, 5), at(4, 0, 5)]);
+        let other = BackupPosition(vec![at(1, 0, 7), at(2, 0, 7), at(3, 1, 7), at(5, 0, 7)]);
+        assert_eq!(own.within(&other).0, [at(1, 0, 5), at(2, 0, 7)]);
+        assert_eq!(own.to_string().parse::<BackupPosition>().unwrap(), own);
+    }
+}

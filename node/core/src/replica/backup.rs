@@ -1,0 +1,52 @@
+//! The replica's side of a backup: names the keys in its change feed.
+//!
+//! Shape: a page counts as a scan in its principal's share. The node adds the store generation to the response.
+//! Source: docs/design/backups.md.
+
+use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, PeerChanges};
+use shoal_protocol::id::PrincipalId;
+use shoal_storage::{FeedContent, FeedId, FeedPage, FeedRequest, RepairEvent};
+
+use super::serving::RequestContext;
+use super::{Replica, ReplicaEffect};
+
+/// A request that waits for a page of the feed.
+#[derive(Debug)]
+pub(super) struct KeysRequest<T> {
+    pub(super) from: T,
+    principal: Option<PrincipalId>,
+    request: PeerChanges,
+}
+
+impl<T: Clone> Replica<T> {
+    pub(super) fn list_changes(&mut self, cx: RequestContext<'_, T>, request: PeerChanges) {
+        let RequestContext { now, from, partition, principal, out, .. } = cx;
+        let Some(after) = request.after else {
+            let found = FeedKeys { keys: Vec::new(), next: Some(self.store.feed_limit()), finished: true };
+            return out.push(ReplicaEffect::ChangedKeys { to: from, partition, found });
+        };
+
+        let (rows_max, bytes_max, content) = (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys);
+        let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
+        let id = self.store.feed(page, &mut self.store_effects);
+        self.feeds.insert(id, KeysRequest { from, principal, request });
+        principal.into_iter().for_each(|principal| self.scheduler.scan_began(now.instant, principal));
+    }
+
+    /// Returns the response to the request that has waited for a page. Other pages belong to repair.
+    pub(super) fn on_feed_page(&mut self, id: FeedId, page: FeedPage) -> ReplicaEffect<T> {
+        let Some(KeysRequest { from, principal, request }) = self.feeds.remove(&id) else {
+            return ReplicaEffect::Repair(RepairEvent::Feed { id, page });
+        };
+        principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
+
+        let places = page.changes.iter().map(|change| change.key.place());
+        let keys = places.filter(|place| place.keyspace == request.keyspace).map(|place| (place.collection, place.key));
+        let next = request.after.filter(|after| page.floor <= *after).map(|_| page.next);
+        let found = FeedKeys { keys: keys.collect(), next, finished: page.finished };
+        ReplicaEffect::ChangedKeys { to: from, partition: request.partition, found }
+    }
+}
+
+/// Most keys in a page: as many as a scan reads rows at a time.
+const KEYS_COUNT_MAX: usize = 2_000;

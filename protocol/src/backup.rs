@@ -1,0 +1,128 @@
+//! Requests of backups: positions in the change feeds of a partition, the keys that have changed since, and pinned reads.
+//!
+//! Shape: a backup notes a position for each replica, and then reads from all of these replicas. The next backup reads
+//! only the keys that their feeds have named since. No node keeps state between two requests.
+//! Source: docs/design/backups.md.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::address::Place;
+use crate::client::Scan;
+use crate::error::RequestError;
+use crate::id::{KeyspaceId, Lsn, NodeId, Partition};
+use crate::peer::StoreGeneration;
+
+/// A request of a backup. It needs the right to read the whole keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupRequest {
+    /// Return a page of the keys that have changed. Response: `ChangedKeys`.
+    Changes(ListChanges),
+    /// Scan, and read all pinned replicas in addition to a quorum. Response: `Page`, which is not complete without them.
+    Scan {
+        /// The page to read.
+        scan: Scan,
+        /// The replicas that must respond.
+        pinned: Vec<NodeId>,
+    },
+    /// Read one key in the same way. Response: `Page`; for an absent key it has no row, or one without content.
+    Get {
+        /// The key to read.
+        place: Place,
+        /// The least number of replicas; `None` for the keyspace's setting.
+        r: Option<u8>,
+        /// The replicas that must respond.
+        pinned: Vec<NodeId>,
+    },
+}
+
+impl BackupRequest {
+    /// Checks that the request names no more replicas than a partition can have.
+    ///
+    /// # Errors
+    /// `BadRequest`.
+    pub fn check_replicas_count(&self) -> Result<(), RequestError> {
+        let count = match self {
+            Self::Changes(list) => list.after.as_ref().map_or(0, Vec::len),
+            Self::Scan { pinned, .. } | Self::Get { pinned, .. } => pinned.len(),
+        };
+        if count > REPLICAS_COUNT_MAX {
+            Err(RequestError::BadRequest { reason: "too many replicas".into() })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the keyspace.
+    #[must_use]
+    pub const fn keyspace(&self) -> KeyspaceId {
+        match self {
+            Self::Changes(list) => list.keyspace,
+            Self::Scan { scan, .. } => scan.keyspace,
+            Self::Get { place, .. } => place.keyspace,
+        }
+    }
+}
+
+/// Asks for the keys of a keyspace that have changed in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListChanges {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The index of the partition.
+    pub partition: u16,
+    /// `None` asks for no keys, but for the present positions of all replicas that respond.
+    pub after: Option<Vec<FeedPosition>>,
+    /// The least number of replicas; `None` for the keyspace's setting.
+    pub r: Option<u8>,
+}
+
+/// The response to `ListChanges`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedKeys {
+    /// Collections and keys, also of deleted rows. Later pages can name them again.
+    pub keys: Vec<(Bytes, Bytes)>,
+    /// Where the next page begins, for each replica whose feed has no gap. Empty if these replicas are no read quorum:
+    /// the changes are then unknown.
+    pub next: Vec<FeedPosition>,
+    /// Whether each of these feeds was read to its end.
+    pub finished: bool,
+}
+
+/// A position in one replica's change feed of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedPosition {
+    /// The replica's node.
+    pub node: NodeId,
+    /// The position counts only in this store, and with this refill count.
+    pub store: StoreGeneration,
+    /// The last lsn before the position.
+    pub lsn: Lsn,
+}
+
+/// Asks a replica for a page of keys from its change feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerChanges {
+    /// The partition.
+    pub partition: Partition,
+    /// The keys of other keyspaces are passed over.
+    pub keyspace: KeyspaceId,
+    /// `None` asks only for the lsn up to which all changes are synced and in the feed.
+    pub after: Option<Lsn>,
+}
+
+/// A replica's response to `PeerChanges`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedKeys {
+    /// Collections and keys, of about `FEED_KEYS_BYTES` at most.
+    pub keys: Vec<(Bytes, Bytes)>,
+    /// Where the next page begins; `None` if the feed may lack changes after the requested lsn.
+    pub next: Option<Lsn>,
+    /// Whether the feed ends here.
+    pub finished: bool,
+}
+
+/// Bytes of the keys after which a page of a feed ends.
+pub const FEED_KEYS_BYTES: usize = 128 << 10;
+/// Many more replicas than a partition has in all active layouts.
+const REPLICAS_COUNT_MAX: usize = 100;
