@@ -96,7 +96,7 @@ enum Command {
     Import(bulk::import::Args),
     /// Print every record of a keyspace as NDJSON.
     Export(bulk::export::Args),
-    /// Write the cluster's data into a backup directory, or check such a directory.
+    /// Create, list, verify or prune backups, in a directory or in S3.
     #[command(subcommand)]
     Backup(bulk::backup::Command),
     /// Write a backup into keyspaces that do not exist yet or are empty.

@@ -1,86 +1,169 @@
-//! `shoal backup` and `shoal restore`: copy a cluster's data into a directory, and from there into any
-//! cluster.
+//! `shoal backup` and `shoal restore`: copy a cluster's data into a repository, and from there into any cluster.
 //!
-//! Shape: a backup reads the values key by key while clients keep writing. A restore writes the values as new
-//! objects into empty keyspaces, so old clients hold no causal history of them. Choices: docs/decisions/0031.
-//! Invariants: an interrupted backup or restore continues and counts nothing twice; a restore refuses a
-//! directory in which a single byte has changed.
+//! Shape: a *repository* is a directory or a prefix in S3. It holds *chains*: a full backup, and incremental ones that
+//! each build on the one before. `create` reads each `partition` into a `writer`, and publishes the `manifest` last.
+//! `restore` writes the `merge` of a chain as new objects, so old clients hold no causal history of them.
+//! Source: docs/design/backups.md, docs/formats/backup.md.
+//! Invariants: an interrupted backup or restore continues and counts nothing twice; a restore writes nothing if a file
+//! that it needs is missing or altered.
 
+mod catalog;
+mod chain;
 mod create;
-mod directory;
+mod lock;
 mod manifest;
+mod merge;
+mod partition;
+mod prune;
+mod repository;
 mod restore;
+#[cfg(test)]
+mod tests;
+mod writer;
 
-use std::path::PathBuf;
+use std::slice;
 
 use indicatif::HumanBytes;
 use serde_json::json;
-
-use crate::connection::Connect;
-use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, note};
-use crate::terminal::progress;
-use directory::BackupDirectory;
-use manifest::{Manifest, Saved};
+use shoal_protocol::address::KeyspaceName;
 use shoal_server::os::clock::wall_time;
+
+use crate::cluster::keyspace::name;
+use crate::connection::Connect;
+use crate::terminal::failure::{DAMAGED, Failure, INCOMPLETE};
+use crate::terminal::output::{Output, note, plural_as};
+use crate::terminal::progress;
+use catalog::{BackupSummary, Catalog};
+use chain::Chain;
+use manifest::RecordCounts;
+use merge::MergedRecords;
+use repository::{Location, Repository};
 
 pub(crate) use restore::{Args as RestoreArgs, run as restore};
 
-/// Write the cluster's data into a backup directory, or check such a directory.
+/// Create, list, verify or prune backups, in a directory or in S3.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write all keyspaces into a directory while the cluster is in use. The same command continues an
-    /// interrupted backup.
+    /// Add a backup to a repository while the cluster is in use: a full one at first, then only the changes.
     ///
-    /// The backup contains every write that was acknowledged before it began, and some of those made while it
-    /// ran. It contains no access tokens, signing keys or cluster secret.
+    /// The backup contains every write that was acknowledged before this command began, and some of those made while
+    /// it ran. It contains no access tokens, signing keys or cluster secret. The same command continues an interrupted
+    /// backup.
     Create(create::Args),
-    /// Read a backup and compare every byte with its digest. This needs no cluster.
+    /// List the backups of a repository, and check that their files are present.
+    List(Location),
+    /// Read a backup with those that it builds on, and compare every file with its digest.
     Verify {
-        /// The backup directory.
-        dir: PathBuf,
+        #[command(flatten)]
+        choice: BackupChoice,
+        /// Verify all backups of the repository.
+        #[arg(long, conflicts_with = "backup")]
+        all: bool,
     },
+    /// Print the records that a backup has of a keyspace, as NDJSON in key order. This needs no cluster.
+    Export {
+        #[command(flatten)]
+        choice: BackupChoice,
+        /// The keyspace to print.
+        #[arg(value_parser = name)]
+        keyspace: KeyspaceName,
+    },
+    /// Delete old full backups, together with the incremental ones that build on them.
+    Prune(prune::Args),
+    /// Remove the lock that a killed `create` has left in S3, instead of waiting five minutes for it.
+    Unlock(Location),
+}
+
+/// One backup of a repository.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BackupChoice {
+    #[command(flatten)]
+    location: Location,
+    /// The id of the backup, or its number [default: the latest].
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
 }
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Create(args) => create::run(args, connect, out).await,
-        Command::Verify { dir } => {
-            let directory = BackupDirectory::new(dir);
-            let manifest = directory.whole()?;
-            verify(&directory, &manifest.keyspaces().iter().collect::<Vec<_>>())?;
-            print(&manifest, out)?;
-            let age_s = wall_time().0.saturating_sub(manifest.ended_at().0) / 1_000;
-            note(format_args!("all files match their digests; the backup is {} old", progress::span(age_s)));
-            Ok(())
+        Command::List(location) => list(&location.open()?, out).await,
+        Command::Verify { choice, all } => verify(&choice, all, out).await,
+        Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await,
+        Command::Prune(args) => prune::run(args, out).await,
+        Command::Unlock(location) => lock::remove_all(&location.open()?).await,
+    }
+}
+
+async fn list(repository: &Repository, out: &mut Output) -> Result<(), Failure> {
+    let Catalog { mut backups, .. } = Catalog::read(repository, None).await?;
+    let unfinished = repository.unfinished(backups.last().map(|latest| &latest.id)).await?;
+    backups.extend(unfinished.map(|manifest| BackupSummary { is_unfinished: true, ..BackupSummary::of(&manifest) }));
+    print(&backups, out)
+}
+
+async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<(), Failure> {
+    let repository = choice.location.open()?;
+    let id = repository.choose(choice.backup.as_deref()).await?;
+    let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
+    catalog.verify(&repository).await?;
+    print(&catalog.backups, out)?;
+
+    if let Some(damage) = catalog.damage() {
+        return Err(Failure::new(DAMAGED, damage).hint("`shoal backup create --full` begins a new chain"));
+    }
+    let Some(latest) = catalog.backups.last() else { return Ok(()) };
+    let age_s = wall_time().0.saturating_sub(latest.began_at) / 1_000;
+    note(format_args!("all files match their digests; the backup is {} old", progress::span(age_s)));
+    check_nothing_left_out(&latest.left_out)
+}
+
+async fn export(choice: &BackupChoice, keyspace: &KeyspaceName, out: &mut Output) -> Result<(), Failure> {
+    let repository = choice.location.open()?;
+    let id = repository.choose(choice.backup.as_deref()).await?;
+    let chain = Chain::read(&repository, &id, slice::from_ref(keyspace)).await?;
+    chain.verify(&repository).await?;
+    for content in &chain.keyspaces {
+        let mut records = MergedRecords::start(&repository, content, std::env::temp_dir());
+        while let Some(batch) = records.next().await? {
+            String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.line(line))?;
         }
     }
+    out.flush()?;
+    check_nothing_left_out(&chain.left_out)
 }
 
-/// Reads the files of these keyspaces and compares them with their digests.
-fn verify(directory: &BackupDirectory, keyspaces: &[&Saved]) -> Result<(), Failure> {
-    let bar = progress::bytes(Some(keyspaces.iter().map(|saved| saved.total().stored_bytes).sum()));
-    let verified = keyspaces.iter().try_for_each(|saved| directory.verify(saved, &bar));
-    bar.finish_and_clear();
-    verified
-}
-
-fn print(manifest: &Manifest, out: &mut Output) -> Result<(), Failure> {
-    let keyspaces = manifest.keyspaces();
-    if out.is_json() {
-        return keyspaces.iter().try_for_each(|saved| {
-            let total = saved.total();
-            out.document(&json!({
-                "keyspace": saved.name, "records": total.records, "conflicts": total.conflicts, "bytes": total.bytes,
-                "files": saved.parts.len(), "stored_bytes": total.stored_bytes,
-            }))
-        });
+/// Names the keys that a backup lacks, and fails if there are any.
+fn check_nothing_left_out(keys: &[String]) -> Result<(), Failure> {
+    if keys.is_empty() {
+        return Ok(());
     }
-    let head = ["KEYSPACE", "RECORDS", "BYTES", "FILES", "COMPRESSED"].map(str::to_owned).to_vec();
-    let rows = keyspaces.iter().map(|saved| {
-        let total = saved.total();
-        let (bytes, stored) = (HumanBytes(total.bytes).to_string(), HumanBytes(total.stored_bytes).to_string());
-        vec![saved.name.to_string(), total.records.to_string(), bytes, saved.parts.len().to_string(), stored]
-    });
-    out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
+    keys.iter().for_each(|key| note(format_args!("note: {key} was left out; `shoal del --blind` deletes it")));
+    let objects = plural_as(keys.len(), "object that is", "objects that are");
+    Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too large to be read"))
+        .hint("it has all other keys"))
+}
+
+fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
+    let mut rows =
+        vec![["BACKUP", "TYPE", "RECORDS", "DELETED", "BYTES", "STORED", "STATUS"].map(str::to_owned).to_vec()];
+    for backup in backups {
+        let RecordCounts { records, deleted, bytes } = backup.keyspaces.iter().map(|keyspace| keyspace.counts).sum();
+        let (stored_bytes, status) = (backup.stored_bytes, backup.status());
+        let kind = if backup.parent.is_some() { "incremental" } else { "full" };
+        if out.is_json() {
+            out.document(&json!({
+                "id": backup.id, "type": kind, "parent": backup.parent, "status": status, "damage": backup.damage,
+                "began_at": backup.began_at, "ended_at": backup.ended_at, "records": records, "deleted": deleted,
+                "bytes": bytes, "stored_bytes": stored_bytes, "left_out": backup.left_out.len(), "keyspaces": backup.keyspaces,
+            }))?;
+        }
+        let (bytes, stored) = (HumanBytes(bytes), HumanBytes(stored_bytes));
+        let cells: [&dyn ToString; _] = [&backup.id, &kind, &records, &deleted, &bytes, &stored, &status];
+        rows.push(cells.map(ToString::to_string).to_vec());
+    }
+    if !out.is_json() {
+        out.table(&rows)?;
+    }
+    out.flush()
 }

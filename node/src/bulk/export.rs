@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shoal_client::{Cursor, Keyspace, View};
-use shoal_protocol::address::{KeyspaceName, encode_part};
+use shoal_protocol::address::KeyspaceName;
 use shoal_server::json::record;
 use shoal_server::json::reports::is_weak;
 use shoal_server::os::private_files;
 
-use super::whole_scan::WholeScan;
+use super::whole_scan::{WholeScan, name_of};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
 use crate::terminal::failure::{Failure, INCOMPLETE};
@@ -93,8 +93,8 @@ async fn copy_to_path(args: &Args, keyspace: &Keyspace, path: &Path) -> Result<E
 }
 
 /// Names a row that is too large for a page.
-pub(crate) fn note_left_out(collection: &[u8], key: &[u8]) {
-    let name = if collection.is_empty() { String::new() } else { encode_part(collection) + "/" } + &encode_part(key);
+fn note_left_out(collection: &[u8], key: &[u8]) {
+    let name = name_of(collection, key);
     note(format_args!("note: {name} is too large to be read and was left out; `shoal del --blind` deletes it"));
 }
 

@@ -29,9 +29,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use indicatif::ProgressBar;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use shoal_client::{Client, Condition, Keyspace, KeyspaceLayout};
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::time::WallTime;
 
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -39,6 +41,7 @@ use crate::terminal::failure::{CONFIG, Failure, IMPORT};
 use crate::terminal::output::{Output, note, plural};
 use crate::terminal::progress;
 use apply::Applier;
+pub(crate) use apply::may_pass;
 use chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use formats::{FormatOptions, LineForm};
 use input::Input;
@@ -90,7 +93,7 @@ pub(crate) struct Args {
 }
 
 /// The number of lines processed so far.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LineCounts {
     pub(crate) lines: u64,
     pub(crate) imported: u64,
@@ -189,9 +192,13 @@ fn report(args: &Args, counts: &LineCounts, out: &mut Output) -> Result<(), Fail
 pub(crate) struct Import<'a> {
     applier: Applier<'a>,
     /// Shows how many bytes have been processed.
-    pub(crate) bar: ProgressBar,
+    bar: ProgressBar,
     /// Printed before the number of a line that was not imported.
     pub(crate) source: String,
+    /// Added to that number, if the input is a part of a longer one.
+    pub(crate) lines_before: u64,
+    /// Number of chunks that are applied concurrently.
+    pub(crate) in_flight: usize,
     /// The collection for records without one.
     collection: Option<Bytes>,
     is_strict: bool,
@@ -214,6 +221,8 @@ impl<'a> Import<'a> {
             applier,
             bar: ProgressBar::hidden(),
             source: String::new(),
+            lines_before: 0,
+            in_flight: IN_FLIGHT,
             collection: None,
             is_strict: false,
             form: LineForm::RECORDS,
@@ -222,7 +231,8 @@ impl<'a> Import<'a> {
     }
 
     /// Takes whatever a backup can hold: lines of any length, objects beyond the limits, and keys with several types.
-    pub(crate) fn restore(&mut self, without_expiry: bool) {
+    pub(crate) fn restore(&mut self, saved_at: WallTime, without_expiry: bool) {
+        self.applier.saved_at = saved_at;
         self.applier.restoring = Some(Default::default());
         self.applier.without_expiry = without_expiry;
     }
@@ -287,7 +297,7 @@ impl<'a> Import<'a> {
 
             let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
                 let must_be_empty = is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
-                keys_in_flight.len() >= if must_be_empty { 1 } else { IN_FLIGHT }
+                keys_in_flight.len() >= if must_be_empty { 1 } else { self.in_flight }
             };
             while waits(&keys_in_flight)
                 && let Some(outcomes) = flight.next().await
@@ -364,6 +374,7 @@ impl<'a> Import<'a> {
                 Ok(LineEffect::Obsolete) => counts.obsolete += 1,
                 Err(reason) => {
                     counts.failed += 1;
+                    let line = self.lines_before + line;
                     self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
                     if self.is_strict {
                         return Err(Failure::new(IMPORT, format!("{} {line} was not imported", self.form.unit)));
@@ -429,7 +440,7 @@ fn another(path: &Path) -> Failure {
 const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16 MiB.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Number of chunks applied concurrently.
+/// Number of chunks that `shoal import` applies concurrently.
 const IN_FLIGHT: usize = 4;
 /// The longest time that the import retries without a response from the cluster.
 const RETRY_FOR: Duration = Duration::from_secs(60);

@@ -8,13 +8,14 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use shoal_client::{Cursor, Error, Keyspace, Page, Row, Scan, View};
+use shoal_protocol::address::encode_part;
 use shoal_protocol::client::SCAN_LIMIT_MAX;
 
-/// A scan of all partitions of a keyspace.
+/// A scan of whole partitions of a keyspace.
 pub(crate) struct WholeScan {
     scan: Scan,
     /// False in a consistent keyspace, where a listing reads each key and is no faster than the scan.
-    can_list: bool,
+    pub(crate) can_list: bool,
     /// Pages read in this partition since the last listing.
     pages_count: usize,
     listing: Option<Listing>,
@@ -33,14 +34,13 @@ struct Listing {
 impl WholeScan {
     /// Starts at `cursor`, or at the first key. `r` is the number of replies to wait for.
     pub(crate) fn new(keyspace: &Keyspace, r: Option<u8>, cursor: Option<Cursor>) -> Self {
-        let mut scan = keyspace.scan();
-        if let Some(r) = r {
-            scan = scan.r(r);
-        }
-        if let Some(cursor) = cursor {
-            scan = scan.from_cursor(cursor);
-        }
-        Self { scan, can_list: !keyspace.info().spec.is_consistent(), pages_count: 0, listing: None }
+        let scan = r.into_iter().fold(keyspace.scan(), Scan::r);
+        Self { can_list: !keyspace.info().spec.is_consistent(), ..Self::without_listing(scan, cursor) }
+    }
+
+    /// Continues a scan of any partitions at `cursor`. It lists no keys until `can_list` is set.
+    pub(crate) fn without_listing(scan: Scan, cursor: Option<Cursor>) -> Self {
+        Self { scan: cursor.into_iter().fold(scan, Scan::from_cursor), can_list: false, pages_count: 0, listing: None }
     }
 
     /// Returns the next rows to save. The last page has no cursor.
@@ -56,10 +56,7 @@ impl WholeScan {
             page.rows.retain(|row| !listing.is_newer(row));
         }
         self.listing.take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
-        // A lock that came back without its lease would stay taken for ever.
-        page.rows.retain(|row| row.lease.is_none());
-        // A value can expire on its way from the node, and a key without content is no record.
-        page.rows.retain(|row| !matches!(row.view, None | Some(View::Absent)));
+        page.rows.retain(is_saved);
 
         if let Some(cursor) = &page.cursor {
             self.scan = self.scan.clone().from_cursor(cursor.clone());
@@ -69,6 +66,17 @@ impl WholeScan {
         }
         Ok(page)
     }
+}
+
+/// Returns whether a row has a record. A lock that came back without its lease would stay taken for ever, and a value can
+/// expire on its way from the node.
+pub(crate) const fn is_saved(row: &Row) -> bool {
+    row.lease.is_none() && !matches!(row.view, None | Some(View::Absent))
+}
+
+/// Returns the address of a key within its keyspace.
+pub(crate) fn name_of(collection: &[u8], key: &[u8]) -> String {
+    if collection.is_empty() { encode_part(key) } else { format!("{}/{}", encode_part(collection), encode_part(key)) }
 }
 
 impl Listing {

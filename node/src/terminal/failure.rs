@@ -219,7 +219,7 @@ pub(crate) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exi
 pub(crate) const INPUT: FailureCode = FailureCode { name: "input", exit: 1 };
 /// Some records were not imported or restored.
 pub(crate) const IMPORT: FailureCode = FailureCode { name: "import", exit: 1 };
-/// A directory contains no usable backup, or already contains one.
+/// A repository lacks the backup, is locked, or belongs to another cluster; or the backup was interrupted.
 pub(crate) const BACKUP: FailureCode = FailureCode { name: "backup", exit: 1 };
 /// A restore needs an empty keyspace.
 pub(crate) const NOT_EMPTY: FailureCode = FailureCode { name: "not_empty", exit: 5 };

@@ -11,6 +11,8 @@
 //! Invariants: JSON values keep their bytes when they are read and written. Unknown members are refused. A record
 //! that is written and read again is the same.
 
+pub mod skim;
+
 use std::collections::BTreeMap;
 
 use base64::Engine as _;

@@ -1,106 +1,136 @@
-//! `shoal backup create`: saves the keyspaces one after the other, each in several files.
+//! `shoal backup create`: adds a backup to a repository.
 //!
-//! A file is closed after the first page that exceeds `part_bytes`; then the manifest names the file and the
-//! cursor of the next one. An interruption therefore costs only the current file, and memory holds one page of rows.
+//! Shape: the keyspaces are saved one after the other, and several of their partitions at a time. An interrupted backup
+//! is continued and brought up to date, so the result is the same as if this command had made all of it.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::pin::pin;
+use std::slice;
 
-use indicatif::ProgressBar;
-use shoal_client::{Client, Cursor, Keyspace, View};
+use futures_util::future::{Either, select};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use shoal_client::{Client, KeyspaceInfo, RequestError};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::KeyspaceSpec;
-use shoal_server::json::record;
+use shoal_protocol::id::PARTITIONS_COUNT;
+use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::is_weak;
-use shoal_server::os::clock::wall_time;
+use tokio::sync::Mutex;
 
-use super::directory::{BackupDirectory, PartWriter};
-use super::manifest::{Manifest, Part, Saved};
-use super::print;
-use crate::bulk::export::note_left_out;
-use crate::bulk::whole_scan::WholeScan;
+use super::catalog::{BackupSummary, Catalog};
+use super::lock::{RepositoryLock, STALE_AFTER};
+use super::manifest::{BackupId, Manifest};
+use super::partition::KeyspaceBackup;
+use super::repository::{Location, Repository};
+use super::writer::BackupWriter;
+use super::{check_nothing_left_out, print};
 use crate::cluster::keyspace::name;
 use crate::cluster::layout::unaccepted_losses;
 use crate::connection::Connect;
-use crate::terminal::failure::{BACKUP, Failure, INCOMPLETE};
-use crate::terminal::output::{Output, note, plural, plural_as};
+use crate::terminal::failure::{BACKUP, Failure};
+use crate::terminal::output::{Output, note, plural};
 use crate::terminal::progress;
+use crate::terminal::signals::stop_ordered;
 
-/// Write all keyspaces into a directory.
+/// Add a backup to a repository.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The backup directory; created if missing.
-    dir: PathBuf,
-    /// Save only this keyspace; can be given several times.
+    #[command(flatten)]
+    location: Location,
+    #[command(flatten)]
+    schedule: FullSchedule,
+    /// Save only this keyspace; can be given several times. Use another repository for another choice.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
-    /// Replies to wait for [default: the keyspace's].
+    /// Partitions to read at a time.
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// The least number of replicas to read [default: the keyspace's].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     r: Option<u8>,
-    /// Bytes of records per file. An interruption loses at most the current file.
-    #[arg(long, value_name = "BYTES", default_value_t = PART_BYTES)]
-    part_bytes: u64,
+    /// Bytes of records in each file, before compression.
+    #[arg(long, value_name = "BYTES", default_value_t = PART_BYTES, value_parser = clap::value_parser!(u32).range(1..))]
+    part_bytes: u32,
+}
+
+/// When a new chain begins.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct FullSchedule {
+    /// Make a full backup, which needs no earlier one.
+    #[arg(long)]
+    pub(super) full: bool,
+    /// Make a full backup if the last one is this old.
+    #[arg(long, value_name = "DAYS", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) full_every: u32,
 }
 
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let directory = BackupDirectory::new(args.dir.clone());
-    let _lock = directory.lock()?;
-    let mut manifest = match directory.manifest()? {
-        Some(manifest) => args.go_on(manifest)?,
-        None => Manifest::new(&args.chosen(&client).await?, wall_time()),
+    let repository = args.location.create()?;
+    let lock = RepositoryLock::take(&repository, STALE_AFTER).await?;
+    let created = match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
+        Either::Left((created, _)) => created,
+        Either::Right(_) => Err(Failure::new(BACKUP, "the backup was interrupted").hint(GOES_ON)),
     };
-    directory.keep(&manifest)?;
+    lock.release(&repository).await;
 
-    if client.status().await.is_ok_and(|status| !unaccepted_losses(status).is_empty()) {
-        note(
-            "warning: `shoal status` reports lost data, which this backup can lack; begin a new one if the disks return",
-        );
-    }
-
-    // A keyspace that is missing from the start may be a sign of the wrong cluster, so it is never left out.
-    let at_start = if args.keyspaces.is_empty() { keyspace_ids(&client).await? } else { BTreeSet::new() };
-    let bar = progress::bytes(None);
-    let mut scan = None;
-    while let Some((saved, next)) = manifest.next() {
-        bar.set_message(format!("of {}", saved.name));
-        let part = async {
-            let keyspace = same(&client, saved).await?;
-            let cursor = next.cursor.as_deref().map(str::parse).transpose()?;
-            // The scan keeps its listing from one file of a keyspace to the next.
-            let continued = scan.take().filter(|_| cursor.is_some());
-            let scan = scan.insert(continued.unwrap_or_else(|| WholeScan::new(&keyspace, args.r, cursor)));
-            args.part(scan, directory.begin(saved)?, &bar).await
-        };
-        match part.await {
-            Ok((part, cursor)) => manifest.add(part, cursor.map(|cursor| cursor.to_string()), wall_time()),
-            Err(_) if at_start.contains(&saved.id) && is_dropped(&client, saved).await => {
-                note(format_args!("note: `{}` was dropped during the backup, and is left out", saved.name));
-                manifest.leave_out();
-            }
-            Err(failure) => return Err(failure),
-        }
-        directory.keep(&manifest)?;
-    }
-    bar.finish_and_clear();
-
-    if manifest.keyspaces().iter().any(|saved| is_weak(args.r, KeyspaceSpec::from(saved.settings).class)) {
-        note("note: --r is lower than the keyspaces require; the newest records may be missing");
-    }
-    print(&manifest, out)?;
-    match manifest.keyspaces().iter().map(|saved| saved.total().left_out).sum() {
-        0_u64 => Ok(()),
-        count => {
-            let objects = plural_as(count, "object that is", "objects that are");
-            Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too large to be read"))
-                .hint("all other keys can be restored from it"))
-        }
-    }
+    let backup = BackupSummary::of(&created?);
+    print(slice::from_ref(&backup), out)?;
+    check_nothing_left_out(&backup.left_out)
 }
 
 impl Args {
+    async fn create(
+        &self,
+        client: &Client,
+        repository: &Repository,
+        lock: &RepositoryLock,
+    ) -> Result<Manifest, Failure> {
+        let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
+        let manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
+        if !unaccepted_losses(status).is_empty() {
+            note(
+                "warning: `shoal status` reports lost data, which this backup can lack; make a new one if the disks return",
+            );
+        }
+        if chosen.iter().any(|info| is_weak(self.r, info.spec.class)) {
+            note("note: --r is lower than the keyspaces require; the newest records may be missing");
+        }
+
+        let writer = Mutex::new(BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?);
+        for info in &chosen {
+            match self.save(client, info, &writer).await {
+                Ok(()) => writer.lock().await.finish_keyspace().await?,
+                Err(_) if self.keyspaces.is_empty() && is_dropped(client, info).await => {
+                    note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
+                    writer.lock().await.leave_out_keyspace();
+                }
+                Err(failure) => return Err(failure.or_hint(GOES_ON)),
+            }
+        }
+        writer.into_inner().publish(client.time()).await
+    }
+
+    async fn save(
+        &self,
+        client: &Client,
+        info: &KeyspaceInfo,
+        writer: &Mutex<BackupWriter<'_>>,
+    ) -> Result<(), Failure> {
+        let keyspace = client.keyspace(info.name.as_str()).await?;
+        if keyspace.info().id != info.id {
+            return Err(shoal_client::Error::Request(RequestError::KeyspaceGone { id: info.id }).into());
+        }
+        let bar = progress::bytes(None).with_message(format!("of {}", info.name));
+        let (r, frame_bytes) =
+            (self.r.filter(|_| !info.spec.is_consistent()), FRAME_BYTES.min(self.part_bytes as usize));
+        let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, bar: &bar };
+        let partitions = stream::iter(0..PARTITIONS_COUNT).map(|index| backup.save(index));
+        let saved = partitions.buffer_unordered(self.jobs.into()).try_collect().await;
+        bar.finish_and_clear();
+        saved
+    }
+
     /// Returns the keyspaces to save, sorted by name.
-    async fn chosen(&self, client: &Client) -> Result<Vec<shoal_client::KeyspaceInfo>, Failure> {
+    async fn chosen(&self, client: &Client) -> Result<Vec<KeyspaceInfo>, Failure> {
         let mut chosen = Vec::new();
         for name in &self.keyspaces {
             chosen.push(client.show_keyspace(name.as_str()).await?);
@@ -116,74 +146,64 @@ impl Args {
         chosen.dedup_by(|a, b| a.name == b.name);
         Ok(chosen)
     }
-
-    /// Continues an interrupted backup.
-    fn go_on(&self, manifest: Manifest) -> Result<Manifest, Failure> {
-        let place = self.dir.display();
-        if manifest.next().is_none() {
-            let failure = Failure::new(BACKUP, format!("{place} already contains a complete backup"));
-            return Err(failure.hint("choose another directory"));
-        }
-        let names = || manifest.keyspaces().iter().map(|saved| &saved.name);
-        if !self.keyspaces.is_empty() && !names().all(|name| self.keyspaces.contains(name)) {
-            let names = names().map(KeyspaceName::as_str).collect::<Vec<_>>().join(", ");
-            let failure = Failure::new(BACKUP, format!("{place} contains an unfinished backup of {names}"));
-            return Err(failure.hint("choose another directory, or omit --keyspace to continue this backup"));
-        }
-        let records: u64 = manifest.keyspaces().iter().map(|saved| saved.total().records).sum();
-        note(format_args!("note: continuing after {}", plural(records, "record")));
-        Ok(manifest)
-    }
-
-    /// Reads pages until the file is full or the keyspace ends. Returns no cursor at the end of the keyspace.
-    async fn part(
-        &self,
-        scan: &mut WholeScan,
-        mut file: PartWriter,
-        bar: &ProgressBar,
-    ) -> Result<(Part, Option<Cursor>), Failure> {
-        loop {
-            let page = scan.page().await.map_err(|error| Failure::from(error).hint(GOES_ON))?;
-            if let Some((collection, key)) = &page.left_out {
-                note_left_out(collection, key);
-                file.leave_out();
-            } else if !page.complete {
-                return Err(
-                    Failure::new(INCOMPLETE, "too few replicas responded; records may be missing").hint(GOES_ON)
-                );
-            }
-            let before = file.part().bytes;
-            for row in page.rows {
-                file.add(&record::lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent))?)?;
-            }
-            bar.inc(file.part().bytes - before);
-            if page.cursor.is_none() || file.part().bytes >= self.part_bytes {
-                return Ok((file.finish()?, page.cursor));
-            }
-        }
-    }
 }
 
-async fn keyspace_ids(client: &Client) -> Result<BTreeSet<String>, Failure> {
-    Ok(client.list_keyspaces().await?.iter().map(|info| info.id.to_string()).collect())
+impl FullSchedule {
+    /// Returns the manifest with which the next backup begins: a full one, an incremental one, or an interrupted one.
+    pub(super) async fn plan(
+        self,
+        repository: &Repository,
+        cluster: String,
+        keyspaces: &[KeyspaceInfo],
+        now: WallTime,
+    ) -> Result<Manifest, Failure> {
+        let latest = repository.ids().await?.pop();
+        if latest.as_ref().is_some_and(BackupId::is_of_version_1) {
+            let failure = Failure::new(BACKUP, format!("{repository} contains a backup of an earlier format"));
+            return Err(failure.hint("choose another directory"));
+        }
+        let mut manifest = Manifest::new(cluster, latest.as_ref(), keyspaces, now);
+        let chain = Catalog::read(repository, latest.as_ref()).await?;
+        let unfinished = repository.unfinished(latest.as_ref()).await?;
+        let unfinished =
+            unfinished.filter(|it| it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok());
+
+        let is_full = self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
+        if let Some(damage) = chain.damage() {
+            note(format_args!("warning: {damage}, so this backup is a full one"));
+        } else if let Some((latest, full)) = latest.zip(chain.backups.first()).filter(|_| !is_full) {
+            let parent = repository.manifest(&latest).await?;
+            // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
+            if parent.cluster != manifest.cluster {
+                let failure = Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"));
+                return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
+            }
+            for gone in parent.keyspaces.iter().filter(|saved| keyspaces.iter().all(|info| info.name != saved.name)) {
+                note(format_args!("note: `{}` is in backup {latest}, and not in this one", gone.name));
+            }
+            if now.0.abs_diff(full.began_at) + EARLY_MS < u64::from(self.full_every) * WallTime::DAY_MS {
+                manifest.build_on(&parent);
+            }
+        }
+
+        if let Some(unfinished) = unfinished.filter(|unfinished| unfinished.parent == manifest.parent) {
+            manifest.resume(&unfinished);
+            let records: u64 = manifest.keyspaces.iter().map(|saved| saved.counts().records).sum();
+            note(format_args!("note: continuing after {}", plural(records, "record")));
+        }
+        Ok(manifest)
+    }
 }
 
 /// Returns whether the cluster confirms that it no longer has a keyspace.
-async fn is_dropped(client: &Client, saved: &Saved) -> bool {
-    keyspace_ids(client).await.is_ok_and(|ids| !ids.contains(&saved.id))
-}
-
-/// Opens the keyspace, and fails if it is not the one that the backup began with.
-async fn same(client: &Client, saved: &Saved) -> Result<Keyspace, Failure> {
-    let keyspace = client.keyspace(saved.name.as_str()).await?;
-    if keyspace.info().id.to_string() == saved.id {
-        return Ok(keyspace);
-    }
-    let failure =
-        Failure::new(BACKUP, format!("`{}` was dropped and created again since this backup began", saved.name));
-    Err(failure.hint("start a new backup in another directory"))
+async fn is_dropped(client: &Client, keyspace: &KeyspaceInfo) -> bool {
+    client.list_keyspaces().await.is_ok_and(|all| all.iter().all(|info| info.id != keyspace.id))
 }
 
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";
-/// An interrupted restore stores its progress per file, which usually takes a few times the size of the file.
-const PART_BYTES: u64 = 128 << 20;
+/// A part is written and verified in memory, and uploaded with one request.
+const PART_BYTES: u32 = 64 << 20;
+/// Bytes of lines that each job collects. The manifest has an entry for each frame.
+const FRAME_BYTES: usize = 8 << 20;
+/// A full backup is due this much early, so that it stays at the same hour of a schedule.
+const EARLY_MS: u64 = 10 * 60_000;

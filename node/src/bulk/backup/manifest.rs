@@ -1,78 +1,104 @@
-//! The manifest of a backup: its keyspaces with their settings, and the digest of every file.
+//! The manifest of a backup: its keyspaces, the digest of every part, and where the records of each partition are.
 //!
-//! Shape: one line of JSON, then one with the digest of the first, so that a digest covers every byte. An
-//! unfinished backup has `next`, the place where it continues; a complete one does not. Units: times in
-//! milliseconds since 1970. Format: docs/formats/backup.md.
+//! Shape: one line of JSON, then one with the digest of the first. A *run* is a list of zstd frames whose records are in
+//! key order. Units: times in milliseconds since 1970, by the cluster's clock. Format: docs/formats/backup.md.
 //! Invariant: no I/O here.
 
-use std::io;
+mod version_1;
+
+use std::iter::Sum;
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::KeyspaceSettings;
+use time::OffsetDateTime;
 
-/// The content of `manifest.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(super) struct Manifest {
     /// Version of the format.
     shoal_backup: u32,
-    /// Version of the program that started the backup.
+    /// Version of the program that wrote the manifest.
     software: String,
+    pub(super) cluster: String,
+    pub(super) id: BackupId,
+    /// The backup that this one builds on; `None` for a full one.
+    pub(super) parent: Option<BackupId>,
     /// The backup contains every write acknowledged before this time.
-    began_at: u64,
+    pub(super) began_at: u64,
     /// The backup contains no write made after this time.
-    ended_at: u64,
-    keyspaces: Vec<Saved>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    next: Option<Next>,
+    pub(super) ended_at: u64,
+    pub(super) keyspaces: Vec<Saved>,
+    /// Size of the manifest's own file.
+    #[serde(skip)]
+    pub(super) stored_bytes: u64,
 }
 
-/// A keyspace with the files saved so far.
+/// The name of a backup, such as `000042-20261231T090000Z`. The number decides the order, because clocks can be wrong.
+/// The default names the only backup in a directory of version 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(super) struct BackupId {
+    pub(super) number: u64,
+    date: String,
+}
+
+/// What one backup has saved of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(super) struct Saved {
     pub(super) name: KeyspaceName,
     /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another id.
     pub(super) id: String,
     pub(super) settings: KeyspaceSettings,
-    /// One entry per file, in order.
     pub(super) parts: Vec<Part>,
+    pub(super) partitions: Vec<SavedPartition>,
 }
 
-/// The size and digest of one file.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A file with frames of any partitions of one keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Part {
-    /// Number of lines.
-    pub(super) records: u64,
-    /// Keys with values of several types after concurrent writes; each type has its own record.
-    pub(super) conflicts: u64,
-    /// Keys that are missing, because their objects are too large to be read.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub(super) left_out: u64,
-    /// Uncompressed size.
-    pub(super) bytes: u64,
-    /// Compressed size.
+    /// The path in the repository.
+    pub(super) path: String,
     pub(super) stored_bytes: u64,
-    /// Digest of the compressed file.
     pub(super) blake3: String,
 }
 
-fn is_zero(count: &u64) -> bool {
-    *count == 0
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedPartition {
+    /// Whether the runs replace those of the parent. Otherwise they follow them.
+    pub(super) is_whole: bool,
+    /// Oldest first. A key has the records of the last run that names it.
+    pub(super) runs: Vec<Vec<RecordFrame>>,
+    /// The `BackupPosition` after which changes are not saved. Without a valid one, the next backup saves all keys.
+    pub(super) position: String,
+    /// Where the scan of an unfinished backup continues.
+    pub(super) cursor: Option<String>,
+    /// Keys that are missing, because their objects are too large to be read.
+    pub(super) left_out: Vec<String>,
 }
 
-/// The place where an unfinished backup continues.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Next {
-    /// Index into `keyspaces`.
-    keyspace: usize,
-    /// Cursor of the scan; `None` at the start of the keyspace.
-    pub(super) cursor: Option<String>,
+/// A range of a part that can be decompressed alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RecordFrame {
+    /// Index into `Saved::parts`.
+    pub(super) part: usize,
+    pub(super) offset: u64,
+    pub(super) stored_bytes: u64,
+    #[serde(flatten)]
+    pub(super) counts: RecordCounts,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RecordCounts {
+    /// Lines with content. A key has one for each of its types.
+    pub(super) records: u64,
+    /// Lines that say that a key is absent.
+    pub(super) deleted: u64,
+    /// Uncompressed size of all lines.
+    pub(super) bytes: u64,
 }
 
 /// The reason why a manifest cannot be used.
@@ -90,53 +116,54 @@ pub(super) enum Unreadable {
 }
 
 impl Manifest {
-    /// Creates the manifest of a backup without any files.
-    pub(super) fn new(keyspaces: &[KeyspaceInfo], now: WallTime) -> Self {
+    /// Creates the manifest of a full backup that follows `latest`, and has saved nothing yet.
+    pub(super) fn new(cluster: String, latest: Option<&BackupId>, keyspaces: &[KeyspaceInfo], now: WallTime) -> Self {
         let saved = |info: &KeyspaceInfo| Saved {
             name: info.name.clone(),
             id: info.id.to_string(),
             settings: info.spec.into(),
             parts: Vec::new(),
+            partitions: vec![SavedPartition::default(); PARTITIONS_COUNT.into()],
         };
         Self {
             shoal_backup: VERSION,
             software: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster,
+            id: BackupId { number: BackupId::number_after(latest), date: date_of(now) },
+            parent: None,
             began_at: now.0,
             ended_at: now.0,
             keyspaces: keyspaces.iter().map(saved).collect(),
-            next: (!keyspaces.is_empty()).then_some(Next { keyspace: 0, cursor: None }),
+            stored_bytes: 0,
         }
     }
 
-    pub(super) fn keyspaces(&self) -> &[Saved] {
-        &self.keyspaces
+    /// Makes this backup an incremental one, which begins at the positions of `parent`.
+    pub(super) fn build_on(&mut self, parent: &Self) {
+        self.parent = Some(parent.id.clone());
+        for saved in &mut self.keyspaces {
+            let Some(earlier) = parent.keyspace(&saved.id) else { continue };
+            for (partition, earlier) in saved.partitions.iter_mut().zip(&earlier.partitions) {
+                partition.position.clone_from(&earlier.position);
+            }
+        }
     }
 
-    /// Returns the time at which the last record was read.
-    pub(super) const fn ended_at(&self) -> WallTime {
-        WallTime(self.ended_at)
+    /// Takes over what an interrupted backup with the same parent has saved.
+    pub(super) fn resume(&mut self, unfinished: &Self) {
+        for saved in &mut self.keyspaces {
+            if let Some(earlier) = unfinished.keyspace(&saved.id) {
+                *saved = Saved { settings: saved.settings, ..earlier.clone() };
+            }
+        }
     }
 
-    /// Returns the keyspace and cursor with which an unfinished backup continues; `None` if it is complete.
-    pub(super) fn next(&self) -> Option<(&Saved, &Next)> {
-        let next = self.next.as_ref()?;
-        Some((self.keyspaces.get(next.keyspace)?, next))
+    pub(super) fn keyspace(&self, id: &str) -> Option<&Saved> {
+        self.keyspaces.iter().find(|saved| saved.id == id)
     }
 
-    /// Adds a finished file. `cursor` is the place where its keyspace continues; `None` at its end.
-    pub(super) fn add(&mut self, part: Part, cursor: Option<String>, now: WallTime) {
-        let Some(Next { keyspace, .. }) = self.next.take() else { return };
-        self.keyspaces[keyspace].parts.push(part);
-        self.ended_at = now.0;
-        let keyspace = keyspace + usize::from(cursor.is_none());
-        self.next = (keyspace < self.keyspaces.len()).then_some(Next { keyspace, cursor });
-    }
-
-    /// Removes the keyspace that is being saved, and continues with the next one.
-    pub(super) fn leave_out(&mut self) {
-        let Some(Next { keyspace, .. }) = self.next.take() else { return };
-        self.keyspaces.remove(keyspace);
-        self.next = (keyspace < self.keyspaces.len()).then_some(Next { keyspace, cursor: None });
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.keyspaces.iter().flat_map(|saved| &saved.parts)
     }
 
     /// Encodes the manifest as it is stored.
@@ -144,47 +171,104 @@ impl Manifest {
         let mut bytes = serde_json::to_vec(self)?;
         let seal = seal(&bytes);
         bytes.extend_from_slice(seal.as_bytes());
-        Ok(bytes)
+        zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL)
     }
 
-    /// Decodes the output of `encode`.
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+    /// Decodes the output of `encode`, or an uncompressed manifest of version 1.
+    pub(super) fn decode(stored: &[u8]) -> Result<Self, Unreadable> {
         #[derive(Deserialize)]
         struct Versioned {
             shoal_backup: u32,
         }
+        let bytes = zstd::decode_all(stored).unwrap_or_else(|_| stored.to_vec());
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or(Unreadable::Damaged)?;
         let (line, rest) = bytes.split_at(end);
         if rest != seal(line).as_bytes() {
             return Err(Unreadable::Damaged);
         }
-        let Versioned { shoal_backup: version } = serde_json::from_slice(line).map_err(|_| Unreadable::Damaged)?;
-        if version > VERSION {
-            return Err(Unreadable::Newer { version });
-        }
-        let manifest: Self = serde_json::from_slice(line).map_err(|_| Unreadable::Damaged)?;
-        let is_sound = manifest.next.as_ref().is_none_or(|next| next.keyspace < manifest.keyspaces.len());
-        if is_sound { Ok(manifest) } else { Err(Unreadable::Damaged) }
+
+        let manifest = match serde_json::from_slice::<Versioned>(line).map_err(|_| Unreadable::Damaged)?.shoal_backup {
+            1 => version_1::decode(line),
+            VERSION => serde_json::from_slice(line).ok().filter(Self::is_sound),
+            version => return Err(Unreadable::Newer { version }),
+        };
+        manifest.map(|manifest| Self { stored_bytes: stored.len() as u64, ..manifest }).ok_or(Unreadable::Damaged)
+    }
+
+    /// Returns whether the chain cannot be a cycle, and all frames lie within their parts.
+    fn is_sound(&self) -> bool {
+        let is_sound = |saved: &Saved| {
+            let fits =
+                |frame: &RecordFrame, part: &Part| frame.offset.saturating_add(frame.stored_bytes) <= part.stored_bytes;
+            saved.partitions.len() == usize::from(PARTITIONS_COUNT)
+                && saved.frames().all(|frame| saved.parts.get(frame.part).is_some_and(|part| fits(frame, part)))
+        };
+        self.parent.as_ref().is_none_or(|parent| parent.number < self.id.number) && self.keyspaces.iter().all(is_sound)
     }
 }
 
 impl Saved {
-    /// Returns the name of a file, with `part` counted from 0.
-    pub(super) fn file(&self, part: usize) -> String {
-        format!("{}.{:04}.ndjson.gz", self.name, part + 1)
+    pub(super) fn counts(&self) -> RecordCounts {
+        self.frames().map(|frame| frame.counts).sum()
     }
 
-    /// Sums the counts of all files; the digest is empty.
-    pub(super) fn total(&self) -> Part {
-        self.parts.iter().fold(Part::default(), |all, part| Part {
-            left_out: all.left_out + part.left_out,
-            records: all.records + part.records,
-            conflicts: all.conflicts + part.conflicts,
-            bytes: all.bytes + part.bytes,
-            stored_bytes: all.stored_bytes + part.stored_bytes,
-            blake3: String::new(),
+    /// Returns the addresses of the keys that are missing.
+    pub(super) fn left_out(&self) -> impl Iterator<Item = String> {
+        self.partitions.iter().flat_map(|partition| &partition.left_out).map(|key| format!("{}/{key}", self.name))
+    }
+
+    fn frames(&self) -> impl Iterator<Item = &RecordFrame> {
+        self.partitions.iter().flat_map(|partition| partition.runs.iter().flatten())
+    }
+}
+
+impl BackupId {
+    pub(super) fn number_after(latest: Option<&Self>) -> u64 {
+        latest.map_or(1, |latest| latest.number.saturating_add(1))
+    }
+
+    pub(super) const fn is_of_version_1(&self) -> bool {
+        self.number == 0
+    }
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_of_version_1() { write!(f, "0") } else { write!(f, "{:06}-{}", self.number, self.date) }
+    }
+}
+
+impl From<BackupId> for String {
+    fn from(id: BackupId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for BackupId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let id = text
+            .split_once('-')
+            .and_then(|(number, date)| Some(Self { number: number.parse().ok()?, date: date.into() }));
+        id.filter(|id| id.to_string() == text).ok_or("invalid id of a backup")
+    }
+}
+
+impl Sum for RecordCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), |all, one| Self {
+            records: all.records + one.records,
+            deleted: all.deleted + one.deleted,
+            bytes: all.bytes + one.bytes,
         })
     }
+}
+
+fn date_of(now: WallTime) -> String {
+    let at = OffsetDateTime::from_unix_timestamp((now.0 / 1_000).cast_signed()).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
+    format!("{year}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
 }
 
 /// Returns the second line of a manifest.
@@ -192,64 +276,26 @@ fn seal(line: &[u8]) -> String {
     format!("\n{{\"blake3\":\"{}\"}}\n", blake3::hash(line))
 }
 
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-    use shoal_protocol::id::{KeyspaceId, ReplicationClass};
-    use shoal_protocol::object::Conflict;
-
     use super::*;
 
-    fn info(name: &str) -> KeyspaceInfo {
-        let spec = KeyspaceSpec {
-            class: ReplicationClass { n: 3, r: 0, w: 2 },
-            layout: KeyspaceLayout::Key,
-            conflict: Conflict::Lww,
-            quorum: QuorumMode::Sloppy,
-            ttl_s: Some(60),
-            ttl_max_s: None,
-            no_dictionary: false,
-        };
-        KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new(name).unwrap(), spec }
-    }
-
-    fn part(records: u64) -> Part {
-        Part { records, ..Part::default() }
-    }
-
     #[test]
-    fn a_backup_is_complete_after_the_last_file_of_every_keyspace() {
-        let mut manifest = Manifest::new(&[info("a"), info("b")], WallTime(1));
-        let next = |manifest: &Manifest| {
-            manifest.next().map(|(saved, next)| (saved.file(saved.parts.len()), next.cursor.clone()))
-        };
-        assert_eq!(next(&manifest), Some(("a.0001.ndjson.gz".into(), None)));
-        manifest.add(part(1), Some("here".into()), WallTime(2));
-        assert_eq!(next(&manifest), Some(("a.0002.ndjson.gz".into(), Some("here".into()))));
-        manifest.add(part(2), None, WallTime(3));
-        assert_eq!(next(&manifest), Some(("b.0001.ndjson.gz".into(), None)));
-        manifest.add(part(0), None, WallTime(4));
-        assert_eq!(next(&manifest), None);
-        assert_eq!((manifest.ended_at(), manifest.keyspaces()[0].total().records), (WallTime(4), 3));
-        assert!(Manifest::new(&[], WallTime(1)).next().is_none(), "a backup without keyspaces is complete");
-    }
-
-    #[test]
-    fn a_manifest_survives_encoding_and_every_changed_byte_is_detected() {
-        let mut manifest = Manifest::new(&[info("a")], WallTime(1));
-        manifest.add(part(1), Some("here".into()), WallTime(2));
+    fn no_changed_byte_yields_another_manifest_and_a_newer_version_is_refused() {
+        let manifest = Manifest::new("c".into(), None, &[], WallTime(1_798_707_601_000));
+        assert_eq!(manifest.id.to_string(), "000001-20261231T090001Z");
         let bytes = manifest.encode().unwrap();
-        assert_eq!(Manifest::decode(&bytes), Ok(manifest.clone()));
-        assert_eq!(KeyspaceInfo { spec: manifest.keyspaces()[0].settings.into(), ..info("a") }, info("a"));
+        let intact = Ok(Manifest { stored_bytes: bytes.len() as u64, ..manifest.clone() });
+        assert_eq!(Manifest::decode(&bytes), intact);
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert_eq!(Manifest::decode(&damaged), Err(Unreadable::Damaged), "byte {at}");
+            assert!([&intact, &Err(Unreadable::Damaged)].contains(&&Manifest::decode(&damaged)), "byte {at}");
             assert_eq!(Manifest::decode(&bytes[..at]), Err(Unreadable::Damaged), "{at} bytes");
         }
-        let newer = Manifest { shoal_backup: 2, ..manifest }.encode().unwrap();
-        assert_eq!(Manifest::decode(&newer), Err(Unreadable::Newer { version: 2 }));
+        let newer = Manifest { shoal_backup: 3, ..manifest }.encode().unwrap();
+        assert_eq!(Manifest::decode(&newer), Err(Unreadable::Newer { version: 3 }));
     }
 }

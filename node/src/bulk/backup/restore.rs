@@ -1,10 +1,12 @@
 //! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--as-new`, over existing
 //! data.
 //!
-//! Shape: all files are checked first. Then each file is one import, and its progress is stored beside the
+//! Shape: all files are checked first. Then the merged records are imported, and the progress is stored beside the
 //! sessions until the restore is complete. Invariants: without `--as-new`, only a keyspace that is empty, or
 //! that holds an interrupted restore of the same backup, is written to; `ttl` is set last, because it would
 //! otherwise apply to values that have none.
+
+mod batches;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,16 +15,19 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::address::KeyspaceName;
-use shoal_server::os::private_files;
+use shoal_protocol::time::WallTime;
 
-use super::directory::BackupDirectory;
-use super::manifest::{Manifest, Saved};
-use super::verify;
+use self::batches::FinishedBatches;
+use super::chain::{Chain, KeyspaceContent};
+use super::manifest::BackupId;
+use super::merge::{BATCH_BYTES, MergedRecords};
+use super::repository::Repository;
+use super::{BackupChoice, check_nothing_left_out};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
 use crate::connection::session_file::state_dir;
-use crate::terminal::failure::{BACKUP, CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
+use crate::terminal::failure::{CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
 use crate::terminal::output::{Output, note, plural, plural_as};
 use crate::terminal::progress;
 
@@ -32,8 +37,8 @@ use crate::terminal::progress;
 /// Let clients write only after it has ended.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The backup directory.
-    dir: PathBuf,
+    #[command(flatten)]
+    choice: BackupChoice,
     /// Restore only this keyspace; can be given several times.
     #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
     keyspaces: Vec<KeyspaceName>,
@@ -49,6 +54,9 @@ pub(crate) struct Args {
     /// begin a new life instead.
     #[arg(long)]
     without_expiry: bool,
+    /// Requests to send at a time, each with up to 100 records.
+    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
     /// Check everything and print what would be done, without writing.
     #[arg(long)]
     dry_run: bool,
@@ -67,59 +75,57 @@ enum TargetState {
 
 /// A saved keyspace and the keyspace to write it into.
 struct RestoreTarget<'a> {
-    saved: &'a Saved,
+    saved: &'a KeyspaceContent,
     into: &'a KeyspaceName,
     there: TargetState,
-    /// Number of records that differ from the current data; counted only in a dry run.
+    /// Number of records, and of those that differ from the current data; counted only in a dry run.
+    records: usize,
     differing: Option<u64>,
 }
 
 /// A running restore.
 struct Restore<'a> {
+    args: &'a Args,
     connect: &'a Connect,
     client: Client,
-    directory: BackupDirectory,
+    repository: Repository,
+    /// When the backup began.
+    saved_at: WallTime,
     /// Directory with the progress of the restore.
     memory: PathBuf,
-    /// Whether the restore writes into a keyspace in use.
-    as_new: bool,
-    without_expiry: bool,
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let directory = BackupDirectory::new(args.dir.clone());
-    let manifest = directory.whole()?;
-    let chosen = args.chosen(&manifest)?;
-    verify(&directory, &chosen)?;
+    let (repository, client) = (args.choice.location.open()?, connect.open().await?);
+    let id = args.choose(connect, &client, &repository).await?;
+    let chain = Chain::read(&repository, &id, &args.keyspaces).await?;
+    if args.into.is_some() && chain.keyspaces.len() != 1 {
+        return Err(Failure::usage("--into needs exactly one keyspace; choose it with --keyspace"));
+    }
+    note(format_args!("using backup {id}"));
 
-    // Check all target keyspaces before anything is written.
-    let memory = args.memory(connect, &manifest)?;
-    let restore = Restore {
-        connect,
-        client: connect.open().await?,
-        directory,
-        memory,
-        as_new: args.as_new,
-        without_expiry: args.without_expiry,
-    };
+    // Check all files and all target keyspaces before anything is written.
+    chain.verify(&repository).await?;
+    let memory = args.memory(connect, &id)?;
+    let restore = Restore { args: &args, connect, client, repository, saved_at: chain.began_at, memory };
     let mut targets = Vec::new();
-    for saved in chosen {
+    for saved in &chain.keyspaces {
         let into = args.into.as_ref().unwrap_or(&saved.name);
         let there = restore.look(saved, into).await?;
-        let differing = if args.dry_run && args.as_new { Some(restore.differing(saved, into).await?) } else { None };
-        targets.push(RestoreTarget { saved, into, there, differing });
+        let (records, differing) = if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
+        targets.push(RestoreTarget { saved, into, there, records, differing });
     }
     if args.dry_run {
-        return print(&targets, out);
+        return print(&targets, out).and_then(|()| check_nothing_left_out(&chain.left_out));
     }
 
     let mut all = LineCounts::default();
-    for RestoreTarget { saved, into, there, differing: _ } in targets {
+    for RestoreTarget { saved, into, there, .. } in targets {
         let counts = restore.restore(saved, into, there).await?;
         let LineCounts { imported, expired, failed, .. } = counts;
         if out.is_json() {
             out.document(&json!({
-                "keyspace": saved.name, "into": into, "records": imported, "expired": expired, "failed": failed,
+                "backup": id, "keyspace": saved.name, "into": into, "records": imported, "expired": expired, "failed": failed,
             }))?;
         } else {
             note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
@@ -141,51 +147,52 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 
     let LineCounts { lines, failed, .. } = all;
+    let is_whole = check_nothing_left_out(&chain.left_out);
     if failed == 0 {
-        Ok(())
+        is_whole
     } else {
         Err(Failure::new(IMPORT, format!("{failed} of {} could not be restored", plural(lines, "record"))))
     }
 }
 
 impl Args {
-    /// Returns the keyspaces to restore.
-    fn chosen<'a>(&self, manifest: &'a Manifest) -> Result<Vec<&'a Saved>, Failure> {
-        let all = manifest.keyspaces();
-        if let Some(name) = self.keyspaces.iter().find(|name| !all.iter().any(|saved| saved.name == **name)) {
-            return Err(Failure::new(BACKUP, format!("this backup does not contain `{name}`")));
+    /// Returns the backup to restore. An interrupted restore keeps its backup, even if the repository has a later one now.
+    async fn choose(&self, connect: &Connect, client: &Client, repository: &Repository) -> Result<BackupId, Failure> {
+        if self.choice.backup.is_none() && !self.as_new {
+            let keyspaces = client.list_keyspaces().await?;
+            for id in repository.ids().await?.into_iter().rev() {
+                let memory = self.memory(connect, &id)?;
+                if keyspaces.iter().any(|info| memory.join(info.id.to_string()).exists()) {
+                    return Ok(id);
+                }
+            }
         }
-        let is_chosen = |saved: &&Saved| self.keyspaces.is_empty() || self.keyspaces.contains(&saved.name);
-        let chosen: Vec<_> = all.iter().filter(is_chosen).collect();
-        if self.into.is_some() && chosen.len() != 1 {
-            return Err(Failure::usage("--into needs exactly one keyspace; choose it with --keyspace"));
-        }
-        Ok(chosen)
+        repository.choose(self.choice.backup.as_deref()).await
     }
 
     /// Returns the directory for the progress, whose name depends on the cluster, the backup and the options.
-    fn memory(&self, connect: &Connect, manifest: &Manifest) -> Result<PathBuf, Failure> {
+    fn memory(&self, connect: &Connect, id: &BackupId) -> Result<PathBuf, Failure> {
         let mut hash = blake3::Hasher::new();
-        hash.update(connect.url()?.ca.to_string().as_bytes()).update(&manifest.encode()?);
+        hash.update(format!("{} {id} {BATCH_BYTES}", connect.url()?.ca).as_bytes());
         let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
         hash.update(format!("{names:?} {:?} {} {}", self.into, self.as_new, self.without_expiry).as_bytes());
         let name: String = hash.finalize().to_hex().chars().take(NAME_DIGITS).collect();
-        Ok(state_dir()?.join("restores").join(name))
+        Ok(std::path::absolute(state_dir()?)?.join("restores").join(name))
     }
 }
 
 impl Restore<'_> {
     /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
-    async fn look(&self, saved: &Saved, into: &KeyspaceName) -> Result<TargetState, Failure> {
+    async fn look(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<TargetState, Failure> {
         let info = match self.client.show_keyspace(into.as_str()).await {
-            Err(error) if error.code() == "unknown_keyspace" && !self.as_new => return Ok(TargetState::Nothing),
+            Err(error) if error.code() == "unknown_keyspace" && !self.args.as_new => return Ok(TargetState::Nothing),
             found => found?,
         };
-        if self.memory_of(&info).exists() {
+        if self.memory_of(saved, &info).exists() {
             return Ok(TargetState::Begun);
         }
 
-        if self.as_new {
+        if self.args.as_new {
             if info.spec.ttl_s.is_some() && info.spec.ttl_max_s.is_none() {
                 let failure = format!("`{into}` has a default ttl, so restored values without an expiry would get one");
                 let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
@@ -215,8 +222,12 @@ impl Restore<'_> {
         let there = KeyspaceSpec::from(saved.settings);
         // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
         let is_ttl_right = here.ttl_max_s == there.ttl_max_s && (here.ttl_s.is_none() || here.ttl_max_s.is_some());
-        if (here.layout, here.conflict) != (there.layout, there.conflict) || !is_ttl_right {
-            let failure = format!("`{into}` is empty, but its layout, conflict mode or ttl differs from the backup");
+        if (here.layout, here.conflict) != (there.layout, there.conflict)
+            || !is_ttl_right
+            || there.no_dictionary && !here.no_dictionary
+        {
+            let failure =
+                format!("`{into}` is empty, but its layout, conflict mode, ttl or dictionary differs from the backup");
             return Err(
                 Failure::new(CONFIG, failure).hint("drop it; the restore then creates it with the saved settings")
             );
@@ -225,7 +236,12 @@ impl Restore<'_> {
     }
 
     /// Writes all records of a keyspace.
-    async fn restore(&self, saved: &Saved, into: &KeyspaceName, there: TargetState) -> Result<LineCounts, Failure> {
+    async fn restore(
+        &self,
+        saved: &KeyspaceContent,
+        into: &KeyspaceName,
+        there: TargetState,
+    ) -> Result<LineCounts, Failure> {
         let settings = KeyspaceSpec::from(saved.settings);
         match there {
             TargetState::Nothing => {
@@ -237,49 +253,62 @@ impl Restore<'_> {
         }
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
-        let memory = self.memory_of(keyspace.info());
-        private_files::make_directory(&memory).map_err(|error| Failure::file(&memory, &error))?;
+        let memory = self.memory_of(saved, keyspace.info());
+        let mut finished = FinishedBatches::open(memory.clone())?;
 
-        let mut all = LineCounts::default();
-        for (number, part) in saved.parts.iter().enumerate() {
-            let file = saved.file(number);
-            let mut import = self.import(&keyspace, &memory.join(&file))?;
-            import.bar = progress::bytes(Some(part.bytes)).with_message(file.clone());
-            import.source = format!("{file}, ");
-            all = all.and(import.run(self.directory.lines(saved, number)?).await?);
+        let bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
+        let mut records = MergedRecords::start(&self.repository, saved, memory);
+        let mut batches_count = 0;
+        while let Some(batch) = records.next().await? {
+            batches_count += 1;
+            if batches_count > finished.count {
+                let mut import = self.import(&keyspace, &finished.ledger())?;
+                (import.source, import.lines_before) = (format!("{}, ", saved.name), finished.lines.lines);
+                finished.add(import.run(&batch[..]).await?)?;
+            }
+            bar.inc(batch.len() as u64);
         }
+        bar.finish_and_clear();
 
-        if !self.as_new {
+        if !self.args.as_new {
             let change = KeyspaceChange { quorum: Some(settings.quorum), ttl_s: Some(settings.ttl_s) };
             self.client.set_keyspace(into.as_str(), change).await?;
         }
-        Ok(all)
+        Ok(finished.lines)
     }
 
-    /// Counts the records that differ from the current data.
-    async fn differing(&self, saved: &Saved, into: &KeyspaceName) -> Result<u64, Failure> {
-        let keyspace = self.client.keyspace(into.as_str()).await?;
-        let nothing = tempfile::tempdir()?;
-        let import = self.import(&keyspace, &nothing.path().join("memory"))?;
-        let mut count = 0;
-        for number in 0..saved.parts.len() {
-            count += import.differing(self.directory.lines(saved, number)?).await?;
+    /// Counts the records, and with `--as-new` those that differ from the current data.
+    async fn count(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<(usize, Option<u64>), Failure> {
+        let scratch = tempfile::tempdir()?;
+        let mut import = None;
+        if self.args.as_new {
+            import = Some(self.import(&self.client.keyspace(into.as_str()).await?, &scratch.path().join("ledger"))?);
         }
-        Ok(count)
+
+        let mut records = MergedRecords::start(&self.repository, saved, scratch.path().to_owned());
+        let (mut count, mut differing) = (0, 0);
+        while let Some(batch) = records.next().await? {
+            count += batch.split_inclusive(|byte| *byte == b'\n').count();
+            if let Some(import) = &import {
+                differing += import.differing(&batch[..]).await?;
+            }
+        }
+        Ok((count, import.map(|_| differing)))
     }
 
     fn import(&self, keyspace: &Keyspace, memory: &Path) -> Result<Import<'_>, Failure> {
         let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), memory)?;
-        import.restore(self.without_expiry);
-        if self.as_new {
+        import.restore(self.saved_at, self.args.without_expiry);
+        import.in_flight = self.args.jobs.into();
+        if self.args.as_new {
             import.set_counters();
         }
         Ok(import)
     }
 
-    /// Returns the directory with the progress for one keyspace.
-    fn memory_of(&self, into: &KeyspaceInfo) -> PathBuf {
-        self.memory.join(into.id.to_string())
+    /// Returns the directory with the progress for one keyspace. Another repository can have a backup with the same id.
+    fn memory_of(&self, saved: &KeyspaceContent, into: &KeyspaceInfo) -> PathBuf {
+        self.memory.join(into.id.to_string()).join(saved.digest())
     }
 }
 
@@ -299,8 +328,7 @@ fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure>
     };
 
     if out.is_json() {
-        return targets.iter().try_for_each(|RestoreTarget { saved, into, there, differing }| {
-            let records = saved.total().records;
+        return targets.iter().try_for_each(|RestoreTarget { saved, into, there, records, differing }| {
             let state = word(*there);
             let name = &saved.name;
             out.document(
@@ -310,11 +338,11 @@ fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure>
     }
 
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
-    let rows = targets.iter().map(|RestoreTarget { saved, into, there, differing }| {
+    let rows = targets.iter().map(|RestoreTarget { saved, into, there, records, differing }| {
         let differing = differing
             .map_or_else(String::new, |count| format!(", {}", plural_as(count, "record differs", "records differ")));
         let state = format!("{}{differing}", word(*there));
-        vec![saved.name.to_string(), saved.total().records.to_string(), into.to_string(), state]
+        vec![saved.name.to_string(), records.to_string(), into.to_string(), state]
     });
     out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())?;
     note("dry run: nothing was written");

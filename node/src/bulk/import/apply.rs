@@ -40,6 +40,8 @@ pub(super) struct Applier<'a> {
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
     pub(super) without_expiry: bool,
+    /// When the backup began. Values that had expired by then are from earlier backups, and may have been deleted.
+    pub(super) saved_at: WallTime,
     /// Only in a restore: the client that can exceed the limits, once a record has needed it.
     pub(super) restoring: Option<OnceCell<Client>>,
     ledger: RefCell<Ledger>,
@@ -77,6 +79,7 @@ impl<'a> Applier<'a> {
             as_siblings: false,
             condition: Condition::Always,
             without_expiry: false,
+            saved_at: WallTime(0),
             restoring: None,
             ledger: RefCell::new(ledger),
             counting: RefCell::new(None),
@@ -159,7 +162,7 @@ impl<'a> Applier<'a> {
     }
 
     fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
-        let now = self.client.time();
+        let now = if self.without_expiry { self.saved_at } else { self.client.time() };
         for expired in
             open.extract_if(.., |open| !expiry::keep_live(&mut open.line.record.view, now, self.without_expiry))
         {
@@ -465,7 +468,7 @@ fn is_the_lines(error: &Error) -> bool {
 }
 
 /// Whether a later attempt may succeed.
-fn may_pass(error: &Error) -> bool {
+pub(crate) fn may_pass(error: &Error) -> bool {
     ["unavailable", "overloaded", "rate_limited", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
         .contains(&error.code())
 }

@@ -5,11 +5,12 @@
 use shoal_protocol::object::{Value, View};
 use shoal_protocol::time::WallTime;
 
-/// Removes the values that have expired at `now`, or with `without_expiry` the expiry of all. Returns whether content is left.
+/// Removes the values that have expired at `now`, and with `without_expiry` the expiry of the others. Returns whether content is left.
 pub(super) fn keep_live(view: &mut View, now: WallTime, without_expiry: bool) -> bool {
     retain(view, &|value| {
+        let is_live = value.expires_at.is_none_or(|at| at > now);
         value.expires_at.take_if(|_| without_expiry);
-        value.expires_at.is_none_or(|at| at > now)
+        is_live
     })
 }
 
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expired_siblings_and_fields_are_left_out_unless_the_expiry_is() {
+    fn expired_siblings_and_fields_are_left_out_and_the_others_can_lose_their_expiry() {
         let map = |ends: &[Option<u64>]| {
             let values = ends.iter().map(|end| Value { expires_at: end.map(WallTime), ..Value::json("1") }).collect();
             View::Map([("f".to_owned(), vec![View::Register { values }])].into())
@@ -54,7 +55,7 @@ mod tests {
         let live = |mut view, without_expiry| keep_live(&mut view, WallTime(5), without_expiry).then_some(view);
         assert_eq!(live(map(&[Some(5), Some(6), None]), false), Some(map(&[Some(6), None])));
         assert_eq!(live(map(&[Some(5)]), false), None);
-        assert_eq!(live(map(&[Some(5), Some(6)]), true), Some(map(&[None, None])));
+        assert_eq!(live(map(&[Some(5), Some(6)]), true), Some(map(&[None])));
 
         let mut view = map(&[Some(4), Some(6), None]);
         shorten(&mut view, WallTime(5));

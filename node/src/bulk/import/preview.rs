@@ -17,6 +17,7 @@ use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
 pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Output) -> Result<(), Failure> {
+    let expired_by = if args.without_expiry { WallTime(0) } else { now };
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
     let (mut valid, mut failed) = (0_usize, 0_usize);
@@ -27,7 +28,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
             left_out.obsolete += 1;
             continue;
         };
-        if record.as_mut().is_ok_and(|record| !expiry::keep_live(&mut record.view, now, args.without_expiry)) {
+        if record.as_mut().is_ok_and(|record| !expiry::keep_live(&mut record.view, expired_by, args.without_expiry)) {
             left_out.expired += 1;
             continue;
         }

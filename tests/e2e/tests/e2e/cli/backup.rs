@@ -10,18 +10,55 @@ use shoal_e2e::stepped::Stepped;
 use shoal_protocol::object::{Element, Operation};
 
 use super::import::records;
-use super::program::{Dev, Place};
+use super::program::{Dev, Place, Ports, signal};
 use super::servers::Servers;
 
-/// Returns the records of a keyspace, except those of the collection that is being written.
-fn quiet(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
+/// Returns the records of a keyspace.
+fn exported(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
     let records = dev.run(&["export", keyspace]).ok();
-    records.lines().filter(|line| !line.contains(r#""collection":"busy""#)).map(str::to_owned).collect()
+    records.lines().map(str::to_owned).collect()
 }
 
 fn counters(collection: &str, count: u32) -> String {
     let line = |n| format!("{{\"collection\":\"{collection}\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n");
     (0..count).map(line).collect()
+}
+
+/// Returns the files of a keyspace in the first backup of the repository `backup`.
+fn parts(place: &Place, keyspace: &str) -> Vec<PathBuf> {
+    let files =
+        std::fs::read_dir(place.path("backup/parts/000001")).into_iter().flatten().map(|file| file.unwrap().path());
+    files.filter(|path| path.file_prefix().unwrap() == keyspace && path.extension().unwrap() == "zst").collect()
+}
+
+#[test]
+fn increments_have_only_the_changes_also_while_a_node_is_down() {
+    let dev = Dev::start_with(&["--restart-after", "never"], Place::new(), Ports::reserve());
+    let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
+    let back_up = |commands: &[&str]| {
+        commands.iter().for_each(|command| drop(run(command)));
+        let backup: serde_json::Value = serde_json::from_str(&run("backup create backup --jobs 32 --json")).unwrap();
+        let of_app = &backup["keyspaces"][0];
+        ["records", "deleted", "whole_partitions"].map(|name| of_app[name].as_u64().unwrap())
+    };
+    dev.run(&["import", "app", &dev.place.write("counters.ndjson", &counters("n", 20))]).ok();
+    // After this scan all replicas have the counters, so that none gets one between the backups.
+    run("export app --r 3");
+    assert_eq!(back_up(&["put cache/old 1", "put core/c/gone 1", "add core/c/n 1"]), [20, 0, 256]);
+
+    let expiring = ["keyspace drop cache --yes", "keyspace create cache --conflict lww --ttl-max 86400"];
+    assert_eq!(back_up(&[&expiring[..], &["put cache/c/new 1", "put cache/c/gone 1"]].concat()), [0, 0, 0]);
+    signal("-KILL", dev.pids()[2]);
+    let changes = ["counter add app/n/1 1", "del app/n/2", "del cache/c/gone", "del core/c/gone", "add core/c/n 1"];
+    assert_eq!(back_up(&changes), [1, 1, 0]);
+
+    for keyspace in ["app", "cache", "core"] {
+        let saved = run(&format!("backup export backup {keyspace}"));
+        assert_eq!(saved.lines().map(str::to_owned).collect::<BTreeSet<_>>(), exported(&dev, keyspace));
+    }
+    run("restore backup --keyspace app --into copy");
+    assert_eq!(exported(&dev, "copy"), exported(&dev, "app"));
+    assert!(run("backup export backup cache --backup 1").contains("old"));
 }
 
 #[test]
@@ -58,7 +95,8 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     let backup = backup.to_str().unwrap();
     let mut create = dev.place.command(&["backup", "create", backup, "--part-bytes", "20000"]);
     let mut creating = Stepped::start(create.stdout(Stdio::null()), dev.address(0));
-    creating.run_until(|| dev.place.path("backup/app.0001.ndjson.gz").exists());
+    creating.run_until(|| !parts(&dev.place, "app").is_empty());
+    dev.run(&["backup", "create", backup]).fails("backup", 1);
     let mut writes_count = 0;
     while creating.step() {
         // The first writes change existing keys, and the later ones add keys.
@@ -66,21 +104,21 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
         writes_count += 1;
     }
     assert!(creating.finish() && writes_count > 0);
-    dev.run(&["backup", "create", backup]).fails("backup", 1);
+    dev.run(&["backup", "create", backup]).ok();
 
     let other = Dev::start_one();
     let plan = other.run(&["restore", backup, "--dry-run"]).ok();
     assert!(plan.contains("empty") && plan.contains("new"), "{plan}");
     other.run(&["restore", backup]).ok();
     for keyspace in ["app", "cache", "short"] {
-        assert_eq!(quiet(&dev, keyspace), quiet(&other, keyspace), "{keyspace}");
+        assert_eq!(exported(&dev, keyspace), exported(&other, keyspace), "{keyspace}");
     }
     assert!(other.run(&["keyspace", "show", "short"]).ok().contains("86400 s"));
 
     other.run(&["restore", backup]).fails("not_empty", 5);
     other.run(&["restore", backup, "--into", "copy"]).fails("usage", 2);
     other.run(&["restore", backup, "--keyspace", "short", "--into", "copy"]).ok();
-    assert_eq!(quiet(&dev, "short"), quiet(&other, "copy"));
+    assert_eq!(exported(&dev, "short"), exported(&other, "copy"));
 
     other.run(&["put", "copy/for-ever", "3"]).ok();
     other.run(&["put", "copy/later", "4"]).ok();
@@ -94,7 +132,7 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     assert_eq!(other.run(&["get", "copy/for-ever"]).ok(), "1\n");
     assert_eq!(other.run(&["get", "copy/later"]).ok(), "4\n");
 
-    let file = PathBuf::from(backup).join("short.0001.ndjson.gz");
+    let file = parts(&dev.place, "short").remove(0);
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[20] ^= 1;
     std::fs::write(&file, bytes).unwrap();
@@ -110,10 +148,10 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     dev.run(&["import", "ahead", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
     dev.run(&["put", "app/users/ada", "1"]).ok();
 
-    let create = ["backup", "create", "backup", "--part-bytes", "1"];
+    let create = ["backup", "create", "backup", "--part-bytes", "20000"];
     let mut create = dev.place.command(&create);
     let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
-    backup.run_until(|| dev.place.path("backup/ahead.0001.ndjson.gz").exists());
+    backup.run_until(|| !parts(&dev.place, "ahead").is_empty());
     dev.run(&["keyspace", "drop", "ahead", "--yes"]).ok();
     let has_succeeded = backup.finish();
     let notes = std::io::read_to_string(backup.process.stderr.take().unwrap()).unwrap();
@@ -133,9 +171,12 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     dev.run(&["counter", "add", "ahead/n/0", "7"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "50000"];
     let mut backup = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
-    backup.run_until(|| dev.place.path("backup/app.0002.ndjson.gz").exists());
+    backup.run_until(|| parts(&dev.place, "app").len() >= 2);
     backup.kill();
     dev.run(&["restore", "backup"]).fails("backup", 1);
+    // Both keys were saved before the interruption.
+    dev.run(&["counter", "add", "ahead/n/0", "1"]).ok();
+    dev.run(&["counter", "add", "app/n/0", "1"]).ok();
     let again = dev.run(&create);
     assert!(again.err.contains("continuing after "), "{again:?}");
     again.ok();
@@ -146,6 +187,8 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let mut first = Stepped::start(other.place.command(&restore).stderr(Stdio::null()), other.address(0));
     first.run_until(|| other.run(&["count", "app"]).ok().trim().parse::<u32>().unwrap() >= 1_000);
     first.kill();
+    // The restore does not go over to a later backup.
+    dev.run(&create).ok();
     // Another user can continue the restore with its stored progress.
     let elsewhere = Place::new();
     std::fs::rename(other.place.path("state"), elsewhere.path("state")).unwrap();
@@ -156,7 +199,7 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     );
     again.ok();
     for keyspace in ["ahead", "app"] {
-        assert_eq!(quiet(&dev, keyspace), quiet(&other, keyspace), "{keyspace}");
+        assert_eq!(exported(&dev, keyspace), exported(&other, keyspace), "{keyspace}");
     }
     let remembered = std::fs::read_dir(elsewhere.path("state/shoal/restores")).unwrap();
     assert_eq!(remembered.count(), 0, "the stored progress is deleted at the end");
@@ -216,7 +259,7 @@ fn an_expired_record_is_counted_apart_and_deletes_nothing() {
 
 #[test]
 fn a_url_is_refused_wherever_a_path_is_expected() {
-    let place = Place::new().with("SHOAL_DATA_DIR", "s3://b/x");
+    let place = Place::new().with("SHOAL_DATA_DIR", "gs://b/x");
     for command in [
         "backup create @",
         "restore @",
@@ -225,7 +268,7 @@ fn a_url_is_refused_wherever_a_path_is_expected() {
         "dev add --data-dir @",
         "config check --name n1",
     ] {
-        let done = place.run(&command.replace('@', "s3://b/x").split(' ').collect::<Vec<_>>());
+        let done = place.run(&command.replace('@', "gs://b/x").split(' ').collect::<Vec<_>>());
         assert!(done.code == Some(2) && done.err.contains("not a URL"), "{command}: {done:?}");
     }
 }

@@ -16,9 +16,12 @@ fn the_backup_of_an_earlier_program_is_restored() {
     dev.run(&["restore", &backup]).ok();
     check_content(&dev);
 
-    dev.run(&["backup", "create", "again"]).ok();
+    dev.run(&["backup", "verify", &backup]).ok();
     for keyspace in KEYSPACES {
-        assert_eq!(settings(&dev.place.path("again"), keyspace), settings(Path::new(&backup), keyspace));
+        let shown: Value = serde_json::from_str(&dev.run(&["keyspace", "show", keyspace, "--json"]).ok()).unwrap();
+        for (name, value) in settings(Path::new(&backup), keyspace).as_object().unwrap() {
+            assert_eq!(shown[name], *value, "{name} of {shown}");
+        }
     }
 }
 

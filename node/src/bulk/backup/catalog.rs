@@ -1,0 +1,153 @@
+//! The backups of a repository, and which of them can be restored.
+//!
+//! Invariant: a backup counts as damaged if its manifest or one of its parts is, or if its parent is damaged or missing.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use shoal_protocol::address::KeyspaceName;
+
+use super::manifest::{BackupId, Manifest, Part, RecordCounts, Saved};
+use super::repository::{PARTS, Repository, manifest_path};
+use crate::terminal::failure::{DAMAGED, Failure};
+use crate::terminal::progress;
+
+pub(super) struct Catalog {
+    /// Oldest first.
+    pub(super) backups: Vec<BackupSummary>,
+    /// The sizes of all files in the folder of parts, by path. They were listed after the manifests.
+    pub(super) files: BTreeMap<String, u64>,
+}
+
+/// One backup, without those that it builds on.
+#[derive(Debug, Default)]
+pub(super) struct BackupSummary {
+    pub(super) id: BackupId,
+    pub(super) parent: Option<BackupId>,
+    pub(super) began_at: u64,
+    pub(super) ended_at: u64,
+    pub(super) keyspaces: Vec<KeyspaceSummary>,
+    pub(super) parts: Vec<Part>,
+    /// Size of the parts and the manifest.
+    pub(super) stored_bytes: u64,
+    pub(super) left_out: Vec<String>,
+    pub(super) is_unfinished: bool,
+    /// Why the backup cannot be restored.
+    pub(super) damage: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct KeyspaceSummary {
+    keyspace: KeyspaceName,
+    #[serde(flatten)]
+    pub(super) counts: RecordCounts,
+    stored_bytes: u64,
+    whole_partitions: usize,
+}
+
+impl Catalog {
+    /// Reads the manifests of all backups, or of one and those that it builds on. Checks the sizes of their parts.
+    pub(super) async fn read(repository: &Repository, only: Option<&BackupId>) -> Result<Self, Failure> {
+        let mut unread = match only {
+            Some(id) => vec![id.clone()],
+            None => repository.ids().await?,
+        };
+        let folder = if unread.iter().any(BackupId::is_of_version_1) { "" } else { PARTS };
+        let mut catalog = Self::of_files(repository, folder).await?;
+
+        while let Some(id) = unread.pop() {
+            let backup = match repository.manifest(&id).await {
+                Ok(manifest) => {
+                    let damage = catalog.check_sizes(repository, &manifest).err().map(damage_of).transpose()?;
+                    BackupSummary { damage, ..BackupSummary::of(&manifest) }
+                }
+                Err(failure) => BackupSummary { id, damage: Some(damage_of(failure)?), ..BackupSummary::default() },
+            };
+            unread.extend(backup.parent.clone().filter(|_| only.is_some()));
+            catalog.backups.push(backup);
+        }
+        catalog.backups.reverse();
+        catalog.inherit_damage(repository);
+        Ok(catalog)
+    }
+
+    /// Lists the files of a folder, and reads no manifest.
+    pub(super) async fn of_files(repository: &Repository, folder: &str) -> Result<Self, Failure> {
+        let files = repository.list(folder).await?.into_iter().map(|file| (file.location.into(), file.size)).collect();
+        Ok(Self { backups: Vec::new(), files })
+    }
+
+    /// Returns the damage of the oldest backup that has any.
+    pub(super) fn damage(&self) -> Option<&str> {
+        self.backups.iter().find_map(|backup| backup.damage.as_deref())
+    }
+
+    /// Checks that the parts of a manifest are present with their sizes.
+    pub(super) fn check_sizes(&self, repository: &Repository, manifest: &Manifest) -> Result<(), Failure> {
+        manifest.parts().try_for_each(|part| match self.files.get(&part.path) {
+            None => Err(repository.missing(&part.path)),
+            Some(bytes) if *bytes != part.stored_bytes => Err(repository.altered(&part.path)),
+            Some(_) => Ok(()),
+        })
+    }
+
+    /// Reads all parts, and notes the damage that their digests show.
+    pub(super) async fn verify(&mut self, repository: &Repository) -> Result<(), Failure> {
+        let bar = progress::bytes(Some(self.backups.iter().map(|backup| backup.stored_bytes).sum()));
+        for backup in self.backups.iter_mut().filter(|backup| backup.damage.is_none()) {
+            backup.damage = repository.verify(&backup.parts, &bar).await.err().map(damage_of).transpose()?;
+        }
+        bar.finish_and_clear();
+        self.inherit_damage(repository);
+        Ok(())
+    }
+
+    fn inherit_damage(&mut self, repository: &Repository) {
+        for index in 0..self.backups.len() {
+            let Some(parent) = &self.backups[index].parent else { continue };
+            let inherited = match self.backups[..index].iter().rfind(|earlier| earlier.id == *parent) {
+                Some(parent) => parent.damage.clone(),
+                None => Some(repository.missing(&manifest_path(parent)).message().to_owned()),
+            };
+            let own = &mut self.backups[index].damage;
+            *own = own.take().or(inherited);
+        }
+    }
+}
+
+impl BackupSummary {
+    pub(super) fn of(manifest: &Manifest) -> Self {
+        let summary = |saved: &Saved| KeyspaceSummary {
+            keyspace: saved.name.clone(),
+            counts: saved.counts(),
+            stored_bytes: saved.parts.iter().map(|part| part.stored_bytes).sum(),
+            whole_partitions: saved.partitions.iter().filter(|partition| partition.is_whole).count(),
+        };
+        Self {
+            id: manifest.id.clone(),
+            parent: manifest.parent.clone(),
+            began_at: manifest.began_at,
+            ended_at: manifest.ended_at,
+            keyspaces: manifest.keyspaces.iter().map(summary).collect(),
+            parts: manifest.parts().cloned().collect(),
+            stored_bytes: manifest.stored_bytes + manifest.parts().map(|part| part.stored_bytes).sum::<u64>(),
+            left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
+            is_unfinished: false,
+            damage: None,
+        }
+    }
+
+    pub(super) const fn status(&self) -> &'static str {
+        match self {
+            Self { is_unfinished: true, .. } => "unfinished",
+            Self { damage: Some(_), .. } => "broken",
+            Self { left_out, .. } if !left_out.is_empty() => "lacks keys",
+            Self { .. } => "complete",
+        }
+    }
+}
+
+/// Returns the message of a failure that proves damage. Any other failure says nothing about the backup.
+fn damage_of(failure: Failure) -> Result<String, Failure> {
+    if failure.code() == DAMAGED.name() { Ok(failure.message().to_owned()) } else { Err(failure) }
+}

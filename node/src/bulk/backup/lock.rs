@@ -1,0 +1,93 @@
+//! Lets one `backup create` at a time write to a repository.
+//!
+//! Shape: a directory is locked by the operating system. Not every S3 server has conditional writes, so there a process
+//! writes a lock file of its own, and gives up if it then finds a fresh one of another process. Source: restic's locks.
+//! Ages are measured by the server's clock.
+//! Invariant: the lock only saves work. Two writers share no part, and each checks its files before it publishes them.
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use super::repository::{Repository, unique_name};
+use crate::terminal::failure::{BACKUP, Failure};
+
+pub(super) enum RepositoryLock {
+    Directory(File),
+    Remote { path: String, renewing: JoinHandle<()> },
+}
+
+impl RepositoryLock {
+    /// Takes the lock, and removes lock files that were not renewed for `stale_after`.
+    pub(super) async fn take(repository: &Repository, stale_after: Duration) -> Result<Self, Failure> {
+        let taken = || Failure::new(BACKUP, format!("another process is writing a backup to {repository}"));
+        if let Some(directory) = &repository.directory {
+            return lock_directory(directory)?.map(Self::Directory).ok_or_else(taken);
+        }
+
+        let path = format!("{LOCKS}/{}", unique_name()?);
+        repository.put(&path, Vec::new()).await?;
+        let files = repository.list(LOCKS).await?;
+        let now = files.iter().map(|file| file.last_modified).max().unwrap_or_default();
+        for other in files.iter().filter(|file| file.location.as_ref() != path) {
+            if (now - other.last_modified).to_std().unwrap_or_default() < stale_after {
+                repository.delete(&path).await?;
+                return Err(taken().hint("if it was killed, wait five minutes or run `shoal backup unlock`"));
+            }
+            repository.delete(other.location.as_ref()).await?;
+        }
+        Ok(Self::Remote { renewing: tokio::spawn(renew(repository.clone(), path.clone())), path })
+    }
+
+    /// Fails if another process has removed the lock.
+    pub(super) async fn check(&self, repository: &Repository) -> Result<(), Failure> {
+        let Self::Remote { path, .. } = self else { return Ok(()) };
+        let lost = || Failure::new(BACKUP, format!("another process has taken the lock of {repository}"));
+        repository.get(path).await?.map(drop).ok_or_else(lost)
+    }
+
+    pub(super) async fn release(self, repository: &Repository) {
+        match self {
+            Self::Directory(file) => drop(file),
+            Self::Remote { path, renewing } => {
+                renewing.abort();
+                // A file that stays becomes stale.
+                let _ = repository.delete(&path).await;
+            }
+        }
+    }
+}
+
+/// Locks a directory for as long as the returned file is open; `None` if another process has locked it.
+pub(super) fn lock_directory(path: &Path) -> Result<Option<File>, Failure> {
+    let directory = File::open(path).map_err(|error| Failure::file(path, &error))?;
+    match directory.try_lock() {
+        Ok(()) => Ok(Some(directory)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(Failure::file(path, &error)),
+    }
+}
+
+/// Removes all lock files. A process that still runs ends at its next checkpoint.
+pub(super) async fn remove_all(repository: &Repository) -> Result<(), Failure> {
+    for file in repository.list(LOCKS).await? {
+        repository.delete(file.location.as_ref()).await?;
+    }
+    Ok(())
+}
+
+async fn renew(repository: Repository, path: String) {
+    loop {
+        tokio::time::sleep(STALE_AFTER / 5).await;
+        if matches!(repository.get(&path).await, Ok(Some(_))) {
+            // The next renewal can make up for this one.
+            let _ = repository.put(&path, Vec::new()).await;
+        }
+    }
+}
+
+const LOCKS: &str = "locks";
+/// Far shorter than the hour between two backups.
+pub(super) const STALE_AFTER: Duration = Duration::from_secs(300);

@@ -1,0 +1,207 @@
+//! Merges the runs of a keyspace: the newest records of each key, in key order, without the deleted keys.
+//!
+//! Shape: an external merge sort, on a thread of its own. More than `FAN_IN` runs of changes are first merged into
+//! temporary files. All partitions are merged together, because a restored keyspace has a new id, and so other partitions.
+//! Bound: at most 256 + `FAN_IN` runs are open, each with a decoder, two chunks and the first bytes of one line.
+//! Invariant: the same runs give the same batches, so that an interrupted restore can skip those that it has written.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+use std::mem::take;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use flate2::read::MultiGzDecoder;
+use shoal_server::json::record::skim;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use super::chain::{KeyspaceContent, StoredRun};
+use super::manifest::Part;
+use super::repository::Repository;
+use super::writer::encoder;
+use crate::terminal::failure::{Failure, IO};
+
+/// The result of a merge, in batches of whole lines. All lines of a key are in the same batch.
+pub(super) struct MergedRecords {
+    batches: mpsc::Receiver<Vec<u8>>,
+    merging: JoinHandle<io::Result<()>>,
+}
+
+impl MergedRecords {
+    /// Starts the merge. Its temporary files go into the directory `scratch`, and vanish with this process.
+    pub(super) fn start(repository: &Repository, content: &KeyspaceContent, scratch: PathBuf) -> Self {
+        let (bases, changes) = (content.bases.clone(), content.changes.clone());
+        let all_bytes = bases.iter().chain(&changes).map(stored_bytes).sum();
+        let merger = Merger { repository: repository.clone(), scratch, all_bytes };
+        let (sender, batches) = mpsc::channel(1);
+
+        let merging = tokio::task::spawn_blocking(move || {
+            let mut runs = merger.reduce(&changes)?;
+            for base in &bases {
+                runs.push(merger.open(base)?);
+            }
+            let mut batch = Vec::new();
+            merge(runs, |lines| {
+                if !batch.is_empty() && batch.len() + lines.len() > BATCH_BYTES {
+                    sender.blocking_send(take(&mut batch)).map_err(io::Error::other)?;
+                }
+                if skim::is_deleted(lines) { Ok(()) } else { batch.write_all(lines) }
+            })?;
+            sender.blocking_send(batch).map_err(io::Error::other)
+        });
+        Self { batches, merging }
+    }
+
+    /// Returns the next batch. After `None` or an error it must not be called again.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        if let Some(batch) = self.batches.recv().await {
+            return Ok(Some(batch));
+        }
+        let ended = (&mut self.merging).await.unwrap_or_else(|panic| Err(panic.into()));
+        ended.map(|()| None).map_err(|error| Failure::new(IO, format!("cannot merge the backup: {error}")))
+    }
+}
+
+struct Merger {
+    repository: Repository,
+    scratch: PathBuf,
+    /// Stored bytes of all runs.
+    all_bytes: u64,
+}
+
+impl Merger {
+    /// Opens at most `FAN_IN` runs that have the newest records of `runs`, deletions included.
+    fn reduce(&self, runs: &[StoredRun]) -> io::Result<Vec<OpenRun>> {
+        if runs.len() <= FAN_IN {
+            return runs.iter().map(|run| self.open(run)).collect();
+        }
+        let spill = |group| {
+            let mut file = encoder(tempfile::tempfile_in(&self.scratch)?)?;
+            merge(self.reduce(group)?, |lines| file.write_all(lines))?;
+            let mut file = file.finish()?;
+            file.rewind()?;
+            OpenRun::of_zstd(file)
+        };
+        runs.chunks(runs.len().div_ceil(FAN_IN).max(FAN_IN)).map(spill).collect()
+    }
+
+    fn open(&self, run: &StoredRun) -> io::Result<OpenRun> {
+        // A large run is consumed faster, and needs larger requests to hide their latency.
+        let share = stored_bytes(run) / self.all_bytes.div_ceil(CHUNKS_BYTES).max(1);
+        let mut download = Download {
+            repository: self.repository.clone(),
+            ranges: run.iter().cloned().collect(),
+            chunk_bytes: share.max(CHUNK_BYTES_MIN),
+            chunk: Bytes::new(),
+            ahead: None,
+        };
+        download.read_ahead();
+        let is_gzip = run.first().is_some_and(|(part, _)| part.path.ends_with(".gz"));
+        if is_gzip { Ok(OpenRun::new(MultiGzDecoder::new(download))) } else { OpenRun::of_zstd(download) }
+    }
+}
+
+/// Passes the lines of each key to `emit`, from the first of the runs that names the key.
+fn merge(mut runs: Vec<OpenRun>, mut emit: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    let mut heads = BinaryHeap::new();
+    for (index, run) in runs.iter_mut().enumerate() {
+        heads.extend(run.next_name()?.map(|name| Reverse((name, index))));
+    }
+
+    let (mut lines, mut newest) = (Vec::new(), None);
+    while let Some(Reverse((name, index))) = heads.pop() {
+        let (run, kept_bytes) = (&mut runs[index], lines.len());
+        run.read_line(&mut lines)?;
+        if *newest.get_or_insert(index) != index {
+            lines.truncate(kept_bytes);
+        }
+        heads.extend(run.next_name()?.map(|name| Reverse((name, index))));
+
+        if heads.peek().is_none_or(|Reverse((next, _))| *next != name) {
+            emit(&lines)?;
+            lines.clear();
+            newest = None;
+        }
+    }
+    Ok(())
+}
+
+struct OpenRun {
+    lines: BufReader<Box<dyn Read>>,
+    /// The first bytes of the next line.
+    head: Vec<u8>,
+}
+
+impl OpenRun {
+    fn new(lines: impl Read + 'static) -> Self {
+        Self { lines: BufReader::new(Box::new(lines)), head: Vec::new() }
+    }
+
+    fn of_zstd(stored: impl Read + 'static) -> io::Result<Self> {
+        zstd::Decoder::with_buffer(BufReader::new(stored)).map(Self::new)
+    }
+
+    /// Returns the collection and the key of the next line; `None` at the end.
+    fn next_name(&mut self) -> io::Result<Option<(Bytes, Bytes)>> {
+        if (&mut self.lines).take(skim::NAME_BYTES_MAX).read_until(b'\n', &mut self.head)? == 0 {
+            return Ok(None);
+        }
+        skim::name_of(&self.head).map(Some).ok_or_else(|| io::Error::other("invalid record"))
+    }
+
+    /// Appends the line whose name was returned last.
+    fn read_line(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
+        out.append(&mut self.head);
+        if out.ends_with(b"\n") { Ok(()) } else { self.lines.read_until(b'\n', out).map(drop) }
+    }
+}
+
+/// The stored bytes of a run. The next chunk is fetched while this one is read.
+struct Download {
+    repository: Repository,
+    ranges: VecDeque<(Arc<Part>, Range<u64>)>,
+    chunk_bytes: u64,
+    chunk: Bytes,
+    ahead: Option<JoinHandle<Result<Bytes, Failure>>>,
+}
+
+impl Download {
+    fn read_ahead(&mut self) {
+        let Some((part, range)) = self.ranges.pop_front() else { return };
+        let end = range.end.min(range.start + self.chunk_bytes);
+        if end < range.end {
+            self.ranges.push_front((Arc::clone(&part), end..range.end));
+        }
+        let repository = self.repository.clone();
+        self.ahead = Some(tokio::spawn(async move { repository.range(&part.path, range.start..end).await }));
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty()
+            && let Some(ahead) = self.ahead.take()
+        {
+            self.chunk = Handle::current().block_on(ahead)?.map_err(|failure| io::Error::other(failure.message()))?;
+            self.read_ahead();
+        }
+        (&mut self.chunk).reader().read(buffer)
+    }
+}
+
+fn stored_bytes(run: &StoredRun) -> u64 {
+    run.iter().map(|(_, range)| range.end - range.start).sum()
+}
+
+/// Bytes of lines in a batch. The progress of an interrupted restore is valid only for the same size.
+pub(super) const BATCH_BYTES: usize = if cfg!(test) { 200 } else { 16 << 20 };
+/// Runs of changes that are merged at a time.
+const FAN_IN: usize = if cfg!(test) { 3 } else { 64 };
+/// Bytes of one chunk of each run together, and the least for one request.
+const CHUNKS_BYTES: u64 = if cfg!(test) { 1 } else { 16 << 20 };
+const CHUNK_BYTES_MIN: u64 = if cfg!(test) { 50 } else { 128 << 10 };

@@ -1,0 +1,264 @@
+//! Saves one partition of a keyspace: its changes since the last position, or else all of it.
+//!
+//! Source: docs/design/backups.md. Bound: memory holds one frame of lines, and `KEYS_BYTES_MAX` of changed keys.
+//! Invariant: each replica in a stored position took part in all reads before it. A replica that fails is dropped from
+//! the position, and only a scan of the whole partition adds one.
+
+use std::mem::take;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use indicatif::ProgressBar;
+use shoal_client::{
+    BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, RequestError, Row, View,
+};
+use shoal_server::json::record;
+use tokio::sync::Mutex;
+
+use super::repository::in_thread;
+use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
+use crate::bulk::import::may_pass;
+use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
+use crate::terminal::failure::Failure;
+
+/// What the partitions of one keyspace share.
+pub(super) struct KeyspaceBackup<'a, 'w> {
+    pub(super) keyspace: Keyspace,
+    pub(super) r: Option<u8>,
+    /// Bytes of lines after which a frame ends.
+    pub(super) frame_bytes: usize,
+    pub(super) writer: &'a Mutex<BackupWriter<'w>>,
+    pub(super) bar: &'a ProgressBar,
+}
+
+struct PartitionBackup<'a, 'w> {
+    shared: &'a KeyspaceBackup<'a, 'w>,
+    index: u16,
+    reader: PartitionReader,
+    /// The position that the current run will reach. Reads are pinned to its replicas.
+    position: BackupPosition,
+    lines: Vec<u8>,
+    progress: PartitionProgress,
+}
+
+/// The failures since the last progress.
+#[derive(Default)]
+struct Retries {
+    since: Option<Instant>,
+    count: u32,
+    /// Failures after which a quorum has responded.
+    pinned_count: u32,
+}
+
+impl KeyspaceBackup<'_, '_> {
+    /// Saves all writes to a partition that are acknowledged by now, also if an interrupted backup has begun with it.
+    pub(super) async fn save(&self, index: u16) -> Result<(), Failure> {
+        let saved = self.writer.lock().await.partition(index).clone();
+        let mut partition = PartitionBackup {
+            shared: self,
+            index,
+            reader: self.keyspace.partition_reader(index, self.r),
+            position: saved.position.parse().unwrap_or_default(),
+            lines: Vec::new(),
+            progress: PartitionProgress::default(),
+        };
+
+        if let Some(cursor) = saved.cursor.filter(|_| !partition.position.is_empty()) {
+            partition.scan(Some(cursor.parse()?)).await?;
+        }
+        if partition.save_changes().await? { Ok(()) } else { partition.save_whole().await }
+    }
+}
+
+impl PartitionBackup<'_, '_> {
+    async fn save_whole(&mut self) -> Result<(), Failure> {
+        self.position = insist(async || self.reader.position().await).await?;
+        self.begin(RunKind::Whole);
+        self.scan(None).await
+    }
+
+    /// Saves the rows after `cursor`.
+    async fn scan(&mut self, mut cursor: Option<Cursor>) -> Result<(), Failure> {
+        let (mut scan, mut retries) = (self.scan_from(cursor.clone()), Retries::default());
+        let (mut compared_at, mut pages_count, mut rows_count) = (self.position.clone(), 0_u64, 0);
+        loop {
+            let page = match scan.page().await {
+                Ok(page) if page.complete || page.left_out.is_some() => page,
+                failed => {
+                    let too_few = Error::Request(RequestError::Unavailable { replied: 0, needed: 1 });
+                    self.recover(&mut retries, failed.err().unwrap_or(too_few)).await?;
+                    scan = self.scan_from(cursor.clone());
+                    continue;
+                }
+            };
+            (cursor, retries) = (page.cursor, Retries::default());
+            (pages_count, rows_count) = (pages_count + 1, rows_count + page.rows.len() as u64);
+            self.progress.left_out.extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
+            page.rows.into_iter().try_for_each(|row| self.add(row))?;
+
+            if cursor.is_none() || self.lines.len() >= self.shared.frame_bytes {
+                self.progress.cursor = cursor.as_ref().map(Cursor::to_string);
+                self.flush(self.position.to_string()).await?;
+            }
+            if cursor.is_none() {
+                return Ok(());
+            }
+
+            // A listing makes the replicas read all rows twice, so it is only for writers that could outrun the scan.
+            if pages_count.is_multiple_of(COMPARED_PAGES) && !self.shared.keyspace.info().spec.is_consistent() {
+                let present = insist(async || self.reader.position().await).await?;
+                scan.can_list = present.writes_since(&compared_at) > take(&mut rows_count) / 2;
+                compared_at = present;
+            }
+        }
+    }
+
+    fn scan_from(&self, cursor: Option<Cursor>) -> WholeScan {
+        let page_rows = u32::try_from(self.shared.frame_bytes / ROW_BYTES_MIN).unwrap_or(u32::MAX).min(PAGE_ROWS_MAX);
+        WholeScan::without_listing(self.reader.scan(&self.position).page_rows(page_rows), cursor)
+    }
+
+    /// Saves the keys that have changed after the position. Returns false if the whole partition must be saved instead.
+    async fn save_changes(&mut self) -> Result<bool, Failure> {
+        for _ in 0..RUNS_MAX {
+            let since = take(&mut self.position);
+            if since.is_empty() {
+                break;
+            }
+            let changes = insist(async || self.reader.changes(&since, KEYS_BYTES_MAX).await).await?;
+            let Some(PartitionChanges { keys, position, finished }) = changes else { break };
+            self.position = position;
+            self.begin(RunKind::Changes);
+
+            for keys in Vec::from_iter(keys).chunks(READS_MAX) {
+                match self.save_keys(keys).await {
+                    // A scan can exceed the client's share of memory, and names an object that is too large even for that.
+                    Err(failure) if ["limit", "overloaded"].contains(&failure.code()) => return Ok(false),
+                    saved => saved?,
+                }
+                if self.lines.len() >= self.shared.frame_bytes {
+                    self.flush(since.within(&self.position).to_string()).await?;
+                }
+            }
+            self.flush(self.position.to_string()).await?;
+            if finished {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads keys at the same time, and saves each value or its absence.
+    async fn save_keys(&mut self, keys: &[(Bytes, Bytes)]) -> Result<(), Failure> {
+        let mut rows = vec![None; keys.len()];
+        let (mut unread, mut retries) = (Vec::from_iter(0..keys.len()), Retries::default());
+        while !unread.is_empty() {
+            let read = |at: &usize| self.reader.get(&self.position, keys[*at].0.clone(), keys[*at].1.clone());
+            let (results, mut failure) = (join_all(unread.iter().map(read)).await, None);
+            for (at, result) in take(&mut unread).into_iter().zip(results) {
+                match result {
+                    Ok(row) => (rows[at], retries) = (row, Retries::default()),
+                    Err(error) => {
+                        unread.push(at);
+                        failure = Some(error);
+                    }
+                }
+            }
+            if let Some(error) = failure {
+                self.recover(&mut retries, error).await?;
+            }
+        }
+
+        for ((collection, key), row) in keys.iter().zip(rows) {
+            if let Some(row) = row.filter(is_saved) {
+                self.add(row)?;
+            } else {
+                self.progress.counts.deleted += 1;
+                self.add_line(&record::deleted(collection, key)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Prepares the next attempt of a pinned read, without the replicas that have failed.
+    async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<(), Failure> {
+        let is_busy = ["overloaded", "rate_limited"].contains(&error.code());
+        retries.pause(error).await?;
+        if !is_busy && let Ok(present) = self.reader.position().await {
+            retries.pinned_count += 1;
+            // A replica can report its position and still refuse a row. Any quorum then finishes this backup.
+            let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX;
+            self.position = if is_hopeless { BackupPosition::default() } else { self.position.within(&present) };
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, run: RunKind) {
+        (self.lines, self.progress) = (Vec::new(), PartitionProgress { run, ..PartitionProgress::default() });
+    }
+
+    fn add(&mut self, row: Row) -> Result<(), Failure> {
+        for line in record::lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent))? {
+            self.progress.counts.records += 1;
+            self.add_line(&line);
+        }
+        Ok(())
+    }
+
+    fn add_line(&mut self, line: &str) {
+        self.lines.extend_from_slice(line.as_bytes());
+        self.lines.push(b'\n');
+    }
+
+    /// Passes the lines so far to the writer. An interrupted backup will continue at `position`.
+    async fn flush(&mut self, position: String) -> Result<(), Failure> {
+        let (lines, mut progress) = (take(&mut self.lines), PartitionProgress { position, ..take(&mut self.progress) });
+        progress.counts.bytes = lines.len() as u64;
+        if !lines.is_empty() {
+            progress.frame = in_thread(move || compress(&lines)).await?;
+        }
+        self.shared.bar.inc(progress.counts.bytes);
+        self.shared.writer.lock().await.add(self.index, progress).await
+    }
+}
+
+impl Retries {
+    /// Waits for the next attempt, or returns the error if there is to be none.
+    async fn pause(&mut self, error: Error) -> Result<(), Failure> {
+        if !may_pass(&error) || self.since.get_or_insert_with(Instant::now).elapsed() >= RETRY_FOR {
+            return Err(error.into());
+        }
+        self.count += 1;
+        tokio::time::sleep(PAUSE_STEP * self.count).await;
+        Ok(())
+    }
+}
+
+/// Repeats a request that is not pinned.
+async fn insist<T>(request: impl AsyncFn() -> Result<T, Error>) -> Result<T, Failure> {
+    let mut retries = Retries::default();
+    loop {
+        match request().await {
+            Ok(response) => return Ok(response),
+            Err(error) => retries.pause(error).await?,
+        }
+    }
+}
+
+/// Memory of the changed keys that are sorted into one run.
+const KEYS_BYTES_MAX: usize = 32 << 20;
+/// Runs after which writers count as faster than the reads of single keys: about ten million keys.
+const RUNS_MAX: usize = 64;
+/// Reads of changed keys at a time.
+const READS_MAX: usize = 32;
+/// Rows of a page: as many as a coordinator asks of a replica at a time, or fewer for small frames.
+const PAGE_ROWS_MAX: u32 = 2_000;
+const ROW_BYTES_MIN: usize = 100;
+/// Pages between two comparisons of the scan's speed with that of the writers.
+const COMPARED_PAGES: u64 = 32;
+/// The longest time without progress. It allows for `PINNED_FAILURES_MAX` requests that run into their timeouts.
+const RETRY_FOR: Duration = Duration::from_secs(120);
+const PINNED_FAILURES_MAX: u32 = 6;
+/// Each pause is this much longer than the one before.
+const PAUSE_STEP: Duration = Duration::from_millis(200);

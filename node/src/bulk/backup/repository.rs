@@ -1,0 +1,279 @@
+//! The files of a repository, in a directory or below a prefix in S3.
+//!
+//! Format: docs/formats/backup.md. Invariants: a file appears whole or not at all, and is durable when `put` returns.
+//! A file that is missing or altered is a failure with the code `damaged`; one that cannot be reached has the code `io`.
+
+use std::error::Error;
+use std::fs::File;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::limit::LimitStore;
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt};
+use shoal_server::os::private_files;
+
+use super::manifest::{BackupId, Manifest, Part, Unreadable};
+use crate::terminal::failure::{BACKUP, CONFIG, DAMAGED, Failure, IO, SYSTEM};
+
+/// Where a repository is.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Location {
+    /// A directory, or s3://BUCKET/PREFIX. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+    /// AWS_ENDPOINT_URL from the environment.
+    #[arg(value_parser = directory_or_s3)]
+    repository: String,
+}
+
+#[derive(Clone)]
+pub(super) struct Repository {
+    store: Arc<dyn ObjectStore>,
+    name: String,
+    /// Set for a local repository. Its files are written here, because the library would create them open to all users.
+    pub(super) directory: Option<PathBuf>,
+}
+
+impl Location {
+    /// Opens the repository, and creates its directory if that is missing.
+    pub(super) fn create(&self) -> Result<Repository, Failure> {
+        if !self.repository.starts_with(S3_SCHEME) {
+            let path = Path::new(&self.repository);
+            make_durable_directory(&std::path::absolute(path)?).map_err(|error| Failure::file(path, &error))?;
+        }
+        self.open()
+    }
+
+    pub(super) fn open(&self) -> Result<Repository, Failure> {
+        let name = &self.repository;
+        let unusable = |error| Failure::new(CONFIG, format!("{name}: {}", with_cause(&error)));
+        if let Some(address) = name.strip_prefix(S3_SCHEME) {
+            let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
+            let prefix = object_store::path::Path::parse(prefix).map_err(|error| unusable(error.into()))?;
+            let store = open_bucket(bucket).map_err(|error| {
+                unusable(error)
+                    .hint("check the AWS_* variables; without CA certificates in /etc/ssl, set SSL_CERT_FILE")
+            })?;
+            return Ok(Repository::new(PrefixStore::new(store, prefix), name));
+        }
+
+        let directory = std::path::absolute(name)?;
+        if !directory.try_exists().map_err(|error| Failure::file(&directory, &error))? {
+            return Err(Failure::new(BACKUP, format!("{name} does not exist")));
+        }
+        let store = LocalFileSystem::new_with_prefix(&directory).map_err(unusable)?.with_automatic_cleanup(true);
+        Ok(Repository { directory: Some(directory), ..Repository::new(store, name) })
+    }
+}
+
+impl Repository {
+    pub(super) fn new(store: impl ObjectStore, name: &str) -> Self {
+        let name = name.trim_end_matches('/').to_owned();
+        Self { store: Arc::new(LimitStore::new(store, REQUESTS_MAX)), name, directory: None }
+    }
+
+    /// Returns the finished backups, oldest first.
+    pub(super) async fn ids(&self) -> Result<Vec<BackupId>, Failure> {
+        let id_of = |file: &ObjectMeta| file.location.filename()?.strip_suffix(".json.zst")?.to_owned().try_into().ok();
+        let mut ids: Vec<BackupId> = self.list(MANIFESTS).await?.iter().filter_map(id_of).collect();
+        if ids.is_empty() && self.get(MANIFEST_OF_VERSION_1).await?.is_some() {
+            ids.push(BackupId::default());
+        }
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// Finds the backup with this id or number, or else the latest one.
+    pub(super) async fn choose(&self, wanted: Option<&str>) -> Result<BackupId, Failure> {
+        let is_wanted =
+            |id: &BackupId| wanted.is_none_or(|text| text == id.to_string() || text.parse() == Ok(id.number));
+        self.ids().await?.into_iter().rfind(is_wanted).ok_or_else(|| {
+            let message = format!("{self} contains no finished backup {}", wanted.unwrap_or_default());
+            Failure::new(BACKUP, message.trim_end()).hint(format_args!("see `shoal backup list {self}`"))
+        })
+    }
+
+    pub(super) async fn manifest(&self, id: &BackupId) -> Result<Manifest, Failure> {
+        let path = manifest_path(id);
+        match Manifest::decode(&self.get(&path).await?.ok_or_else(|| self.missing(&path))?) {
+            Ok(manifest) if manifest.id == *id => Ok(manifest),
+            Ok(_) | Err(Unreadable::Damaged) => Err(self.altered(&path)),
+            Err(newer @ Unreadable::Newer { .. }) => Err(Failure::new(BACKUP, format!("{self}/{path}: {newer}"))),
+        }
+    }
+
+    /// Returns the last checkpoint of the backup that is to follow `latest`, if it has a readable one.
+    pub(super) async fn unfinished(&self, latest: Option<&BackupId>) -> Result<Option<Manifest>, Failure> {
+        let manifest = self.get(CHECKPOINT).await?.and_then(|bytes| Manifest::decode(&bytes).ok());
+        Ok(manifest.filter(|manifest| manifest.id.number == BackupId::number_after(latest)))
+    }
+
+    /// Reads parts, and compares them with their digests.
+    pub(super) async fn verify<'a>(
+        &self,
+        parts: impl IntoIterator<Item = &'a Part>,
+        bar: &ProgressBar,
+    ) -> Result<(), Failure> {
+        let verify = async |Part { path, stored_bytes, blake3 }: &Part| {
+            let bytes = self.get(path).await?.ok_or_else(|| self.missing(path))?;
+            let digest = in_thread(move || Ok(blake3::hash(&bytes).to_string())).await?;
+            bar.inc(*stored_bytes);
+            if digest == *blake3 { Ok(()) } else { Err(self.altered(path)) }
+        };
+        stream::iter(parts).map(|part| verify(part)).buffer_unordered(VERIFIED_PARTS_MAX).try_collect().await
+    }
+
+    /// Returns all files below a folder, in any order.
+    pub(super) async fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>, Failure> {
+        self.store.list(Some(&folder.into())).try_collect().await.map_err(|error| self.failure(folder, &error))
+    }
+
+    /// Reads a file; `None` if it is missing.
+    pub(super) async fn get(&self, path: &str) -> Result<Option<Bytes>, Failure> {
+        self.if_found(path, async { self.store.get(&path.into()).await?.bytes().await }.await)
+    }
+
+    pub(super) async fn range(&self, path: &str, range: Range<u64>) -> Result<Bytes, Failure> {
+        let length = range.end - range.start;
+        let bytes =
+            self.if_found(path, self.store.get_range(&path.into(), range).await)?.ok_or_else(|| self.missing(path))?;
+        if bytes.len() as u64 == length { Ok(bytes) } else { Err(self.altered(path)) }
+    }
+
+    pub(super) async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+        let Some(file) = self.directory.as_ref().map(|directory| directory.join(path)) else {
+            return self
+                .store
+                .put(&path.into(), bytes.into())
+                .await
+                .map(drop)
+                .map_err(|error| self.failure(path, &error));
+        };
+        in_thread(move || write_durably(&file, &bytes)).await.map_err(|error| self.failure(path, &error))
+    }
+
+    /// Deletes a file, unless it is missing.
+    pub(super) async fn delete(&self, path: &str) -> Result<(), Failure> {
+        self.if_found(path, self.store.delete(&path.into()).await).map(drop)
+    }
+
+    pub(super) fn missing(&self, path: &str) -> Failure {
+        Failure::new(DAMAGED, format!("{self}/{path} is missing"))
+    }
+
+    pub(super) fn altered(&self, path: &str) -> Failure {
+        Failure::new(DAMAGED, format!("{self}/{path} does not match its digest"))
+    }
+
+    fn if_found<T>(&self, path: &str, result: object_store::Result<T>) -> Result<Option<T>, Failure> {
+        match result {
+            Ok(found) => Ok(Some(found)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failure(path, &error)),
+        }
+    }
+
+    fn failure(&self, path: &str, error: &dyn Error) -> Failure {
+        let failure = Failure::new(IO, format!("{self}/{path}: {}", with_cause(error)));
+        let variables = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL";
+        if self.directory.is_some() { failure } else { failure.hint(variables) }
+    }
+}
+
+impl fmt::Display for Repository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
+pub(super) fn manifest_path(id: &BackupId) -> String {
+    if id.is_of_version_1() { MANIFEST_OF_VERSION_1.to_owned() } else { format!("{MANIFESTS}/{id}.json.zst") }
+}
+
+/// Returns a name that no other process chooses.
+pub(super) fn unique_name() -> Result<String, Failure> {
+    Ok(format!("{:016x}", getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?))
+}
+
+/// Runs work that blocks or computes, while this thread serves the connections.
+pub(super) async fn in_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Replaces a private file, and syncs it with its name. The path is absolute.
+pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    make_durable_directory(directory)?;
+    private_files::replace(path, bytes)?;
+    File::open(directory)?.sync_all()
+}
+
+/// Creates a private directory and those above it, and syncs their names. The path is absolute.
+pub(super) fn make_durable_directory(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    make_durable_directory(parent)?;
+    private_files::make_directory(path)?;
+    File::open(parent)?.sync_all()
+}
+
+fn directory_or_s3(text: &str) -> Result<String, &'static str> {
+    let is_valid = match text.strip_prefix(S3_SCHEME) {
+        Some(address) => address.starts_with(|first: char| first.is_ascii_alphanumeric()),
+        // Other programs write `s3:bucket`, which must not become a directory either.
+        None => !text.is_empty() && !text.starts_with("s3:") && private_files::refuse_url(Path::new(text)).is_ok(),
+    };
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a directory or s3://BUCKET/PREFIX, not a URL of another form")
+    }
+}
+
+fn open_bucket(bucket: &str) -> object_store::Result<AmazonS3> {
+    // An error only says that a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
+        .iter()
+        .find_map(|key| builder.get_config_value(key));
+    if std::env::var_os("AWS_TIMEOUT").is_none() {
+        builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
+    }
+    if !endpoint.is_some_and(|url| url.starts_with("http://")) {
+        return builder.build();
+    }
+
+    // Plain HTTP also works on a machine without CA certificates.
+    let (builder, no_certificates) =
+        (builder.with_allow_http(true), AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates));
+    builder.clone().build().or_else(|_| builder.with_config(no_certificates, "true").build())
+}
+
+/// Adds the first cause to a message. The errors of HTTP name a refused connection or certificate only there.
+fn with_cause(error: &dyn Error) -> String {
+    let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
+    let message = error.to_string();
+    cause
+        .filter(|cause| !message.contains(cause))
+        .map_or_else(|| message.clone(), |cause| format!("{message}: {cause}"))
+}
+
+pub(super) const PARTS: &str = "parts";
+pub(super) const CHECKPOINT: &str = "unfinished.json.zst";
+const MANIFESTS: &str = "backups";
+const MANIFEST_OF_VERSION_1: &str = "manifest.json";
+const S3_SCHEME: &str = "s3://";
+/// Requests to the storage at a time.
+pub(super) const REQUESTS_MAX: usize = 16;
+/// Parts that are in memory at a time while they are verified.
+const VERIFIED_PARTS_MAX: usize = 4;
+/// Time for one request. A part that does not compress takes this long at 2 Mbit/s.
+const REQUEST_TIMEOUT: &str = "5 min";

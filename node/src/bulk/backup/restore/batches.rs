@@ -1,0 +1,51 @@
+//! The stored progress of a restore into one keyspace.
+//!
+//! Shape: each batch of records is one import, with a ledger of its own. A small file counts the finished batches, so
+//! neither memory nor disk grows with the number of counters.
+//! Invariant: a ledger is deleted only after its batch is durably counted as finished.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+
+use crate::bulk::backup::lock::lock_directory;
+use crate::bulk::backup::repository::{make_durable_directory, write_durably};
+use crate::bulk::import::LineCounts;
+use crate::terminal::failure::Failure;
+
+pub(super) struct FinishedBatches {
+    directory: PathBuf,
+    _lock: File,
+    pub(super) count: u64,
+    pub(super) lines: LineCounts,
+}
+
+impl FinishedBatches {
+    /// Reads the progress in a directory, or creates that. The path is absolute.
+    pub(super) fn open(directory: PathBuf) -> Result<Self, Failure> {
+        let fail = |error| Failure::file(&directory, &error);
+        make_durable_directory(&directory).map_err(fail)?;
+        let taken = || fail(io::Error::other("another process is running the same restore"));
+        let lock = lock_directory(&directory)?.ok_or_else(taken)?;
+        let (count, lines) = match std::fs::read(directory.join(FINISHED)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(fail)?,
+        };
+        Ok(Self { directory, _lock: lock, count, lines })
+    }
+
+    /// Returns the ledger of the next batch.
+    pub(super) fn ledger(&self) -> PathBuf {
+        self.directory.join(self.count.to_string())
+    }
+
+    pub(super) fn add(&mut self, lines: LineCounts) -> Result<(), Failure> {
+        let ledger = self.ledger();
+        (self.count, self.lines) = (self.count + 1, self.lines.and(lines));
+        let bytes = serde_json::to_vec(&(self.count, self.lines)).map_err(io::Error::from)?;
+        let stored = write_durably(&self.directory.join(FINISHED), &bytes).and_then(|()| std::fs::remove_file(ledger));
+        stored.map_err(|error| Failure::file(&self.directory, &error))
+    }
+}
+
+const FINISHED: &str = "finished.json";

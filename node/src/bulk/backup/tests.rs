@@ -1,0 +1,270 @@
+//! Tests of repositories, in memory and without a cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use object_store::memory::InMemory;
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_client::{Conflict, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, Value, View};
+use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT};
+use shoal_protocol::time::WallTime;
+use shoal_server::json::record;
+
+use super::create::FullSchedule;
+use super::lock::{RepositoryLock, STALE_AFTER};
+use super::manifest::Manifest;
+use super::prune::Retention;
+use super::repository::{PARTS, manifest_path};
+use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
+use super::*;
+
+/// A locked repository for the backups of one keyspace.
+struct Rig {
+    repository: Repository,
+    lock: RepositoryLock,
+    keyspace: u64,
+    day: u64,
+}
+
+impl Rig {
+    async fn new() -> Self {
+        let repository = Repository::new(InMemory::new(), "memory");
+        Self { lock: RepositoryLock::take(&repository, STALE_AFTER).await.unwrap(), repository, keyspace: 1, day: 0 }
+    }
+
+    fn now(&self) -> WallTime {
+        WallTime(self.day * WallTime::DAY_MS)
+    }
+
+    async fn plan(&self, cluster: &str, full: bool) -> Result<Manifest, Failure> {
+        let (class, layout) = (ReplicationClass { n: 3, r: 0, w: 0 }, KeyspaceLayout::Key);
+        let (conflict, quorum) = (Conflict::Lww, QuorumMode::Strict);
+        let spec = KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
+        let info = KeyspaceInfo { id: KeyspaceId(self.keyspace), name: KeyspaceName::new("app").unwrap(), spec };
+        FullSchedule { full, full_every: 7 }.plan(&self.repository, cluster.into(), &[info], self.now()).await
+    }
+
+    /// Begins a backup in which each partition without a position is empty.
+    async fn begin(&self, part_bytes: u64) -> BackupWriter<'_> {
+        let manifest = self.plan("here", false).await.unwrap();
+        let mut writer = BackupWriter::begin(&self.repository, &self.lock, manifest, part_bytes).await.unwrap();
+        for index in 0..PARTITIONS_COUNT {
+            if writer.partition(index).position.is_empty() {
+                writer.add(index, progress(RunKind::Whole, "")).await.unwrap();
+            }
+        }
+        writer
+    }
+
+    /// Begins a backup, and stores a part with one key.
+    async fn begin_with(&self, key: u32) -> BackupWriter<'_> {
+        let mut writer = self.begin(1).await;
+        writer.add(0, progress(RunKind::Changes, &flags(&[key]))).await.unwrap();
+        writer
+    }
+
+    async fn back_up(&self, key: u32) -> Manifest {
+        self.begin_with(key).await.publish(self.now()).await.unwrap()
+    }
+
+    async fn restored(&self, id: Option<&str>) -> Result<String, Failure> {
+        let chain = Chain::read(&self.repository, &self.repository.choose(id).await?, &[]).await?;
+        chain.verify(&self.repository).await?;
+        let mut records = MergedRecords::start(&self.repository, &chain.keyspaces[0], std::env::temp_dir());
+        let mut lines = String::new();
+        while let Some(batch) = records.next().await? {
+            lines += str::from_utf8(&batch).unwrap();
+        }
+        Ok(lines)
+    }
+
+    async fn verified(&self) -> Vec<&'static str> {
+        let mut catalog = Catalog::read(&self.repository, None).await.unwrap();
+        catalog.verify(&self.repository).await.unwrap();
+        catalog.backups.iter().map(BackupSummary::status).collect()
+    }
+
+    /// Returns the numbers of the backups that were deleted.
+    async fn prune(&self, keep_full: u32, keep_days: Option<u32>) -> Vec<u64> {
+        let pruning =
+            Retention { keep_full, keep_days }.plan(Catalog::read(&self.repository, None).await.unwrap(), self.now());
+        pruning.delete(&self.repository).await.unwrap();
+        pruning.backups.iter().map(|id| id.number).collect()
+    }
+}
+
+fn progress(run: RunKind, lines: &str) -> PartitionProgress {
+    let frame = if lines.is_empty() { Vec::new() } else { compress(lines.as_bytes()).unwrap() };
+    let counts = RecordCounts { bytes: lines.len() as u64, ..RecordCounts::default() };
+    PartitionProgress { run, frame, counts, position: "some".into(), ..PartitionProgress::default() }
+}
+
+/// Returns the lines of a key. The names are text that needs escapes, or no text.
+fn lines_of(key: u32, view: &View) -> String {
+    let (collection, key) = (Bytes::from(vec![1; key as usize / 30 * 512]), Bytes::from(vec![b'"', key as u8 * 6]));
+    let lines = if *view == View::Absent {
+        vec![record::deleted(&collection, &key).unwrap()]
+    } else {
+        record::lines(&collection, &key, view).unwrap()
+    };
+    lines.join("\n") + "\n"
+}
+
+fn flags(keys: &[u32]) -> String {
+    keys.iter().map(|key| lines_of(*key, &View::Flag(true))).collect()
+}
+
+#[tokio::test]
+async fn each_backup_of_a_chain_yields_the_newest_records_in_key_order() {
+    let (rig, mut rng) = (Rig::new().await, ChaCha8Rng::seed_from_u64(1));
+    let (mut present, mut states) = (BTreeMap::new(), Vec::new());
+    for number in 0..12 {
+        let mut writer = rig.begin(30_000).await;
+        for partition in [0, 1, 2, 0] {
+            let mut run = if rng.next_u32() % 12 == 0 { RunKind::Whole } else { RunKind::Changes };
+            if run == RunKind::Whole {
+                present.retain(|key, _| key % 3 != partition);
+            }
+            for key in (partition..40).step_by(3) {
+                let long = Value::json(format!(r#"{{"n":"{}","deleted":true}}"#, number.to_string().repeat(9_000)));
+                let view = match rng.next_u32() % 12 {
+                    0 => View::Register { values: vec![long] },
+                    1 => View::Conflict(vec![View::Flag(true), View::Counter(number)]),
+                    2 => View::Absent,
+                    _ if run != RunKind::Continued => View::Counter(number),
+                    _ => continue,
+                };
+                writer.add(partition as u16, progress(std::mem::take(&mut run), &lines_of(key, &view))).await.unwrap();
+                present.insert(key, view);
+            }
+        }
+        writer.finish_keyspace().await.unwrap();
+        present.retain(|_, view| *view != View::Absent);
+        let expected: String = present.iter().map(|(key, view)| lines_of(*key, view)).collect();
+        states.push((writer.publish(rig.now()).await.unwrap().id.to_string(), expected));
+    }
+    for (id, expected) in states {
+        assert!(rig.restored(Some(&id)).await.unwrap() == expected, "{id}");
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_is_not_offered_and_the_next_one_continues_it() {
+    let rig = Rig::new().await;
+    drop(rig.begin_with(1).await);
+    assert_eq!(rig.restored(None).await.unwrap_err().code(), "backup");
+    rig.back_up(2).await;
+    drop(rig.begin_with(3).await);
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2]));
+    assert_eq!(rig.plan("here", true).await.unwrap().parts().count(), 0, "a full backup continues no incremental one");
+    rig.back_up(4).await;
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[1, 2, 3, 4]));
+}
+
+#[tokio::test]
+async fn a_missing_or_altered_file_breaks_its_backup_and_the_later_ones_of_its_chain() {
+    let rig = Rig::new().await;
+    let [_, second, _] = [rig.back_up(1).await, rig.back_up(2).await, rig.back_up(3).await];
+    for path in [&manifest_path(&second.id), &second.keyspaces[0].parts[0].path] {
+        let intact = rig.repository.get(path).await.unwrap().unwrap().to_vec();
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 2] ^= 1;
+        for damaged in [Some(flipped), Some(intact[1..].to_vec()), None] {
+            match damaged {
+                Some(bytes) => rig.repository.put(path, bytes).await.unwrap(),
+                None => rig.repository.delete(path).await.unwrap(),
+            }
+            assert!(
+                matches!(rig.verified().await[..], ["complete", "broken"] | ["complete", "broken", "broken"]),
+                "{path}"
+            );
+            assert_eq!(rig.restored(None).await.unwrap_err().code(), "damaged");
+        }
+        assert_eq!(rig.plan("here", false).await.unwrap().parent, None);
+        assert_eq!(rig.restored(Some("1")).await.unwrap(), flags(&[1]));
+        rig.repository.put(path, intact).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_backup_that_has_lost_a_part_or_its_parent_is_not_published() {
+    let rig = Rig::new().await;
+    let writer = rig.begin_with(1).await;
+    rig.repository.delete(&writer.manifest.keyspaces[0].parts[0].path).await.unwrap();
+    assert_eq!(writer.publish(rig.now()).await.unwrap_err().code(), "damaged");
+
+    let parent = rig.back_up(2).await;
+    let writer = rig.begin_with(3).await;
+    rig.repository.delete(&manifest_path(&parent.id)).await.unwrap();
+    assert_eq!(writer.publish(rig.now()).await.unwrap_err().code(), "damaged");
+}
+
+#[tokio::test]
+async fn a_new_keyspace_of_the_same_name_inherits_nothing_and_another_cluster_needs_a_full_backup() {
+    let mut rig = Rig::new().await;
+    rig.back_up(1).await;
+    rig.keyspace += 1;
+    rig.back_up(2).await;
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[2]));
+    assert_eq!(rig.plan("there", false).await.unwrap_err().code(), "backup");
+    assert_eq!(rig.plan("there", true).await.unwrap().parent, None);
+}
+
+#[tokio::test]
+async fn a_key_that_was_left_out_is_reported_and_the_next_backup_looks_for_it() {
+    let rig = Rig::new().await;
+    let mut writer = rig.begin(1).await;
+    writer.add(0, PartitionProgress { left_out: vec!["large".into()], ..progress(RunKind::Whole, "") }).await.unwrap();
+    writer.add(0, progress(RunKind::Continued, &flags(&[1]))).await.unwrap();
+    let id = writer.publish(rig.now()).await.unwrap().id;
+
+    assert_eq!(rig.verified().await, ["lacks keys"]);
+    assert_eq!(Chain::read(&rig.repository, &id, &[]).await.unwrap().left_out, ["app/large"]);
+    assert_eq!(rig.plan("here", false).await.unwrap().keyspaces[0].partitions[0].position, "");
+}
+
+#[tokio::test]
+async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
+    let mut rig = Rig::new().await;
+    // Each chain has two backups.
+    for (key, day) in (1..).zip([0, 4, 7, 11, 14, 18]) {
+        rig.day = day;
+        rig.back_up(key).await;
+    }
+    for stray in ["parts/000006/app.0.ndjson.zst", "parts/000001/README"] {
+        rig.repository.put(stray, Vec::new()).await.unwrap();
+    }
+    let running = rig.begin_with(7).await;
+
+    assert_eq!(rig.prune(3, None).await, [0; 0]);
+    assert_eq!(rig.prune(1, Some(8)).await, [1, 2]);
+    assert_eq!(rig.verified().await, ["complete"; 4]);
+    assert_eq!(rig.prune(1, None).await, [3, 4]);
+    running.publish(rig.now()).await.unwrap();
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[5, 6, 7]));
+    assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 4, "three parts and the user's file");
+}
+
+#[tokio::test]
+async fn a_broken_full_backup_does_not_replace_an_intact_one() {
+    let mut rig = Rig::new().await;
+    rig.back_up(1).await;
+    rig.day = 7;
+    rig.repository.put(&manifest_path(&rig.back_up(2).await.id), Vec::new()).await.unwrap();
+    assert_eq!((rig.prune(1, None).await.len(), rig.repository.list(PARTS).await.unwrap().len()), (0, 2));
+    rig.back_up(3).await;
+    assert_eq!(rig.prune(1, None).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn a_second_writer_is_refused_and_one_whose_lock_was_stale_publishes_nothing() {
+    let rig = Rig::new().await;
+    assert!(RepositoryLock::take(&rig.repository, Duration::MAX).await.is_err());
+    let paused = rig.begin_with(1).await;
+    let second = RepositoryLock::take(&rig.repository, Duration::ZERO).await.unwrap();
+    assert_eq!(paused.publish(rig.now()).await.unwrap_err().code(), "backup");
+    second.release(&rig.repository).await;
+    assert!(RepositoryLock::take(&rig.repository, Duration::MAX).await.is_ok());
+}

@@ -1,0 +1,198 @@
+//! Writes one backup: packs the frames of all partitions into parts, stores checkpoints, and publishes the manifest.
+//!
+//! Invariants: a part is durable before a checkpoint or a manifest names it, and is never written again. Only a backup
+//! whose whole chain is present gets a manifest.
+
+use std::io::{self, Write};
+use std::mem::take;
+use std::time::{Duration, Instant};
+
+use shoal_protocol::time::WallTime;
+
+use super::catalog::Catalog;
+use super::lock::RepositoryLock;
+use super::manifest::{Manifest, Part, RecordCounts, RecordFrame, SavedPartition};
+use super::repository::{CHECKPOINT, PARTS, Repository, manifest_path, unique_name};
+use crate::terminal::failure::{DAMAGED, Failure};
+
+pub(super) struct BackupWriter<'a> {
+    repository: &'a Repository,
+    lock: &'a RepositoryLock,
+    /// Also names the frames in `part`.
+    pub(super) manifest: Manifest,
+    /// Index of the keyspace that is being saved.
+    keyspace: usize,
+    part: Vec<u8>,
+    /// Bytes of the lines in `part`, and the number at which it is stored.
+    part_bytes: u64,
+    part_bytes_max: u64,
+    /// Stored bytes of the parts since the last checkpoint, and the time of that checkpoint.
+    unnoted_bytes: u64,
+    noted_at: Instant,
+}
+
+/// Further records of a partition, and how far they take it.
+#[derive(Default)]
+pub(super) struct PartitionProgress {
+    pub(super) run: RunKind,
+    /// The compressed lines.
+    pub(super) frame: Vec<u8>,
+    pub(super) counts: RecordCounts,
+    pub(super) position: String,
+    pub(super) cursor: Option<String>,
+    pub(super) left_out: Vec<String>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum RunKind {
+    /// The records begin a run that replaces all earlier ones.
+    Whole,
+    /// They begin a run that follows the earlier ones.
+    Changes,
+    /// They continue the last run.
+    #[default]
+    Continued,
+}
+
+impl<'a> BackupWriter<'a> {
+    pub(super) async fn begin(
+        repository: &'a Repository,
+        lock: &'a RepositoryLock,
+        manifest: Manifest,
+        part_bytes_max: u64,
+    ) -> Result<Self, Failure> {
+        let (part, noted_at) = (Vec::new(), Instant::now());
+        let mut writer = Self {
+            repository,
+            lock,
+            manifest,
+            keyspace: 0,
+            part,
+            part_bytes: 0,
+            part_bytes_max,
+            unnoted_bytes: 0,
+            noted_at,
+        };
+        writer.store_manifest(CHECKPOINT).await?;
+        Ok(writer)
+    }
+
+    /// Returns what was saved of a partition of the current keyspace.
+    pub(super) fn partition(&self, index: u16) -> &SavedPartition {
+        &self.manifest.keyspaces[self.keyspace].partitions[usize::from(index)]
+    }
+
+    pub(super) async fn add(&mut self, index: u16, progress: PartitionProgress) -> Result<(), Failure> {
+        let PartitionProgress { run, frame, counts, position, cursor, left_out } = progress;
+        let saved = &mut self.manifest.keyspaces[self.keyspace];
+        let partition = &mut saved.partitions[usize::from(index)];
+        if run == RunKind::Whole {
+            *partition = SavedPartition { is_whole: true, ..SavedPartition::default() };
+        }
+        partition.left_out.extend(left_out);
+        // No feed would name a missing key again, so the next backup must look at all keys.
+        partition.position = if partition.left_out.is_empty() { position } else { String::new() };
+        partition.cursor = cursor;
+
+        if counts.bytes > 0 {
+            let (offset, stored_bytes) = (self.part.len() as u64, frame.len() as u64);
+            let range = RecordFrame { part: saved.parts.len(), offset, stored_bytes, counts };
+            match partition.runs.last_mut().filter(|_| run == RunKind::Continued) {
+                Some(last) => last.push(range),
+                None => partition.runs.push(vec![range]),
+            }
+            self.part.extend(frame);
+            self.part_bytes += counts.bytes;
+        }
+        if self.part_bytes >= self.part_bytes_max || self.is_checkpoint_late() {
+            self.store_part().await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Goes on with the next keyspace, after all partitions of this one were saved.
+    pub(super) async fn finish_keyspace(&mut self) -> Result<(), Failure> {
+        self.store_part().await?;
+        self.keyspace += 1;
+        Ok(())
+    }
+
+    /// Removes the current keyspace from the backup, and goes on with the next one.
+    pub(super) fn leave_out_keyspace(&mut self) {
+        self.manifest.keyspaces.remove(self.keyspace);
+        (self.part, self.part_bytes) = (Vec::new(), 0);
+    }
+
+    /// Makes the backup a finished one, after its last keyspace.
+    pub(super) async fn publish(mut self, now: WallTime) -> Result<Manifest, Failure> {
+        let catalog = match &self.manifest.parent {
+            Some(parent) => Catalog::read(self.repository, Some(parent)).await?,
+            None => Catalog::of_files(self.repository, PARTS).await?,
+        };
+        catalog.check_sizes(self.repository, &self.manifest)?;
+        if let Some(damage) = catalog.damage() {
+            return Err(Failure::new(DAMAGED, damage));
+        }
+
+        self.manifest.ended_at = now.0;
+        self.store_manifest(&manifest_path(&self.manifest.id)).await?;
+        self.repository.delete(CHECKPOINT).await?;
+        Ok(self.manifest)
+    }
+
+    async fn store_part(&mut self) -> Result<(), Failure> {
+        if self.part.is_empty() {
+            return Ok(());
+        }
+        let saved = &mut self.manifest.keyspaces[self.keyspace];
+        let path = format!("{PARTS}/{:06}/{}.{}.ndjson.zst", self.manifest.id.number, saved.name, unique_name()?);
+        let part = Part { path, stored_bytes: self.part.len() as u64, blake3: blake3::hash(&self.part).to_string() };
+        self.repository.put(&part.path, take(&mut self.part)).await?;
+        (self.part_bytes, self.unnoted_bytes) = (0, self.unnoted_bytes + part.stored_bytes);
+        saved.parts.push(part);
+
+        // A checkpoint grows with the backup, so large ones are stored less often.
+        let cost = self.manifest.stored_bytes.saturating_sub(CHEAP_CHECKPOINT_BYTES);
+        if self.unnoted_bytes >= CHECKPOINT_RATIO * cost || self.is_checkpoint_late() {
+            self.store_manifest(CHECKPOINT).await?;
+        }
+        Ok(())
+    }
+
+    fn is_checkpoint_late(&self) -> bool {
+        self.noted_at.elapsed() >= CHECKPOINT_WITHIN
+    }
+
+    async fn store_manifest(&mut self, path: &str) -> Result<(), Failure> {
+        self.lock.check(self.repository).await?;
+        let bytes = self.manifest.encode()?;
+        (self.manifest.stored_bytes, self.unnoted_bytes, self.noted_at) = (bytes.len() as u64, 0, Instant::now());
+        self.repository.put(path, bytes).await
+    }
+}
+
+/// Compresses lines into one frame.
+pub(super) fn compress(lines: &[u8]) -> io::Result<Vec<u8>> {
+    let mut frame = encoder(Vec::new())?;
+    frame.set_pledged_src_size(Some(lines.len() as u64))?;
+    frame.write_all(lines)?;
+    frame.finish()
+}
+
+pub(super) fn encoder<W: Write>(to: W) -> io::Result<zstd::Encoder<'static, W>> {
+    let mut encoder = zstd::Encoder::new(to, LEVEL)?;
+    encoder.window_log(WINDOW_LOG)?;
+    encoder.include_checksum(true)?;
+    Ok(encoder)
+}
+
+/// zstd's fastest regular level, because a backup often shares its processors with a node.
+const LEVEL: i32 = 1;
+/// A window of 128 KiB. A restore keeps one for each of several hundred runs.
+const WINDOW_LOG: u32 = 17;
+/// Stored bytes of parts for each byte by which a checkpoint exceeds `CHEAP_CHECKPOINT_BYTES`.
+const CHECKPOINT_RATIO: u64 = 200;
+const CHEAP_CHECKPOINT_BYTES: u64 = 64 << 10;
+/// About the most time that an interruption costs a slow backup.
+const CHECKPOINT_WITHIN: Duration = Duration::from_secs(60);
