@@ -331,6 +331,7 @@ impl Side {
             reserve_bytes: 0,
             fanout: shoal_storage::Fanout::default(),
             compaction_bytes_min: 1 << 20,
+            feed_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
         };
         let (engine, recovered) = Engine::open(&DirectoryDisk::open(directory.path())?, &options)?;

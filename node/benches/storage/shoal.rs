@@ -88,6 +88,7 @@ impl ShoalStore {
             reserve_bytes: 0,
             fanout: shoal_storage::Fanout::default(),
             compaction_bytes_min: 1 << 20,
+            feed_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
         };
         let (sender, done) = unbounded_channel();

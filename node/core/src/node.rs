@@ -307,6 +307,9 @@ impl Node {
         if node.config.from_snapshot {
             node.begin_incarnations(cells.clone(), out);
         }
+        let mut cx = node.begin_step(now, out);
+        cells.iter().for_each(|cell| node.note_resumed_drop(&mut cx, *cell));
+        node.route(cx);
         cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
         node.notify_leases(now, crate::cluster::leases::Input::Started, out);
         node.metadata_changed(now, out);

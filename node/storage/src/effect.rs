@@ -73,7 +73,7 @@ pub enum RowsEffect {
     Flush(Flush),
     /// Join sorted objects that are not in the WAL into the rows. `Ingested` follows.
     Ingest(Ingest),
-    /// Remove rows for good, with their digests and feed entries. `Dropped` follows.
+    /// Remove a chunk of rows for good. `Dropped` follows.
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
@@ -252,8 +252,9 @@ pub enum StoreDone {
         /// Amount of data written.
         written: WriteVolume,
     },
-    /// The rows are removed durably: no crash brings them back.
+    /// A chunk of rows is removed durably: no crash brings them back.
     Dropped {
+        /// The request, whose `from` is now the start of the next step, or `None` after the last one.
         work: DropRows,
         /// Amount of data written.
         written: WriteVolume,
@@ -370,7 +371,7 @@ pub enum RepairEvent {
         /// The partition of the rows.
         partition: Partition,
     },
-    /// A sweep has removed rows from these partitions.
+    /// A sweep has removed or rewritten rows of these partitions.
     Purged { partitions: BTreeSet<Partition> },
     /// Rows may be missing in these ranges, until `Store::release`. Any work on the rows can report that, and the first after
     /// each opening repeats it.

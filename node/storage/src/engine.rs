@@ -30,7 +30,7 @@ use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 
 pub use disk::{Disk, WalMode};
 pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
-pub use open::{Doubt, META_FILE, OpenError, OpenOptions, check_format};
+pub use open::{Doubt, FEED_BYTES_MIN, META_FILE, OpenError, OpenOptions, check_format};
 pub use salvage::salvage_file;
 
 /// An open store, as its I/O threads.

@@ -62,6 +62,14 @@ impl HintGroup {
         Extent { partition: self.partition, keyspace: Some(KeyspaceId(self.target.0)) }
     }
 
+    /// Returns the common prefix of the row keys of those hints that belong to a keyspace.
+    pub(crate) fn prefix_of(self, keyspace: KeyspaceId) -> Vec<u8> {
+        let place = &Place { keyspace, collection: Bytes::new(), key: Bytes::new() };
+        let key = HintKey { target: self.target, place }.row_key(self.partition);
+        // The last two bytes close the collection.
+        key.as_bytes()[..key.as_bytes().len() - 2].to_vec()
+    }
+
     /// Returns the scan for one page of these hints. `after` has the collection and key of the last row so far.
     #[must_use]
     pub fn scan(self, after: Option<(Bytes, Bytes)>, rows_max: usize, bytes_max: usize) -> PeerScan {

@@ -55,6 +55,7 @@ use shoal_protocol::peer::PeerScan;
 use feed::Feeds;
 use feed::watching::FeedWatches;
 use lease::LeaseBook;
+use maintenance::dropping::PartitionDrops;
 use maintenance::sweeping::Sweeper;
 use memtable::pair::Memtables;
 use progress::StoreProgress;
@@ -117,6 +118,7 @@ pub struct Store {
     feeds: Feeds,
     watches: FeedWatches,
     sweeper: Sweeper,
+    drops: PartitionDrops,
     free_space: DiskSpace,
     salvage_bytes: u64,
     /// Totals written by flushes and ingests since this store was created.
@@ -156,6 +158,7 @@ impl Store {
             feeds: Feeds::default(),
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
+            drops: PartitionDrops::default(),
             free_space: DiskSpace::default(),
             salvage_bytes: 0,
             written: WriteVolume::default(),
@@ -398,7 +401,10 @@ impl Store {
                 events.push(StoreEvent::Repair(RepairEvent::Ingested { id, partitions }));
                 self.reveal(events);
             }
-            StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
+            StoreDone::Dropped { work, written } => {
+                self.written.add(&written);
+                self.dropped(work, out, events);
+            }
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
             StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
@@ -453,7 +459,7 @@ impl Store {
 
     /// Starts again from what is on disk. New lsns and dots are higher than all that may have been used.
     fn recover(&mut self, recovered: Recovered, out: &mut Vec<StoreEffect>) {
-        let Recovered { leases, memtable, rows, free_space, .. } = recovered;
+        let Recovered { leases, memtable, rows, free_space, blobs, .. } = recovered;
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
         self.progress = StoreProgress::new(last, rows);
@@ -468,6 +474,7 @@ impl Store {
         self.salvage_bytes = 0;
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));
         self.renew_leases(out);
+        self.resume_drop(&blobs, out);
         self.renew_barrier(out);
         self.flush_when_big(out);
     }

@@ -35,8 +35,6 @@ pub struct RowsAt {
     pub pieces: u64,
     /// Number of times that rows were dropped.
     pub drops: u64,
-    /// The highest lsn of a row that has ended. The feeds of expiring keyspaces are complete only above it.
-    pub ended: Lsn,
 }
 
 impl RowsAt {

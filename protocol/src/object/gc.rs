@@ -59,6 +59,32 @@ impl Object {
         }
     }
 
+    /// Returns a day before which `purged` leaves this object unchanged; `None` if it does so at every horizon, as for a
+    /// value that one actor has written. The day is exact for plain values and tombstones, and can be early for counters.
+    #[must_use]
+    pub fn purge_day(&self) -> Option<Day> {
+        // Dropping one range of the context is not worth a write.
+        let (mut first, mut second) = (NEVER, NEVER);
+        for day in self.context.ranges().map(|(actor, ..)| actor.last_day()) {
+            (first, second) = (first.min(day), second.min(first.max(day)));
+        }
+
+        let mut due = second.min(first_emptied_end(&self.body));
+        for (_, gone) in self.gone.iter() {
+            let floor = Some(gone.floor()).filter(|floor| !floor.is_none());
+            due = gone.actors().map(Actor::last_day).chain(floor).fold(due, Day::min);
+        }
+        if due < NEVER || has_needless_cells(&self.body) {
+            self.body.each_cell(&mut |actor, _| due = due.min(actor.last_day()));
+        }
+        due = due.max(self.context.floor().plus(1));
+
+        if self.body.is_empty() && self.gone.is_empty() {
+            due = due.min(self.context.actors().map(Actor::last_day).fold(self.context.floor(), Day::max));
+        }
+        (due <= Day::LAST).then_some(due)
+    }
+
     /// Returns whether nothing is left of this object at `horizon`.
     #[must_use]
     pub fn is_gone_at(&self, horizon: Day) -> bool {
@@ -223,6 +249,9 @@ impl Object {
     }
 }
 
+/// Later than the last day of any actor.
+const NEVER: Day = Day(u16::MAX);
+
 type CounterChange<'a> = dyn Fn(&Counter, &Counter) -> Counter + 'a;
 
 fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body {
@@ -255,13 +284,26 @@ fn above_floor(counter: &Counter, own_floor: Day, whole: &Counter, floor: Day) -
     counter.only(|actor, cell| !actor.has_ended_by(floor) || sums.overlap(actor) || is_needed(actor, cell))
 }
 
-/// Removes the emptied values that can hide nothing any more: every session that was granted before them has ended.
+/// Returns whether a counter will have fewer cells when all its actors are purged.
+fn has_needless_cells(body: &Body) -> bool {
+    body.has_cells()
+        && (body.counter.purged(Day::LAST).len() < body.counter.len() || body.map.counting().any(has_needless_cells))
+}
+
+/// Returns the day from which an emptied value can hide nothing any more: every session that was granted before it has
+/// ended. `None` for other values.
+fn emptied_end(actor: Actor, entry: &Entry) -> Option<Day> {
+    let last_rival = || Day::of(entry.hlc.wall()).plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS);
+    (entry.value.bytes.is_empty() && entry.value == Value::emptied()).then(|| actor.last_day().max(last_rival()))
+}
+
+fn first_emptied_end(body: &Body) -> Day {
+    let own = body.register.iter().filter_map(|(dot, entry)| emptied_end(dot.actor, entry));
+    own.chain(body.map.iter().map(|(_, field)| first_emptied_end(field))).fold(NEVER, Day::min)
+}
+
 fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
-    let hides_nothing = |actor: Actor, entry: &Entry| {
-        let last_rival = Day::of(entry.hlc.wall()).plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS);
-        actor.has_ended_by(horizon) && last_rival <= horizon && entry.value == Value::emptied()
-    };
-    body.register.retain(join, |dot, entry| !hides_nothing(dot.actor, entry));
+    body.register.retain(join, |dot, entry| emptied_end(dot.actor, entry).is_none_or(|end| end > horizon));
     body.map.shrink(join, |field, join| drop_emptied(field, join, horizon));
 }
 
@@ -289,6 +331,28 @@ mod tests {
 
     fn view(object: &Object) -> View {
         object.view(Conflict::Siblings, WallTime(0))
+    }
+
+    #[test]
+    fn an_object_is_due_on_the_first_day_on_which_a_purge_changes_it() {
+        let write = |object: &Object, day, operation: &Operation| {
+            merge(object, &bind(operation, &mint(day, Totals::default().plus(5)), object).unwrap())
+        };
+        let (put, add) = (Operation::Replace { value: Value::json("1") }, Operation::CounterAdd { by: 5 });
+        let once = write(&Object::default(), 3, &put);
+        for (object, day) in [
+            (write(&once, 7, &put), Some(7)),
+            (write(&once, 7, &Operation::Delete), Some(7)),
+            (Object::of_context(once.context().clone()), Some(3)),
+            (write(&Object::default(), 3, &Operation::Replace { value: Value::emptied() }), Some(9)),
+            (write(&counter().1, 4, &add), Some(4)),
+            (write(&counter().1, 9, &add), None),
+            (counter().1, None),
+            (once, None),
+        ] {
+            let first = (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
+            assert_eq!([object.purge_day(), first], [day.map(Day); 2], "{object:?}");
+        }
     }
 
     #[test]

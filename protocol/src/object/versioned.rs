@@ -211,6 +211,7 @@ mod tests {
     fn neither_sweeps_nor_tombstone_gc_take_a_ledger_or_a_promise() {
         for object in [state(10_001).object(), state(10_002).object(), Epoch(3).promise()] {
             assert_eq!(object.expiring(), []);
+            assert_eq!(object.purge_day(), None);
             assert_eq!(object.purged(Day::LAST), Purged::Unchanged);
         }
     }

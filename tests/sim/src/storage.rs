@@ -45,6 +45,7 @@ pub fn options() -> OpenOptions {
         reserve_bytes: 0,
         fanout: shoal_storage::Fanout::PAIRS,
         compaction_bytes_min: 1 << 20,
+        feed_bytes_min: 1 << 20,
         doubt: Doubt::Nothing,
     }
 }

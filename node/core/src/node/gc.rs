@@ -129,7 +129,8 @@ impl Node {
             cells_count: self.cells.count(),
             is_proven: self.leases.is_proven(),
             is_complete: self.leases.is_proven() && has_all && stores().all(Store::is_serving) && knows_hints,
-            is_flushed: stores().all(Store::is_past_barrier),
+            // A partition that is being dropped would count as behind, and be taken over.
+            is_flushed: stores().all(|store| store.is_past_barrier() && store.dropping().next().is_none()),
             flushed: stores().map(Store::flushed_through).collect(),
             synced: stores().map(Store::synced).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),

@@ -117,6 +117,14 @@ impl Node {
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
+    /// Tells rebalancing of the drop that a store continues after it was opened.
+    pub(super) fn note_resumed_drop(&mut self, cx: &mut StepContext<'_>, cell: CellId) {
+        let resumed = self.cells.get(cell).store().dropping().next();
+        if let Some((id, partition)) = resumed {
+            self.notify_rebalancing(cx, rebalancing::Input::Dropping { cell, id, partition });
+        }
+    }
+
     fn drop_partition(&mut self, cx: &mut StepContext<'_>, partition: Partition) {
         let mut effects = Vec::new();
         let (cell, replica) = self.cells.of(partition);

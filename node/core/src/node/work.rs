@@ -186,6 +186,7 @@ impl Node {
             ReplicaEffect::Reopened { damaged_records } => {
                 self.cluster.peers.alive.insert(self.config.node);
                 self.restart_handoff(cx.now, cell, cx.out);
+                self.note_resumed_drop(cx, cell);
                 self.notify_rebalancing(cx, rebalancing::Input::StoreReopened);
                 if cell.is_home() {
                     self.persist_again(cx.out);

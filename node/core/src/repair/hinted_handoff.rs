@@ -267,9 +267,19 @@ impl Handoff {
     pub fn feed_read(&mut self, now: Instant, id: JobId, page: FeedPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobSource::Feed(stretch) = &mut job.source else { return };
+        if page.floor > stretch.from {
+            // Anti-entropy must run anyway, and also finds what the feed still has.
+            let (peer, partition) = (job.target, job.partition);
+            self.pending_handoffs.keep(|target, other| (target, other) != (peer, partition));
+            self.metrics.pending_handoffs_lost += 1;
+            out.push(HandoffEffect::Lost { peer, partition });
+            self.jobs.remove(&id);
+            return self.plan_after_job(now, peer);
+        }
+
         // An object that cannot be sent would hold up all later writes. It is left to anti-entropy.
         let fits = |change: &FeedRow| change.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
-        let is_lost = page.floor > stretch.from || !page.damaged.is_empty() || !page.changes.iter().all(fits);
+        let is_lost = !page.damaged.is_empty() || !page.changes.iter().all(fits);
         *stretch = FeedStretch { from: stretch.from, through: page.next, limit: page.limit, finished: page.finished };
         let to = job.target;
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
@@ -637,6 +647,20 @@ mod tests {
         assert!(
             matches!(&effects[..], [HandoffEffect::Lost { .. }, HandoffEffect::Give { row, .. }] if row.delta.len() == 1)
         );
+    }
+
+    #[test]
+    fn a_cursor_below_the_floor_of_the_feed_is_left_to_anti_entropy() {
+        let (mut handoff, mut now) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000));
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 };
+        handoff.reach(now, BTreeSet::from([NodeId(5)]));
+        handoff.note_pending_handoff(now, NodeId(5), partition, Lsn(0));
+        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
+
+        let mut effects = Vec::new();
+        handoff.feed_read(now, job, FeedPage { floor: Lsn(1), ..FeedPage::default() }, &mut effects);
+        assert!(matches!(effects[..], [HandoffEffect::Lost { .. }]), "{effects:?}");
+        assert_eq!(handoff.pending_handoff_targets(), []);
     }
 
     #[test]

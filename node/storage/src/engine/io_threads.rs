@@ -10,10 +10,9 @@ use super::rows::{RowRules, RowsReader, RowsWriter};
 use super::salvage::SalvageFiles;
 use super::wal::Wal;
 use super::{Disk, guarded};
-use crate::effect::{
-    FeedRequest, Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord,
-};
+use crate::effect::{Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord};
 use crate::lease::StoreLeases;
+use crate::maintenance::dropping::DropRows;
 use crate::rowset::{CommittedChunk, IngestRow};
 
 /// One worker of an engine.
@@ -244,8 +243,8 @@ impl IoThread for RowsThread {
                         continue;
                     }
                     RowsEffect::Drop(work) => {
-                        let written = rows.drop_rows(&work, rest)?;
-                        StoreDone::Dropped { work, written }
+                        let (written, from) = rows.drop_rows(&work, rest)?;
+                        StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
                     RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
                     RowsEffect::Mend(work) => StoreDone::Mended(Box::new(rows.mend(work)?)),
@@ -321,9 +320,7 @@ impl IoThread for ReadThread {
                         rows.load(keys)?
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
-                    ReadEffect::Feed(FeedRequest { id, partition, after, rows_max, bytes_max, .. }) => {
-                        StoreDone::FeedRead { id, read: rows.feed(partition, after, rows_max, bytes_max)? }
-                    }
+                    ReadEffect::Feed(request) => StoreDone::FeedRead { id: request.id, read: rows.feed(&request)? },
                     ReadEffect::Digests { partition, limit } => {
                         StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
                     }

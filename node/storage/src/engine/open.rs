@@ -33,6 +33,9 @@ use super::{Engine, guarded};
 /// Format version of the data directory that this version reads and writes.
 pub(super) const FORMAT: u32 = 4;
 
+/// The `OpenOptions::feed_bytes_min` of a node: about 15,000 changes.
+pub const FEED_BYTES_MIN: u64 = 1 << 20;
+
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
     pub node: NodeId,
@@ -49,6 +52,8 @@ pub struct OpenOptions {
     pub reserve_bytes: u64,
     /// The least number of bytes by which the rows must have shrunk before their file is compacted.
     pub compaction_bytes_min: u64,
+    /// The bytes that the change feed of a partition may have even if they are more than 5 % of its rows.
+    pub feed_bytes_min: u64,
     /// The shape of the Merkle trees. It must be the same on all nodes, and never change.
     pub fanout: Fanout,
     /// How thoroughly to check the files first.
@@ -164,7 +169,10 @@ impl<D: Disk> Engine<D> {
         let rows = open_file(disk, options, ROWS_FILE)?;
         let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
         let files = DiskRowsFiles { disk: disk.clone(), options: *options };
-        let rows = rows.with_fanout(options.fanout).compacting(Box::new(files), options.compaction_bytes_min);
+        let rows = rows
+            .with_fanout(options.fanout)
+            .with_feed_bytes_min(options.feed_bytes_min)
+            .compacting(Box::new(files), options.compaction_bytes_min);
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
 
@@ -444,6 +452,7 @@ mod tests {
             wal: WalOptions::default(),
             reserve_bytes: 0,
             compaction_bytes_min: 1 << 20,
+            feed_bytes_min: 1 << 20,
             fanout: Fanout::default(),
             doubt: Doubt::Nothing,
         };

@@ -151,6 +151,12 @@ impl RowsWriter {
         self
     }
 
+    /// See `OpenOptions::feed_bytes_min`.
+    pub(super) const fn with_feed_bytes_min(mut self, bytes: u64) -> Self {
+        self.bounds.feed_bytes_min = bytes;
+        self
+    }
+
     /// Returns a reader that works in parallel to this writer.
     pub(super) fn reader(&self) -> RowsReader {
         RowsReader { current: Arc::clone(&self.current) }
@@ -262,8 +268,6 @@ const INGESTED: &str = "ingested";
 const PIECES: &str = "pieces";
 /// Number of times that rows were dropped; missing before the first.
 const DROPS: &str = "drops";
-/// The highest lsn of a row that has ended; missing before the first.
-const ENDED: &str = "ended";
 /// About the most bytes that the rows in this file have had; missing while they are few.
 const PEAK_BYTES: &str = "peak_bytes";
 const STORE_ID: &str = "store_id";

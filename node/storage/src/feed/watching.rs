@@ -45,7 +45,7 @@ pub struct Changed {
     pub keys: Vec<(RowKey, Lsn)>,
     /// The feed was read up to here.
     pub through: Lsn,
-    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or rows have ended.
+    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or a changed row was removed.
     pub is_gap: bool,
 }
 
@@ -92,7 +92,6 @@ struct FeedWatch {
     principal: Option<PrincipalId>,
     /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
     scope: Vec<u8>,
-    is_expiring: bool,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
     /// An upper bound of the lsns of matching deltas when the watch began.
@@ -158,14 +157,14 @@ impl FeedWatches {
     }
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`.
-    fn add(&mut self, request: NewWatch<'_>, joined: Lsn, is_expiring: bool) -> WatchId {
+    fn add(&mut self, request: NewWatch<'_>, joined: Lsn) -> WatchId {
         let NewWatch { partition, place, after, principal } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
         let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
         self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
-        self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined });
+        self.by_id.insert(id, FeedWatch { principal, scope, through: after, joined });
         self.due.insert((joined, id));
         id
     }
@@ -220,9 +219,9 @@ impl FeedWatches {
     }
 
     /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
-    fn read(&mut self, id: WatchId, page: &FeedPage, ended: Lsn) -> Option<Changed> {
+    fn read(&mut self, id: WatchId, page: &FeedPage) -> Option<Changed> {
         let watch = self.by_id.get_mut(&id)?;
-        let is_gap = page.floor > watch.through || watch.is_expiring && ended > watch.through;
+        let is_gap = page.floor > watch.through;
         let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
         let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
         if is_gap || !keys.is_empty() {
@@ -279,11 +278,10 @@ impl ReadyWatches {
 impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, request: NewWatch<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
-        let is_expiring = self.rules.lww.ttl_max_s(request.place.keyspace).is_some();
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let is_ingesting = self.watches.first_ingesting(&scope_of(request.partition, request.place)).is_some();
         let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
-        let id = self.watches.add(request, joined, is_expiring);
+        let id = self.watches.add(request, joined);
         self.read_for_watches(out);
         id
     }
@@ -333,16 +331,10 @@ impl Store {
         }
     }
 
-    /// Passes a page to the watch that requested it. Returns false if the page was not for a watch. `ended`: see `RowsAt`.
-    pub(crate) fn read_for_watch(
-        &mut self,
-        feed: FeedId,
-        page: &FeedPage,
-        ended: Lsn,
-        events: &mut Vec<StoreEvent>,
-    ) -> bool {
+    /// Passes a page to the watch that requested it. Returns false if the page was not for a watch.
+    pub(crate) fn read_for_watch(&mut self, feed: FeedId, page: &FeedPage, events: &mut Vec<StoreEvent>) -> bool {
         let Some(id) = self.watches.reading.remove(&feed) else { return false };
-        events.extend(self.watches.read(id, page, ended).map(StoreEvent::Changed));
+        events.extend(self.watches.read(id, page).map(StoreEvent::Changed));
         true
     }
 }
@@ -358,8 +350,8 @@ fn scope_of(partition: Partition, place: &Place) -> Vec<u8> {
 const READING_MAX: usize = 2;
 /// Most changes in a page, and so in one report.
 const KEYS_MAX: usize = 256;
-/// Bytes of objects after which a page ends. Only the keys are used.
-const PAGE_BYTES: usize = 1 << 20;
+/// Bytes of keys after which a page ends, including those of other places. Guess: a few milliseconds of reading.
+const PAGE_BYTES: usize = 256 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -372,7 +364,7 @@ mod tests {
         let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
         let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
         watches.next = number;
-        watches.add(NewWatch { partition, place, after: Lsn(through), principal }, Lsn(9), false);
+        watches.add(NewWatch { partition, place, after: Lsn(through), principal }, Lsn(9));
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -392,10 +384,10 @@ mod tests {
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places
             .each_ref()
-            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
+            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), principal: None }, Lsn(1)));
 
         while let Some(id) = watches.take_next(Lsn(1)) {
-            assert_eq!(watches.read(id, &empty_page(1), Lsn(0)), None);
+            assert_eq!(watches.read(id, &empty_page(1)), None);
         }
 
         watches.joined(&RowKey::new(partition, &places[0]), Lsn(2));
@@ -411,7 +403,7 @@ mod tests {
         let id = watches.take_next(Lsn(9)).unwrap();
         watches.joined(&RowKey::new(id.partition, &place("c", "key")), Lsn(10));
 
-        assert_eq!(watches.read(id, &empty_page(9), Lsn(0)), None);
+        assert_eq!(watches.read(id, &empty_page(9)), None);
         assert_eq!([9, 10].map(|synced| watches.take_next(Lsn(synced))), [None, Some(id)]);
     }
 

@@ -1,7 +1,7 @@
 //! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the horizon.
 //!
-//! Shape: sweeps read all rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
-//! that becomes smaller is ingested again.
+//! Shape: sweeps read the due rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
+//! that becomes smaller is rewritten.
 //! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariant: a pass begins when everything that the store held before is in the rows. A row alone could lack a write that
 //! its floor would then remove, and a memtable could hold a value that only a removed tombstone had hidden.
@@ -21,7 +21,7 @@ use crate::effect::StoreEffect;
 pub struct Pass {
     pub horizon: Day,
     pub partitions: Arc<BTreeSet<Partition>>,
-    /// The least row key that was not read yet.
+    /// Where the pass continues, beginning with the partition; empty at its start.
     pub from: Vec<u8>,
 }
 

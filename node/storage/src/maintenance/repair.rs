@@ -1,4 +1,4 @@
-//! Operations of a store for repair: change feed, digests, verification, bulk loading, and dropping rows.
+//! Operations of a store for repair: change feed, digests, verification, and bulk loading.
 //!
 //! Sources: docs/design/storage.md#digests, docs/design/storage.md#change-feed.
 //! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller first flushes
@@ -12,7 +12,6 @@ use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::repair::KeyPaging;
 
-use super::dropping::{DropId, DropRows};
 use crate::Store;
 use crate::effect::{
     FeedContent, FeedId, FeedPage, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId,
@@ -21,7 +20,6 @@ use crate::effect::{
 use crate::feed::join_feed;
 use crate::hint::all_hints;
 use crate::key::{Extent, RowKey};
-use crate::read::freshness::Committed;
 use crate::rowset::{FeedRows, IngestRow, WriteVolume};
 
 /// Identifies a listing of keys of one store.
@@ -101,26 +99,6 @@ impl Store {
         Some(id)
     }
 
-    /// Removes every row of `extent` for good, memtables included, if its newest delta is synced and at or
-    /// below `through`, or if it cannot be read. `RepairEvent::Dropped` follows with this id; after it, no
-    /// crash brings the rows back. Until then, reads may or may not show them. If the engine fails before,
-    /// any part of them may be gone, and the caller must repeat the call. The partition's change feed is cut
-    /// off at `through`, so that its readers notice the gap. Returns `None` while the store does not serve.
-    pub fn drop_rows(&mut self, extent: Extent, through: Lsn, out: &mut Vec<StoreEffect>) -> Option<DropId> {
-        if !self.progress.serving {
-            return None;
-        }
-        let id = DropId(self.drops_count);
-        self.drops_count += 1;
-        let through = through.min(self.synced());
-        // All other deltas of the extent are in the rows when this work begins, because the same I/O thread flushes
-        // them before it.
-        self.memtables.drop_range(&extent, through);
-        self.cache.forget_extent(&extent);
-        out.push(StoreEffect::Rows(RowsEffect::Drop(DropRows { id, extent, through })));
-        Some(id)
-    }
-
     /// Reads a page of all hints kept here, for any node. `StoreEvent::Scanned` follows with this id.
     pub fn scan_hints(&mut self, after: Option<&RowKey>, out: &mut Vec<StoreEffect>) -> ScanId {
         let mut range = all_hints();
@@ -148,16 +126,6 @@ impl Store {
         self.leases.last_lsn()
     }
 
-    pub(crate) fn dropped(&mut self, work: DropRows, written: &WriteVolume, events: &mut Vec<StoreEvent>) {
-        self.written.add(written);
-        self.sweeper.rows_changed();
-        self.progress.dropped();
-        self.touch_reads(&Committed::Any);
-        // Rows read in between may have been read before the removal.
-        self.cache.forget_extent(&work.extent);
-        events.push(StoreEvent::Repair(RepairEvent::Dropped { id: work.id, partition: work.extent.partition }));
-    }
-
     pub(crate) fn feed_read(
         &mut self,
         id: FeedId,
@@ -183,15 +151,12 @@ impl Store {
             self.feeds.hold(self.progress.visible(), id, FeedPage { floor, ..page });
             return events.extend(self.feeds.release(self.synced()));
         }
-        let ended = read.at.ended;
-        let mut page = join_feed(request, read, self.memtables.tables(), limit);
-        // A sweep removes the rows of a dropped keyspace before their entries in the feed.
-        page.damaged.retain(|key| !self.sweeper.is_dropped(key));
+        let page = join_feed(request, read, self.memtables.tables(), limit);
         self.feeds.finish(id);
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
-        if !self.read_for_watch(id, &page, ended, events) {
+        if !self.read_for_watch(id, &page, events) {
             events.push(StoreEvent::Repair(RepairEvent::Feed { id, page }));
         }
     }

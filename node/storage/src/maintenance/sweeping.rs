@@ -46,13 +46,15 @@ pub struct Sweep {
 /// The result of a sweep.
 #[derive(Clone, Debug, Default)]
 pub struct Swept {
-    /// Partitions that have lost rows.
+    /// Partitions whose rows were removed or rewritten.
     pub purged: BTreeSet<Partition>,
     /// The removed rows: those of expiring keyspaces, and purged ones.
     pub ended: Vec<RowKey>,
+    /// The rows that a pass has made smaller.
+    pub rewritten: Vec<RowKey>,
     /// What the sweep's part of a pass has done.
     pub passed: Option<Passed>,
-    /// Objects without their expired values or purged actors, in row order. The store must still ingest them.
+    /// Objects without their expired values, in row order. The store must still ingest them.
     pub expired: Vec<(RowKey, Bytes)>,
     pub row_stats: RowStats,
     /// Whether the sweep has left work for another one.
@@ -122,10 +124,6 @@ impl Sweeper {
     pub(crate) fn rows_changed(&mut self) {
         self.is_outdated = true;
     }
-
-    pub(crate) fn is_dropped(&self, key: &RowKey) -> bool {
-        self.dropped.contains(&key.keyspace())
-    }
 }
 
 impl Store {
@@ -149,8 +147,10 @@ impl Store {
     #[must_use]
     pub fn next_sweep(&self) -> Option<Instant> {
         let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
-        let waits =
-            row_stats.next_expiry.is_some() || row_stats.compaction == Compaction::Wanted || self.next_pass().is_some();
+        let waits = row_stats.next_expiry.is_some()
+            || row_stats.has_locks
+            || row_stats.compaction == Compaction::Wanted
+            || self.next_pass().is_some();
         let may_have_work = running.is_none() && (*is_outdated || waits);
         let is_ready = self.progress.serving && self.rules.digest_key.is_some();
         (is_ready && (may_have_work || *is_flush_wanted)).then_some(*next_at)
@@ -210,12 +210,12 @@ impl Store {
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Swept { purged, ended, passed, expired, row_stats, is_unfinished, written, locks } = swept;
+        let Swept { purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, locks } = swept;
         passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
-        if !ended.is_empty() {
+        if !ended.is_empty() || !rewritten.is_empty() {
             self.progress.dropped();
-            self.committed(ended.iter());
-            self.cache.forget(ended.iter());
+            self.committed(ended.iter().chain(&rewritten));
+            self.cache.forget(ended.iter().chain(&rewritten));
         }
         self.written.add(&written);
         self.sweeper.row_stats = row_stats;
@@ -225,6 +225,7 @@ impl Store {
         }
 
         // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
+        expired.retain(|(key, _)| self.dropping().all(|(_, partition)| partition != key.partition()));
         if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
             self.ingest(expired, out);
         }

@@ -129,6 +129,11 @@ impl Model {
         if *is_behind || self.calendar.horizon.is_none() {
             return;
         }
+        // A store reads the row in each pass from its day on, and in none before.
+        let changes = |day| row.clone().purged(day) != Purged::Unchanged;
+        assert_eq!(row.purge_day().is_some(), changes(Day::LAST), "{row:?}");
+        assert!(row.purge_day() <= Some(self.calendar.horizon) || !changes(self.calendar.horizon), "{row:?}");
+
         let is_hasty = self.mutant == Some(Mutant::PurgesAtOnce) && row.is_vacant();
         match if is_hasty { Purged::Gone } else { row.clone().purged(self.calendar.horizon) } {
             Purged::Unchanged => {}

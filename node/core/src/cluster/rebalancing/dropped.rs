@@ -43,7 +43,8 @@ impl DroppedPartitions {
         partitions: BTreeSet<Partition>,
         out: &mut Vec<Effect>,
     ) {
-        let given_away = partitions.into_iter().filter(|partition| view.is_given_away(*partition));
+        let given_away =
+            partitions.into_iter().filter(|partition| view.is_given_away(*partition) && !self.is_dropping(*partition));
         // Without a keyspace in the partition's replication class, all its data was dropped, and there is nothing to
         // compare.
         let has_keyspaces =

@@ -29,7 +29,7 @@ pub(crate) enum Input {
     Equal { partition: Partition, with: NodeId },
     /// Each `Effect::NoteLoss` so far is durable.
     LossNoted,
-    /// A store has begun an `Effect::Drop`.
+    /// A store has begun an `Effect::Drop`, or continues one after it was opened.
     Dropping { cell: CellId, id: DropId, partition: Partition },
     /// A store has deleted rows, for this module or another one.
     Dropped { cell: CellId, id: DropId },

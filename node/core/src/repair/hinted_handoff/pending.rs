@@ -103,7 +103,7 @@ impl PendingHandoffs {
         progress
     }
 
-    /// Drops the cursors for which `is_needed` is false, because the target no longer holds the partition.
+    /// Drops the cursors for which `is_needed` is false.
     pub(crate) fn keep(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
         self.cursors.retain(|(target, partition), _| is_needed(*target, *partition));
     }

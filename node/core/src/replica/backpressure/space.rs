@@ -69,7 +69,9 @@ impl LastSpace {
         let before = current.encode().len();
         // The row's entry in the table of expiries can move to another page.
         let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
-        self.grow(principal, moved + after.saturating_sub(before))
+        // Its entry for tombstone GC is paid first from what the removal frees.
+        let noted = if merged.purge_day() == current.purge_day() { 0 } else { key.as_bytes().len() };
+        self.grow(principal, moved + (after + noted).saturating_sub(before))
     }
 
     /// Counts the bytes by which a row becomes larger. Refuses them if the principal has added its share.

@@ -12,7 +12,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_core::node::{Node, NodeConfig, WorkerId};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_storage::engine::wal::{BLOCK_BYTES, WalOptions};
-use shoal_storage::engine::{Doubt, OpenOptions, cells};
+use shoal_storage::engine::{Doubt, FEED_BYTES_MIN, OpenOptions, cells};
 use shoal_storage::{CellPlace, Recovered};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -212,6 +212,7 @@ fn open_storage(
         reserve_bytes: limits.reserve_bytes as u64,
         fanout: shoal_storage::Fanout::default(),
         compaction_bytes_min: COMPACTION_BYTES_MIN,
+        feed_bytes_min: FEED_BYTES_MIN,
         doubt: Doubt::Nothing,
     };
 

@@ -1,27 +1,24 @@
 //! The copy that a compaction makes of the rows file.
 //!
 //! Shape: rows are copied in key order, which is partition by partition, as they are stored: a damaged row stays
-//! damaged. Each above the floor gets one entry in the feed, and each its expiry. Digests, row counts, counts and state
+//! damaged. Each gets its expiries. Ranges, feed, row counts, counts and state
 //! are small, and are copied at the end. They are not computed again, so the scrub still notices a row that the old
 //! file had lost.
 //! Invariant: after each commit of the old file, the copy has the same rows below `next`.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use redb::{Database, ReadableDatabase, ReadableTable};
-use shoal_protocol::id::Partition;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::key::{RowKey, decode_partition};
+use crate::key::RowKey;
 use crate::row::{Row, RowSize};
 use crate::rowset::WriteVolume;
 
-use super::feed::{self, FeedEntry, feed_key};
+use super::expiries::Due;
 use super::flush::{Bounds, RowTables};
 use super::objects::Codec;
-use super::partition_counts::PartitionCounts;
 use super::row_counts::RowFacts;
 use super::snapshot::Snapshot;
 use super::sorted::{Bytes, KeyValue, write_sorted};
@@ -33,8 +30,6 @@ pub(super) struct RowsCopy {
     codec: Codec,
     /// The least key that was not copied yet.
     next: Vec<u8>,
-    /// The number of feed entries of each partition.
-    entries: BTreeMap<Partition, u64>,
 }
 
 /// A key with its value, as a table stores them.
@@ -53,7 +48,7 @@ impl KeyValue for StoredPair {
 impl RowsCopy {
     /// Begins a copy in an empty file.
     pub(super) fn new(database: Database) -> Self {
-        Self { database, codec: Codec::default(), next: Vec::new(), entries: BTreeMap::new() }
+        Self { database, codec: Codec::default(), next: Vec::new() }
     }
 
     /// Copies the next chunk. Returns what was written, and whether it was the last chunk.
@@ -96,15 +91,11 @@ impl RowsCopy {
     /// Copies the tables that describe the rows. Returns the complete and durable file, whose rows have `bytes`.
     pub(super) fn finish(self, from: &Database, bytes: u64) -> Result<Database, StoreFailure> {
         let (from, transaction) = (from.begin_read().map_err(failed)?, write(&self.database)?);
-        for (table, are_counts) in [(RANGES, false), (QUARANTINE, false), (ROW_COUNTS, false), (COUNTS, true)] {
+        for table in [RANGES, QUARANTINE, ROW_COUNTS, COUNTS, FEED] {
             let mut pairs = Vec::new();
             for pair in from.open_table(table).map_err(failed)?.iter().map_err(failed)? {
                 let (key, value) = pair.map_err(failed)?;
                 pairs.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
-            }
-            if are_counts {
-                let mut feed = transaction.open_table(FEED).map_err(failed)?;
-                pairs.iter_mut().try_for_each(|counts| self.fit_feed(&mut feed, counts))?;
             }
             insert(&mut transaction.open_table(table).map_err(failed)?, &pairs)?;
         }
@@ -120,53 +111,26 @@ impl RowsCopy {
         Ok(self.database)
     }
 
-    /// Cuts the feed of a partition at its floor, which may have risen during the copy, and sets its number of entries
-    /// in the counts. Damaged counts stay as they are.
-    fn fit_feed(&self, feed: &mut Bytes<'_>, stored: &mut StoredPair) -> Result<(), StoreFailure> {
-        if let Some(counts) = PartitionCounts::decode(&stored.key, &stored.value)
-            && let Ok(partition) = stored.key[..].try_into().map(decode_partition)
-        {
-            let mut fitted = PartitionCounts { entries: self.entries.get(&partition).copied().unwrap_or(0), ..counts };
-            feed::cut(feed, &mut fitted, partition, counts.floor)?;
-            stored.value = fitted.encode(&stored.key);
-        }
-        Ok(())
-    }
-
-    /// Removes the rows `old` and adds the sorted rows `new`, each with its feed entry and its expiry.
+    /// Removes the rows `old` and adds the sorted rows `new`, each with its expiries.
     fn replace(&mut self, from: &Snapshot, old: &[RowKey], new: &[StoredPair]) -> Result<(), StoreFailure> {
         let transaction = write(&self.database)?;
         let mut tables = RowTables::open(&transaction, &self.codec)?;
         for key in old {
             let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
-            let expiry = RowFacts::of_stored(&tables.objects, key, value.value())?.expiry;
-            expiries::reschedule(&mut tables.expiries, key, expiry, None)?;
+            let expiry = RowFacts::of_stored(&tables.objects, key, value.value())?.due;
+            expiries::reschedule(&mut tables.expiries, key, expiry, Due::default())?;
             tables.objects.remove(key.as_bytes(), value.value())?;
-            if let Some(row) = Row::decode(key.as_bytes(), value.value())
-                && tables.feed.remove(feed_key(key.partition(), row.lsn).as_slice()).map_err(failed)?.is_some()
-            {
-                self.entries.entry(key.partition()).and_modify(|count| *count -= 1);
-            }
         }
 
-        let (mut feed, mut due) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
         for (key, value) in new.iter().filter_map(|row| Some((RowKey::decode(&row.key)?, &row.value))) {
-            let Some(row) = Row::decode(key.as_bytes(), value) else { continue };
-            if from.floor(key.partition())?.is_none_or(|floor| row.lsn > floor) {
-                *self.entries.entry(key.partition()).or_default() += 1;
-                let FeedEntry { key: listed_at, value: listed } = FeedEntry::new(&key, row.lsn);
-                feed.push(StoredPair { key: listed_at.to_vec(), value: listed });
-            }
             tables.objects.copy(&from.objects, key.as_bytes(), value)?;
-            let expiry = RowFacts::of_stored(&from.objects, &key, value)?.expiry;
-            due.extend(expiry.map(|at| StoredPair { key: expiries::entry_key(at, &key), value: Vec::new() }));
+            let expiry = RowFacts::of_stored(&from.objects, &key, value)?.due;
+            due.extend(expiry.entries(&key).into_iter().flatten().map(|key| StoredPair { key, value: Vec::new() }));
         }
-        feed.sort_unstable();
-        feed.dedup_by(|one, other| one.key == other.key);
         due.sort_unstable();
 
         insert(&mut tables.rows, new)?;
-        insert(&mut tables.feed, &feed)?;
         insert(&mut tables.expiries, &due)?;
         drop(tables);
         transaction.commit().map_err(failed)

@@ -1,22 +1,23 @@
 //! Removing rows for good.
 //!
 //! Shape: rows are removed chunk by chunk, one transaction each, with their ranges and counts. The first
-//! chunk cuts off the partition's change feed. The WAL may still have the removed rows, so a mark keeps them
+//! chunk of a drop resets the partition's feed. The WAL may still have the removed rows, so a mark keeps them
 //! from being replayed, until the WAL no longer reaches back that far (`marks`).
-//! Invariants: a row with a newer last delta than the given lsn stays; at every commit ranges, counts and
-//! feed describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
+//! Invariants: a row with a newer last delta than the given lsn stays; at every commit ranges and
+//! counts describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
 
 use std::ops::Bound;
 
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::Partition;
 
-use crate::effect::StoreFailure;
+use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
-use crate::key::{Extent, RowKey, successor};
+use crate::key::{RowKey, successor};
 use crate::maintenance::dropping::DropRows;
 use crate::row::{Row, RowSize};
 use crate::rowset::{CommittedChunk, WriteVolume};
 
+use super::feed::Trim;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::marks::mark_dropped;
 use super::objects::Objects;
@@ -27,7 +28,9 @@ use super::{DROPS, RowsWriter, feed, partition_counts, put_state};
 
 /// The rows that one chunk may remove.
 pub(super) struct Removal<'a> {
-    pub(super) extent: Extent,
+    pub(super) partition: Partition,
+    /// The common prefix of the keys.
+    pub(super) prefix: &'a [u8],
     /// The least key to look at.
     pub(super) start: &'a [u8],
     /// Takes the stored key and value.
@@ -51,41 +54,36 @@ impl RemovedRow {
 }
 
 impl RowsWriter {
-    /// Removes rows. `throttle` is called after each committed chunk, and may sleep.
+    /// Removes one chunk of rows, and then calls `throttle`, which may sleep. Also returns where the next step begins, if one is needed.
     pub(crate) fn drop_rows(
         &mut self,
         work: &DropRows,
         throttle: &mut dyn FnMut(CommittedChunk),
-    ) -> Result<WriteVolume, StoreFailure> {
-        let DropRows { extent, through, .. } = *work;
+    ) -> Result<(WriteVolume, Option<Vec<u8>>), StoreFailure> {
+        let DropRows { extent, through, ref from, .. } = *work;
+        let (partition, prefix) = (extent.partition, &extent.prefix());
         let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
+        let removal = Removal { partition, prefix, start: from.as_ref().unwrap_or(prefix), is_unwanted: &is_unwanted };
         let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
 
-        let mut written = WriteVolume::default();
-        let mut from = Some(extent.prefix());
-        while let Some(start) = from {
-            let is_first = written.chunks == 0;
-            let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
-            from = self.change_rows(|transaction, tables| {
-                if is_first {
-                    mark_dropped(transaction, &extent, through)?;
-                }
-                let removal = Removal { extent, start: &start, is_unwanted: &is_unwanted };
-                let next = remove_rows(tables, &removal, bounds, &mut chunk)?;
-
-                // The feed starts again from this lsn, even if the partition was empty.
-                let mut counts = partition_counts::load(tables, extent.partition)?;
-                feed::cut(&mut tables.feed, &mut counts, extent.partition, through)?;
-                chunk.feed_bytes += put_counts(&mut tables.counts, extent.partition, counts)?;
-                if next.is_none() {
-                    put_state(transaction, DROPS, drops)?;
-                }
-                Ok(next)
-            })?;
-            written.add(&chunk);
-            throttle(CommittedChunk::of(&chunk, is_first));
-        }
-        Ok(written)
+        let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
+        let next = self.change_rows(|transaction, tables| {
+            put_state(transaction, DROPS, drops)?;
+            if from.is_none() {
+                mark_dropped(transaction, &extent, through)?;
+                let mut counts = partition_counts::load(tables, partition)?;
+                feed::reset(&tables.feed, &mut counts, partition, through)?;
+                put_counts(&mut tables.counts, partition, counts)?;
+            }
+            let oldest = feed::oldest(&tables.feed, partition)?;
+            let next = remove_rows(tables, &removal, bounds, &mut chunk)?;
+            // The feed can take more steps than the rows.
+            let is_trimming =
+                feed::oldest(&tables.feed, partition)?.is_some_and(|lsn| Some(lsn) != oldest && lsn <= through);
+            Ok(next.or_else(|| is_trimming.then(|| removal.start.to_vec())))
+        })?;
+        throttle(CommittedChunk::of(&chunk, from.is_none()));
+        Ok((chunk, next))
     }
 }
 
@@ -97,8 +95,8 @@ pub(super) fn remove_rows(
     bounds: Bounds,
     chunk: &mut WriteVolume,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
-    let partition = removal.extent.partition;
-    tables.remove_strays(removal.start, successor(removal.extent.prefix()).as_deref(), bounds.rows_max)?;
+    let partition = removal.partition;
+    tables.remove_strays(removal.start, successor(removal.prefix.to_vec()).as_deref(), bounds.rows_max)?;
     let mut extracted = Vec::new();
     let next = extract(tables, removal, |key, value| {
         chunk.rows += 1;
@@ -110,39 +108,37 @@ pub(super) fn remove_rows(
     })?;
     let gone = extracted.into_iter().map(|(key, value)| RemovedRow::take(&mut tables.objects, key, &value));
     let gone = gone.collect::<Result<Vec<_>, _>>()?;
-    forget(tables, partition, &gone, chunk)?;
+    forget(tables, partition, &gone, bounds, chunk)?;
     Ok(next)
 }
 
-/// Removes rows that have ended, all of one partition, with everything that describes them. Returns their highest lsn.
+/// Removes the rows of sorted keys. Their feed entries stay.
 pub(super) fn remove_ended(
     tables: &mut RowTables<'_>,
     keys: &[RowKey],
+    bounds: Bounds,
     chunk: &mut WriteVolume,
-) -> Result<Lsn, StoreFailure> {
-    let Some(partition) = keys.first().map(RowKey::partition) else { return Ok(Lsn(0)) };
-    let (mut gone, mut lsns) = (Vec::new(), Vec::new());
-    for key in keys {
-        let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
-        chunk.rows += 1;
-        let row = RemovedRow::take(&mut tables.objects, key.clone(), value.value())?;
-        chunk.rows_bytes += row.facts.row_counts.bytes;
-        lsns.extend(Row::decode(key.as_bytes(), value.value()).map(|row| row.lsn));
-        gone.push(row);
+) -> Result<(), StoreFailure> {
+    for keys in keys.chunk_by(|a, b| a.partition() == b.partition()) {
+        let mut gone = Vec::new();
+        for key in keys {
+            let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
+            let row = RemovedRow::take(&mut tables.objects, key.clone(), value.value())?;
+            chunk.rows += 1;
+            chunk.rows_bytes += row.facts.row_counts.bytes;
+            gone.push(row);
+        }
+        forget(tables, keys[0].partition(), &gone, bounds, chunk)?;
     }
-
-    let mut counts = partition_counts::load(tables, partition)?;
-    feed::unlist(&mut tables.feed, &mut counts, partition, lsns.iter().copied())?;
-    put_counts(&mut tables.counts, partition, counts)?;
-    forget(tables, partition, &gone, chunk)?;
-    Ok(lsns.into_iter().max().unwrap_or_default())
+    Ok(())
 }
 
-/// Takes removed rows out of the row counts, expiries, ranges and counts.
+/// Takes removed rows out of the row counts, expiries, ranges and counts, and trims the feed to its new limit.
 fn forget(
     tables: &mut RowTables<'_>,
     partition: Partition,
     gone: &[RemovedRow],
+    bounds: Bounds,
     chunk: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
@@ -154,7 +150,7 @@ fn forget(
     let mut counts = partition_counts::load(tables, partition)?;
     counts.rows = counts.rows.saturating_sub(gone.len() as u64);
     counts.bytes = counts.bytes.saturating_sub(gone.iter().map(|row| row.facts.row_counts.bytes).sum());
-    chunk.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+    chunk.feed_bytes += feed::trim(tables, partition, counts, Trim::after(&counts, 0, bounds, DiskSpace::Enough))?;
     Ok(())
 }
 
@@ -164,7 +160,7 @@ fn extract(
     removal: &Removal<'_>,
     mut is_full: impl FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
-    let end = successor(removal.extent.prefix());
+    let end = successor(removal.prefix.to_vec());
     let range = (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let mut next = None;
     // Calling `remove` for each row would write the same page many times.

@@ -1,26 +1,55 @@
-//! Expiries: the rows that have expiring values or an end, in the order in which they are due.
+//! Expiries: the rows that a sweep must look at, in the order in which they are due.
 //!
 //! Shape: time (8, big-endian, ms since 1970), row key -> nothing. An entry needs no checksum, because it only
 //! says where to look: the row itself says what has expired. Locks that are held come last, under the time `HELD`.
+//! Before them are the rows that tombstone GC will change: `PURGE` (8), partition (5), day (2), the rest of the row key.
 //! Invariant: every readable row that is due at some time has an entry for that time. Other entries are stale, and
 //! are removed when they are due.
 
+use shoal_protocol::id::Partition;
 use shoal_protocol::object::Object;
-use shoal_protocol::time::WallTime;
+use shoal_protocol::time::{Day, WallTime};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::key::RowKey;
+use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::maintenance::sweeping::LockLease;
+use crate::rules::Rule;
 
 use super::objects::ReadPairs;
 use super::row_counts::RowFacts;
 use super::sorted::Bytes;
 
+/// When a row is due.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Due {
+    /// See `due_at`.
+    pub(super) at: Option<WallTime>,
+    /// The horizon from which tombstone GC reads the row.
+    pub(super) day: Option<Day>,
+}
+
+impl Due {
+    pub(super) fn of(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Self {
+        let day =
+            if Rule::RemoversEnd.is_broken() && object.is_vacant() { Some(Day::NONE) } else { object.purge_day() };
+        // The rows of an expiring keyspace end by a rule of their own.
+        Self { at: due_at(object, row_bytes, ends_at), day: day.filter(|_| ends_at.is_none()) }
+    }
+
+    /// Returns the entries for the time and for the day.
+    pub(super) fn entries(self, row: &RowKey) -> [Option<Vec<u8>>; 2] {
+        [
+            self.at.map(|at| [&at.0.to_be_bytes(), row.as_bytes()].concat()),
+            self.day.map(|day| [&day_prefix(row.partition(), day), row.position()].concat()),
+        ]
+    }
+}
+
 /// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
 pub(super) fn due_at(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Option<WallTime> {
     let due = emptied_at(object, row_bytes).into_iter().chain(ends_at).min();
-    due.map(|at| at.min(WallTime(HELD.0 - 1))).or_else(|| LockLease::in_object(object).map(|_| HELD))
+    due.map(|at| at.min(WallTime(PURGE.0 - 1))).or_else(|| LockLease::in_object(object).map(|_| HELD))
 }
 
 /// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its first value at
@@ -38,29 +67,28 @@ fn emptied_at(object: &Object, row_bytes: usize) -> Option<WallTime> {
     Some(worthwhile.map_or(latest, |value| value.at.min(latest)))
 }
 
-/// Moves the entry of a row from one time to another. Returns the number of bytes written.
-pub(super) fn reschedule(
-    table: &mut Bytes<'_>,
-    row: &RowKey,
-    before: Option<WallTime>,
-    after: Option<WallTime>,
-) -> Result<u64, StoreFailure> {
+/// Moves the entries of a row. Returns the number of bytes written.
+pub(super) fn reschedule(table: &mut Bytes<'_>, row: &RowKey, before: Due, after: Due) -> Result<u64, StoreFailure> {
     if before == after {
         return Ok(0);
     }
-    if let Some(before) = before {
-        table.remove(entry_key(before, row).as_slice()).map_err(failed)?;
+    let mut bytes = 0;
+    for (old, new) in before.entries(row).into_iter().zip(after.entries(row)).filter(|(old, new)| old != new) {
+        if let Some(old) = old {
+            table.remove(old.as_slice()).map_err(failed)?;
+        }
+        if let Some(new) = new {
+            table.insert(new.as_slice(), [].as_slice()).map_err(failed)?;
+            bytes += new.len() as u64;
+        }
     }
-    let Some(after) = after else { return Ok(0) };
-    let key = entry_key(after, row);
-    table.insert(key.as_slice(), [].as_slice()).map_err(failed)?;
-    Ok(key.len() as u64)
+    Ok(bytes)
 }
 
 /// Returns the entries that a row should have, and lacks.
 pub(super) fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec<Vec<u8>>, StoreFailure> {
     let mut missing = Vec::new();
-    for entry in facts.expiry.iter().map(|at| entry_key(*at, row)) {
+    for entry in facts.due.entries(row).into_iter().flatten() {
         if table.get(entry.as_slice()).map_err(failed)?.is_none() {
             missing.push(entry);
         }
@@ -75,16 +103,24 @@ pub(super) fn restore(table: &mut Bytes<'_>, row: &RowKey, facts: &RowFacts) -> 
         .try_for_each(|entry| table.insert(entry.as_slice(), [].as_slice()).map(drop).map_err(failed))
 }
 
-pub(super) fn entry_key(at: WallTime, row: &RowKey) -> Vec<u8> {
-    [&at.0.to_be_bytes(), row.as_bytes()].concat()
+/// Returns the common prefix of a partition's entries for a day.
+pub(super) fn day_prefix(partition: Partition, day: Day) -> Vec<u8> {
+    [&PURGE.0.to_be_bytes()[..], &encode_partition(partition), &day.0.to_be_bytes()].concat()
 }
 
 /// Returns the time and the row of an entry. A damaged entry has no row, and may be due at once.
 pub(super) fn decode(entry: &[u8]) -> (WallTime, Option<RowKey>) {
     let Some((at, row)) = entry.split_first_chunk() else { return (WallTime(0), None) };
-    (WallTime(u64::from_be_bytes(*at)), RowKey::decode(row))
+    match (WallTime(u64::from_be_bytes(*at)), row.split_first_chunk::<PARTITION_BYTES>()) {
+        (PURGE, Some((partition, [_, _, position @ ..]))) => {
+            (PURGE, RowKey::at(decode_partition(*partition), position))
+        }
+        (at, _) => (at, RowKey::decode(row)),
+    }
 }
 
+/// The time of the entries that have a day. It never comes, because no wall clock may move the horizon.
+pub(super) const PURGE: WallTime = WallTime(HELD.0 - 1);
 /// The time of a lock that is held. It never comes, because no wall clock may end a lease.
 pub(super) const HELD: WallTime = WallTime(u64::MAX);
 /// Longest time that an expired value keeps its bytes because it is a small part of its object.

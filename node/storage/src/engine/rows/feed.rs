@@ -1,30 +1,31 @@
-//! The change feed of a partition: its rows in the order of their last change.
+//! The change feed of a partition: the keys of its latest changes, in lsn order.
 //!
 //! Shape: partition (5), lsn (8, big-endian) -> sealed: version (1), the row key without its partition. Every
-//! chunk appends entries. An entry is outdated once its row has another lsn. If there are more than two
-//! entries per row (and some slack, so that a few busy rows keep some history), the oldest entries are
-//! removed and the floor rises to the last one removed. So the cost of an append is in proportion to its own
-//! size. While disk space is scarce, the oldest entries also make space for those of changed rows.
-//! Invariants: every row with an lsn above the floor has an entry. An unreadable entry is a gap: its reader
-//! is told a floor above the gap, as if all older entries had been removed.
+//! chunk adds entries. They stay when their row changes again or is removed. Only the oldest ones go, when the feed is
+//! beyond its limit, and the floor rises to the last of them. Entries at or below the floor are never read.
+//! Source: docs/design/storage.md#change-feed.
+//! Invariants: every change of a row above the floor has an entry. A reader that meets damage is told that it has missed changes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use bytes::Bytes;
 use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
 
-use crate::effect::StoreFailure;
+use crate::effect::{DiskSpace, FeedContent, FeedRequest, StoreFailure};
 use crate::engine::failed;
-use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
+use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
+use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
-use super::partition_counts::PartitionCounts;
+use super::partition_counts::{self, PartitionCounts};
 use super::snapshot::Snapshot;
 use super::sorted::{self, KeyValue, write_sorted};
+use super::strays::{Search, is_stray, remove_beside};
 use super::with_range;
 
 /// An entry to be added to the feed.
@@ -63,7 +64,7 @@ pub(super) fn append(
                 Some(old) if old == entry.value => return Ok(None),
                 Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
                 Some(_) => {}
-                None => counts.entries += 1,
+                None => counts.feed_bytes += (entry.key.len() + entry.value.len()) as u64,
             }
             bytes += (entry.key.len() + entry.value.len()) as u64;
             Ok(Some(Cow::Borrowed(&*entry.value)))
@@ -78,160 +79,138 @@ pub(super) fn lists(feed: &impl ReadPairs, row: &RowKey, lsn: Lsn) -> Result<boo
     Ok(feed.get(entry.key.as_slice()).map_err(failed)?.is_some_and(|stored| stored.value() == entry.value))
 }
 
-/// Raises the floor above all entries, and at least to `through`.
+/// Raises the floor above all entries, and at least to `through`. `trim` removes them later.
 pub(super) fn reset(
     feed: &sorted::Bytes<'_>,
     counts: &mut PartitionCounts,
     partition: Partition,
     through: Lsn,
 ) -> Result<(), StoreFailure> {
-    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?;
-    let last = entries.next_back().transpose().map_err(failed)?.and_then(|(key, _)| lsn_of(key.value()));
-    counts.floor = counts.floor.max(through).max(last.unwrap_or_default());
+    counts.floor = counts.floor.max(through);
+    counts.feed_bytes = 0;
+    for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?.rev() {
+        let (key, value) = entry.map_err(failed)?;
+        if !is_stray(SealedKind::Feed, key.value(), value.value()) {
+            counts.floor = counts.floor.max(lsn_of(key.value()).unwrap_or_default());
+            break;
+        }
+    }
     Ok(())
 }
 
 /// Reports that two rows have the same lsn: one of them would be missing in the feed.
-pub(super) fn claimed_twice() -> StoreFailure {
+fn claimed_twice() -> StoreFailure {
     StoreFailure::Damaged { reason: "two rows have the same lsn".into() }
 }
 
-/// Returns the most space that an entry for this row takes. Pages can be half empty.
-pub(super) fn space_for(row: &RowKey) -> usize {
-    2 * (KEY_BYTES + row.as_bytes().len())
+/// How far one chunk trims a feed, in bytes of entries.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Trim {
+    kept_max: u64,
+    removed_max: u64,
 }
 
-/// Removes the oldest entries beyond two per row and `slack` more. Removes more of them until `pending_bytes` are free,
-/// but keeps an eighth of `slack`.
-pub(super) fn trim(
-    feed: &mut sorted::Bytes<'_>,
-    counts: &mut PartitionCounts,
-    partition: Partition,
-    slack: u64,
-    pending_bytes: usize,
-) -> Result<(), StoreFailure> {
-    let amplification = counts.entries.saturating_sub(2 * counts.rows + slack);
-    if amplification == 0 && pending_bytes == 0 {
-        return Ok(());
-    }
-
-    let cut_max = counts.entries.saturating_sub(slack / 8);
-    let (mut last, mut cut, mut freed_bytes) = (None, 0, 0);
-    for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)? {
-        if cut == cut_max || cut >= amplification && freed_bytes >= pending_bytes {
-            break;
+impl Trim {
+    /// Returns the trim after a chunk that has led to `counts`, and has added `added_bytes` to the feed.
+    pub(super) fn after(counts: &PartitionCounts, added_bytes: u64, bounds: Bounds, free_space: DiskSpace) -> Self {
+        // It is cheaper to read a small partition than a feed that is much larger.
+        let slack = bounds.feed_bytes_min / SLACK_DIVISOR;
+        let mut kept_max = (counts.bytes / SHARE_DIVISOR).max(bounds.feed_bytes_min.min(counts.bytes + slack));
+        if free_space >= DiskSpace::Scarce {
+            // Removals and sweeps go on, and the pages of their entries can be half empty.
+            kept_max = kept_max.min(counts.feed_bytes.saturating_sub(2 * added_bytes).max(slack));
         }
-        let (key, value) = entry.map_err(failed)?;
-        freed_bytes += key.value().len() + value.value().len();
-        last = Some(key.value().to_vec());
-        cut += 1;
+        Self { kept_max, removed_max: 2 * added_bytes + bounds.bytes_max as u64 / 2 }
     }
+}
 
-    if let Some(last) = last {
-        let range = (Bound::Included(&encode_partition(partition)[..]), Bound::Included(last.as_slice()));
-        feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;
-        // If the key is damaged, the floor stays, and verifying the feed will find the gap.
-        counts.floor = lsn_of(&last).map_or(counts.floor, |lsn| counts.floor.max(lsn));
+/// Removes the oldest entries that are below the floor or beyond the limit, and stores `counts`. Returns the number of bytes written.
+pub(super) fn trim(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    mut counts: PartitionCounts,
+    trim: Trim,
+) -> Result<u64, StoreFailure> {
+    let start = encode_partition(partition);
+    let (mut last, mut removed_bytes) = (None, 0);
+    let mut cursor = tables.feed.lower_bound(Bound::Included(start.as_slice())).map_err(failed)?;
+    let before = cursor.peek_prev().map_err(failed)?;
+    let mut has_stray = before.is_some_and(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value()));
+    while removed_bytes < trim.removed_max
+        && let Some((key, value)) = cursor.next().map_err(failed)?
+    {
+        let (key, value) = (key.value(), value.value());
+        has_stray |= is_stray(SealedKind::Feed, key, value);
+        let Some(lsn) = lsn_of(key).filter(|_| !has_stray && key.starts_with(&start)) else { break };
+        let bytes = (key.len() + value.len()) as u64;
+        if lsn > counts.floor {
+            if counts.feed_bytes <= trim.kept_max {
+                break;
+            }
+            (counts.floor, counts.feed_bytes) = (lsn, counts.feed_bytes.saturating_sub(bytes));
+        }
+        (last, removed_bytes) = (last.max(Some(lsn)), removed_bytes + bytes);
     }
-    // If there are fewer entries than counted, some were lost, and verifying will report that. They are not
-    // removed a second time.
-    counts.entries -= amplification.max(cut);
+    drop(cursor);
+
+    if let Some(end) = last.map(|lsn| feed_key(partition, lsn)) {
+        let range = (Bound::Included(start.as_slice()), Bound::Included(end.as_slice()));
+        tables.feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;
+    }
+    let written = put_counts(&mut tables.counts, partition, counts)?;
+    if has_stray && remove_beside(&mut tables.feed, SealedKind::Feed, &start)?.is_some() {
+        reset_all(tables)?;
+    }
+    Ok(written)
+}
+
+/// Lets all feeds begin again, because a damaged entry does not tell which partition it belonged to.
+fn reset_all(tables: &mut RowTables<'_>) -> Result<(), StoreFailure> {
+    let mut partitions = Vec::new();
+    for pair in tables.counts.iter().map_err(failed)? {
+        partitions.extend(pair.map_err(failed)?.0.value().try_into().ok().map(decode_partition));
+    }
+    for partition in partitions {
+        let mut counts = partition_counts::load(tables, partition)?;
+        reset(&tables.feed, &mut counts, partition, tables.newest)?;
+        put_counts(&mut tables.counts, partition, counts)?;
+    }
     Ok(())
 }
 
-/// Removes all entries through an lsn, even if they are not outdated.
-pub(super) fn cut(
-    feed: &mut sorted::Bytes<'_>,
-    counts: &mut PartitionCounts,
-    partition: Partition,
-    through: Lsn,
-) -> Result<(), StoreFailure> {
-    let (from, to) = (encode_partition(partition), feed_key(partition, through));
-    let mut cut = 0;
-    let range = (Bound::Included(from.as_slice()), Bound::Included(to.as_slice()));
-    feed.retain_in::<&[u8], _>(range, |_, _| {
-        cut += 1;
-        false
-    })
-    .map_err(failed)?;
-    counts.entries = counts.entries.saturating_sub(cut);
-    counts.floor = counts.floor.max(through);
-    Ok(())
-}
-
-/// Removes the entries with these lsns, whose rows have a later one or are removed.
-pub(super) fn unlist(
-    feed: &mut sorted::Bytes<'_>,
-    counts: &mut PartitionCounts,
-    partition: Partition,
-    lsns: impl Iterator<Item = Lsn>,
-) -> Result<(), StoreFailure> {
-    for lsn in lsns {
-        let was_listed = feed.remove(feed_key(partition, lsn).as_slice()).map_err(failed)?.is_some();
-        counts.entries = counts.entries.saturating_sub(was_listed.into());
-    }
-    Ok(())
-}
-
-/// Removes the entries of the rows that `is_gone` selects. The floor stays, because the other rows keep theirs.
-pub(super) fn remove(
-    feed: &mut sorted::Bytes<'_>,
-    counts: &mut PartitionCounts,
-    partition: Partition,
-    is_gone: impl Fn(&RowKey) -> bool,
-) -> Result<(), StoreFailure> {
-    let mut removed = 0;
-    let is_kept = |key: &[u8], sealed: &[u8]| {
-        let is_gone = row_key(key, sealed).is_some_and(|row| is_gone(&row));
-        removed += u64::from(is_gone);
-        !is_gone
-    };
-    with_range(&encode_partition(partition), |range| feed.retain_in::<&[u8], _>(range, is_kept)).map_err(failed)?;
-    counts.entries = counts.entries.saturating_sub(removed);
-    Ok(())
+/// Returns the lsn of the oldest entry, which may be below the floor.
+pub(super) fn oldest(feed: &impl ReadPairs, partition: Partition) -> Result<Option<Lsn>, StoreFailure> {
+    let mut entries = with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)?;
+    Ok(entries.next().transpose().map_err(failed)?.and_then(|(key, _)| lsn_of(key.value())))
 }
 
 impl Snapshot {
-    /// Returns the rows of `partition` that changed after `after`, in order: at most `rows_max`, up to the
-    /// row with which `bytes_max` bytes of objects were read. An unfinished page can be empty.
-    pub(crate) fn feed(
-        &self,
-        partition: Partition,
-        after: Lsn,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<FeedRows, StoreFailure> {
-        let (rows_max, bytes_max) = (rows_max.max(1), bytes_max.max(1));
-        let mut page = self.empty_page(partition, after)?;
-        let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
-        let range = (Bound::Excluded(from.as_slice()), Bound::Included(to.as_slice()));
-        let mut bytes = 0;
-        let mut damaged = BTreeSet::new();
-        for (examined, entry) in self.feed.range::<&[u8]>(range).map_err(failed)?.enumerate() {
-            if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX {
-                page.finished = false;
-                break;
-            }
-            let (key, value) = entry.map_err(failed)?;
-            let Some(lsn) = lsn_of(key.value()) else { continue };
-            page.through = lsn;
-            let Some(row) = row_key(key.value(), value.value()) else {
-                page.floor = page.floor.max(lsn);
-                continue;
-            };
-            match self.listed(row, lsn)? {
-                FeedListing::Stale => {}
-                FeedListing::Row(row) => {
-                    bytes += row.object.len();
-                    page.rows.push(row);
-                }
-                FeedListing::Damaged(key) => {
-                    damaged.insert(key);
-                }
-            }
+    /// Returns a page of the changes in the rows. An unfinished page can be empty.
+    pub(crate) fn feed(&self, request: &FeedRequest) -> Result<FeedRows, StoreFailure> {
+        let floor = self.floor(request.partition)?;
+        let through = request.after.max(floor.unwrap_or_default());
+        let (rows, damaged, floor) = (Vec::new(), Vec::new(), floor.unwrap_or(UNUSABLE));
+        let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
+        let mut reading = FeedReading { snapshot: self, request, page, bytes: 0, searches_count: 0 };
+
+        let start = feed_key(request.partition, through);
+        let search = Search { kind: SealedKind::Feed, start: Bound::Excluded(&start), reverse: false };
+        let mut failure = None;
+        let stray = search.run(&self.feed, |key, sealed| {
+            let goes_on =
+                if key.starts_with(&start[..PARTITION_BYTES]) { reading.take(key, sealed) } else { Ok(false) };
+            Ok(goes_on.map_err(|error| failure = Some(error)) == Ok(true))
+        });
+        match stray {
+            Ok(None) => {}
+            // Entries that were written beside a stray can be out of order.
+            Ok(Some(_)) | Err(StoreFailure::Damaged { .. }) => reading.page.floor = UNUSABLE,
+            Err(other) => return Err(other),
         }
-        page.damaged = damaged.into_iter().collect();
-        Ok(page)
+
+        reading.page.damaged.sort_unstable();
+        reading.page.damaged.dedup();
+        failure.map_or(Ok(reading.page), Err)
     }
 
     /// Returns the rows that changed after an lsn, and possibly some that did not. Returns `None` if the feed
@@ -243,7 +222,7 @@ impl Snapshot {
         count_max: usize,
     ) -> Result<Option<BTreeSet<RowKey>>, StoreFailure> {
         let mut changed = BTreeSet::new();
-        if self.empty_page(partition, after)?.floor > after {
+        if self.floor(partition)?.is_none_or(|floor| floor > after) {
             return Ok(None);
         }
         let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
@@ -257,49 +236,78 @@ impl Snapshot {
         Ok(Some(changed))
     }
 
-    /// Returns the floor of a partition's feed; `None` if its counts are damaged.
+    /// Returns the floor of a partition's feed; `None` if its counts are damaged or lost.
     pub(super) fn floor(&self, partition: Partition) -> Result<Option<Lsn>, StoreFailure> {
         let key = encode_partition(partition);
-        let counts = self.counts.get(key.as_slice()).map_err(failed)?;
-        let counts =
-            counts.map_or(Some(PartitionCounts::default()), |sealed| PartitionCounts::decode(&key, sealed.value()));
-        Ok(counts.map(|counts| counts.floor))
-    }
-
-    /// Creates an empty page with the floor of `partition`. If the counts are damaged the floor is unknown,
-    /// and the page says that the feed cannot be used.
-    fn empty_page(&self, partition: Partition, after: Lsn) -> Result<FeedRows, StoreFailure> {
-        Ok(FeedRows {
-            rows: Vec::new(),
-            damaged: Vec::new(),
-            floor: self.floor(partition)?.unwrap_or(Lsn(u64::MAX)),
-            through: after,
-            finished: true,
-            at: self.at,
-        })
-    }
-
-    /// Returns the row that an entry at `lsn` refers to.
-    fn listed(&self, key: RowKey, lsn: Lsn) -> Result<FeedListing, StoreFailure> {
-        let value = self.rows.get(key.as_bytes()).map_err(failed)?;
-        let row = value.as_ref().and_then(|value| Row::decode(key.as_bytes(), value.value()));
-        Ok(match row {
-            Some(row) if row.lsn != lsn => FeedListing::Stale,
-            Some(row) if !row.partial => match self.objects.object(&key, &row)? {
-                Some(object) => FeedListing::Row(FeedRow { object: object.into_owned().into(), lsn, key }),
-                None => FeedListing::Damaged(key),
-            },
-            // The row is unreadable, completely or in part, or missing although nothing above the floor was
-            // dropped.
-            Some(_) | None => FeedListing::Damaged(key),
+        Ok(match self.counts.get(key.as_slice()).map_err(failed)? {
+            Some(sealed) => PartitionCounts::decode(&key, sealed.value()).map(|counts| counts.floor),
+            None => oldest(&self.feed, partition)?.is_none().then(Lsn::default),
         })
     }
 }
 
-enum FeedListing {
-    Stale,
-    Row(FeedRow),
-    Damaged(RowKey),
+/// A page that is being read.
+struct FeedReading<'a> {
+    snapshot: &'a Snapshot,
+    request: &'a FeedRequest,
+    page: FeedRows,
+    /// Bytes of the keys and objects that were read, also of those that are left out.
+    bytes: usize,
+    searches_count: usize,
+}
+
+impl FeedReading<'_> {
+    /// Takes the next entry. Returns false if the page is full without it.
+    fn take(&mut self, entry: &[u8], sealed: &[u8]) -> Result<bool, StoreFailure> {
+        let FeedRequest { rows_max, bytes_max, ref content, .. } = *self.request;
+        if self.page.rows.len() >= rows_max.max(1)
+            || self.bytes >= bytes_max.max(1)
+            || self.searches_count >= SEARCHES_MAX
+        {
+            self.page.finished = false;
+            return Ok(false);
+        }
+        let Some((lsn, key)) = lsn_of(entry).zip(row_key(entry, sealed)) else {
+            self.page.floor = UNUSABLE;
+            return Ok(false);
+        };
+
+        self.page.through = lsn;
+        self.bytes += key.as_bytes().len();
+        match content {
+            FeedContent::Keys => self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() }),
+            FeedContent::Watched { scope } if !key.scopes().contains(&&scope[..]) => {}
+            FeedContent::Watched { .. } | FeedContent::Objects => self.take_row(key, lsn)?,
+        }
+        Ok(true)
+    }
+
+    /// Adds a row to the page if its last change has this lsn.
+    fn take_row(&mut self, key: RowKey, lsn: Lsn) -> Result<(), StoreFailure> {
+        let is_watched = self.request.content != FeedContent::Objects;
+        self.searches_count += 1;
+        let Some(value) = self.snapshot.rows.get(key.as_bytes()).map_err(failed)? else {
+            if is_watched {
+                self.page.floor = self.page.floor.max(lsn);
+            }
+            return Ok(());
+        };
+
+        let object = match Row::decode(key.as_bytes(), value.value()) {
+            Some(row) if row.lsn != lsn => return Ok(()),
+            Some(Row { partial: true, .. }) | None => None,
+            Some(_) if is_watched => Some(Bytes::new()),
+            Some(row) => self.snapshot.objects.object(&key, &row)?.map(|object| object.into_owned().into()),
+        };
+        match object {
+            Some(object) => {
+                self.bytes += object.len();
+                self.page.rows.push(FeedRow { key, lsn, object });
+            }
+            None => self.page.damaged.push(key),
+        }
+        Ok(())
+    }
 }
 
 /// Returns the row key of an entry; `None` if the entry is damaged.
@@ -324,6 +332,11 @@ pub(super) fn feed_key(partition: Partition, lsn: Lsn) -> [u8; KEY_BYTES] {
 
 const KEY_BYTES: usize = PARTITION_BYTES + 8;
 const VERSION: u8 = 1;
-/// Most entries examined for one page, so that a long run of outdated entries does not block the reader:
-/// each costs the search for its row. Guess: these take a few milliseconds.
-const EXAMINED_MAX: usize = 1_024;
+/// The floor for a reader that has met damage.
+const UNUSABLE: Lsn = Lsn(u64::MAX);
+/// The feed of a large partition has the stored bytes of its rows divided by this.
+const SHARE_DIVISOR: u64 = 20;
+/// A feed may be larger than its rows by `Bounds::feed_bytes_min` divided by this: some hundred changes of a few busy rows.
+const SLACK_DIVISOR: u64 = 64;
+/// Most rows searched for one page, so that a long run of outdated entries does not block the reader. Guess: a second of a slow disk.
+const SEARCHES_MAX: usize = 1_024;

@@ -14,12 +14,12 @@ use redb::WriteTransaction;
 use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{DiskSpace, Flush, StoreFailure};
-use crate::engine::failed;
+use crate::engine::{FEED_BYTES_MIN, failed};
 use crate::key::{RowKey, encode_partition};
 use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use crate::tree::Fanout;
 
-use super::feed::{self, FeedEntry};
+use super::feed::{self, FeedEntry, Trim};
 use super::join::{FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::objects::{Codec, Objects};
@@ -41,8 +41,8 @@ pub(super) struct Bounds {
     pub(super) bytes_max: usize,
     /// Weight of merged objects after which a chunk ends, and a flush pauses.
     pub(super) weight_max: usize,
-    /// Feed entries kept beyond two per row.
-    pub(super) feed_slack: u64,
+    /// See `OpenOptions::feed_bytes_min`.
+    pub(super) feed_bytes_min: u64,
     pub(super) fanout: Fanout,
 }
 
@@ -56,7 +56,13 @@ impl Bounds {
         // chunk changes.
         let rows_max = (pages_max - pages_max / 8).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
         let bytes_max = (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX);
-        Self { rows_max, bytes_max, weight_max: 2 * bytes_max, feed_slack: FEED_SLACK, fanout: Fanout::default() }
+        Self {
+            rows_max,
+            bytes_max,
+            weight_max: 2 * bytes_max,
+            feed_bytes_min: FEED_BYTES_MIN,
+            fanout: Fanout::default(),
+        }
     }
 }
 
@@ -66,7 +72,7 @@ impl Default for Bounds {
             rows_max: CHUNK_ROWS_MAX,
             bytes_max: CHUNK_BYTES_MAX,
             weight_max: 2 * CHUNK_BYTES_MAX,
-            feed_slack: FEED_SLACK,
+            feed_bytes_min: FEED_BYTES_MIN,
             fanout: Fanout::default(),
         }
     }
@@ -188,7 +194,7 @@ impl<'txn> RowTables<'txn> {
 }
 
 /// Writes as many of `rows` as fit into a chunk, and returns how many were handled.
-fn write_chunk<T: JoinSource>(
+pub(super) fn write_chunk<T: JoinSource>(
     tables: &mut RowTables<'_>,
     rows: &[T],
     rules: RowRules<'_>,
@@ -244,16 +250,11 @@ fn follow(
     counts.rows += changes.iter().filter(|change| change.facts_before.is_none()).count() as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
-    feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
-    // Removals and sweeps go on while space is scarce. Older entries then make space for theirs.
-    let replacing = listed.clone().filter(|change| free_space >= DiskSpace::Scarce && change.facts_before.is_some());
-    let pending_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
-    written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
-    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, pending_bytes)?;
-
-    written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+    let added_bytes = feed::append(&mut tables.feed, &mut counts, entries)?;
+    let trim = Trim::after(&counts, added_bytes, bounds, free_space);
+    written.feed_bytes += added_bytes + feed::trim(tables, partition, counts, trim)?;
     Ok(())
 }
 
@@ -278,6 +279,3 @@ const CHUNK_ROWS_MIN: usize = 256;
 const CHUNK_ROWS_MAX: usize = 8_000;
 /// Plain bytes of objects after which a chunk ends: 8,000 rows of 1 KiB.
 const CHUNK_BYTES_MAX: usize = 8 << 20;
-/// Feed entries kept beyond two per row. Guess: in a partition with a few busy rows, a peer may miss this
-/// many changes before it must compare digests.
-const FEED_SLACK: u64 = 256;

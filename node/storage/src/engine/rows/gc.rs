@@ -1,81 +1,100 @@
 //! Tombstone garbage collection: one chunk of the pass that purges ended actors.
 //!
+//! Shape: the pass reads the rows that the expiries list for a day up to the horizon, partition by partition.
 //! Source: docs/design/tombstone-gc.md#the-pass.
-//! Invariants: a row that is not completely readable stays as it is. The change feed is cut off at each removed row, so a
-//! reader that has not seen the removal notices a gap.
+//! Invariants: an entry only says where to look; the row and the horizon decide. A row that is not completely readable
+//! stays as it is. A rewritten row keeps its lsn, because no reader sees a difference, so the pass adds nothing to the feed.
 
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 use shoal_protocol::healing::Amount;
-use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Object, Purged};
+use shoal_protocol::time::Day;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::key::{RowKey, encode_partition, successor};
+use crate::key::RowKey;
 use crate::maintenance::gc::{Pass, Passed};
-use crate::maintenance::sweeping::Swept;
+use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::rowset::IngestRow;
 use crate::rules::Rule;
 
 use super::dropping::remove_ended;
-use super::flush::put_counts;
-use super::objects::WholeRow;
-use super::{DROPS, RowsWriter, feed, partition_counts, put_state};
+use super::expiries::{self, Due, PURGE, day_prefix};
+use super::flush::write_chunk;
+use super::snapshot::Snapshot;
+use super::{DROPS, RowRules, RowsWriter, put_state};
 
 /// The findings in one chunk of rows.
 #[derive(Default)]
 struct Findings {
-    /// The rows to remove, each with its lsn.
-    gone: Vec<(RowKey, Lsn)>,
+    gone: Vec<RowKey>,
+    smaller: Vec<IngestRow>,
+    /// Entries that do not fit their rows.
+    stale: Vec<Vec<u8>>,
     freed: Amount,
     examined: Amount,
 }
 
 impl RowsWriter {
-    /// Continues a pass: removes the rows of which nothing is left, and adds those that become smaller to `swept`.
-    pub(super) fn purge(&mut self, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
+    /// Continues a pass: removes the rows of which nothing is left, and rewrites those that become smaller.
+    pub(super) fn purge(&mut self, work: &Sweep, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
         let mut found = Findings::default();
-        let next = self.examine(pass, &mut found, swept)?;
-        swept.passed = Some(Passed { pass: pass.clone(), next, freed: found.freed });
-        if found.gone.is_empty() {
+        let next = self.examine(pass, &mut found)?;
+        let Findings { mut gone, mut smaller, stale, freed, .. } = found;
+        swept.passed = Some(Passed { pass: pass.clone(), next, freed });
+        self.remove_stale(&stale, swept)?;
+        if gone.is_empty() && smaller.is_empty() {
             return Ok(());
         }
 
-        let drops = self.reader().at().drops + 1;
+        gone.sort_unstable();
+        smaller.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        smaller.dedup_by(|a, b| a.key == b.key);
+        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
         swept.written.chunks += 1;
         self.change_rows(|transaction, tables| {
-            for rows in found.gone.chunk_by(|a, b| a.0.partition() == b.0.partition()) {
-                let (keys, lsns): (Vec<RowKey>, Vec<Lsn>) = rows.iter().cloned().unzip();
-                let partition = keys[0].partition();
-                remove_ended(tables, &keys, &mut swept.written)?;
-                let mut counts = partition_counts::load(tables, partition)?;
-                feed::cut(&mut tables.feed, &mut counts, partition, lsns.into_iter().max().unwrap_or_default())?;
-                swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
-                swept.purged.insert(partition);
-                swept.ended.extend(keys);
+            // A chunk alone trains no dictionary.
+            let (digest_key, no_dictionary) = (&tables.objects.digest_key.clone(), &BTreeSet::new());
+            let rules = RowRules { lww: &work.lww, no_dictionary, digest_key, free_space: work.free_space };
+            let mut rest = &smaller[..];
+            while !rest.is_empty() {
+                let (done, written) = write_chunk(tables, rest, rules, bounds)?;
+                swept.written.add(&written);
+                rest = &rest[done..];
             }
+            remove_ended(tables, &gone, bounds, &mut swept.written)?;
             put_state(transaction, DROPS, drops)
-        })
+        })?;
+
+        swept.rewritten.extend(smaller.into_iter().map(|row| row.key));
+        swept.purged.extend(gone.iter().chain(&swept.rewritten).map(RowKey::partition));
+        swept.ended.extend(gone);
+        Ok(())
     }
 
-    /// Reads one chunk of rows. Returns the key at which the next one begins.
-    fn examine(&self, pass: &Pass, found: &mut Findings, swept: &mut Swept) -> Result<Option<Vec<u8>>, StoreFailure> {
-        let snapshot = self.reader().snapshot();
+    /// Reads one chunk of due rows. Returns where the next one begins: its first entry, without the time.
+    fn examine(&self, pass: &Pass, found: &mut Findings) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let (snapshot, time) = (self.reader().snapshot(), PURGE.0.to_be_bytes());
         for partition in pass.partitions.iter() {
-            let start = encode_partition(*partition).to_vec();
-            let Some(end) = successor(start.clone()).filter(|end| *end > pass.from) else { continue };
-            let range = (Bound::Included(&start.max(pass.from.clone())[..]), Bound::Excluded(&end[..]));
-            for row in snapshot.rows.range::<&[u8]>(range).map_err(failed)? {
-                let (key, value) = row.map_err(failed)?;
+            let start = day_prefix(*partition, Day::NONE).max([&time[..], &pass.from].concat());
+            let due = start..day_prefix(*partition, pass.horizon.plus(1));
+            let mut was_due = true;
+            for entry in snapshot.expiries.range(due.start.as_slice()..).map_err(failed)? {
+                let entry = entry.map_err(failed)?.0.value().to_vec();
+                // A damaged entry can be out of order, and must not hide those behind it.
+                let is_due = due.contains(&entry);
+                match (std::mem::replace(&mut was_due, is_due), is_due) {
+                    (false, false) => break,
+                    (true, false) => continue,
+                    (_, true) => {}
+                }
                 let Amount { keys, bytes } = found.examined;
                 if keys >= self.bounds.rows_max as u64 || bytes >= self.bounds.bytes_max as u64 {
-                    return Ok(Some(key.value().to_vec()));
+                    return Ok(Some(entry[time.len()..].to_vec()));
                 }
-                found.examined.keys += 1;
-                if let Some(key) = RowKey::decode(key.value())
-                    && let Some(row) = snapshot.objects.read(&key, value.value())?
-                {
-                    found.examine(pass, key, row, swept);
+                if !found.examine(&snapshot, &entry, pass.horizon)? {
+                    found.stale.push(entry);
                 }
             }
         }
@@ -84,28 +103,35 @@ impl RowsWriter {
 }
 
 impl Findings {
-    fn examine(&mut self, pass: &Pass, key: RowKey, read: WholeRow<'_>, swept: &mut Swept) {
-        let (row, bytes) = read;
-        self.examined.bytes += bytes.len() as u64;
-        // The rows of an expiring keyspace end by a rule of their own.
-        if row.partial || row.ends_at.is_some() {
-            return;
+    /// Reads the row of an entry. Returns whether the entry fits it.
+    fn examine(&mut self, snapshot: &Snapshot, entry: &[u8], horizon: Day) -> Result<bool, StoreFailure> {
+        self.examined.keys += 1;
+        let Some(key) = expiries::decode(entry).1 else { return Ok(false) };
+        let Some(value) = snapshot.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(false) };
+        let Some((row, bytes)) = snapshot.objects.read(&key, value.value())? else { return Ok(false) };
+        let Ok(object) = Object::decode(&bytes) else { return Ok(false) };
+        self.examined.bytes += bytes.len().max(object.weight()) as u64;
+
+        let [_, own] = Due::of(&object, row.size.plain, row.ends_at).entries(&key);
+        let fits = own.as_deref() == Some(entry);
+        if !fits || row.partial {
+            return Ok(fits);
         }
-        let Ok(object) = Object::decode(&bytes) else { return };
 
         let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
-        match if is_hasty { Purged::Gone } else { object.purged(pass.horizon) } {
+        match if is_hasty { Purged::Gone } else { object.purged(horizon) } {
             Purged::Unchanged => {}
             Purged::Smaller(object) => {
-                let bytes = object.encode();
-                self.freed.bytes += row.size.plain.saturating_sub(bytes.len()) as u64;
-                swept.expired.push((key, bytes));
+                let object = object.encode();
+                self.freed.bytes += row.size.plain.saturating_sub(object.len()) as u64;
+                self.smaller.push(IngestRow { key, object, lsn: row.lsn });
             }
             Purged::Gone => {
                 self.freed.keys += 1;
                 self.freed.bytes += (key.as_bytes().len() + row.size.plain) as u64;
-                self.gone.push((key, row.lsn));
+                self.gone.push(key);
             }
         }
+        Ok(true)
     }
 }

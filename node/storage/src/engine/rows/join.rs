@@ -51,9 +51,6 @@ pub(super) struct JoinedRow<'a> {
 pub(super) struct RowChange<'a> {
     pub(super) key: &'a RowKey,
     pub(super) lsn: Lsn,
-    /// The lsn of the row's earlier feed entry, if that must go. In an expiring keyspace each row has one entry, so
-    /// that none is left when the row ends. So has a row with a long key, because the feed is limited by its number of entries.
-    pub(super) unlisted: Option<Lsn>,
     /// `None` if there was no row.
     pub(super) facts_before: Option<RowFacts>,
     pub(super) facts: RowFacts,
@@ -196,17 +193,10 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let ttl_max_s = rules.lww.ttl_max_s(key.keyspace());
         // The unreadable part of a row may have a later value.
         let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
-        let has_one_entry = ttl_max_s.is_some() || key.as_bytes().len() > SHORT_KEY_BYTES_MAX;
-        let unlisted = (has_one_entry && self.stored.is_some()).then_some(self.lsn);
         let (value, size) = objects.put(key, &NewRow { lsn, digest, object: bytes, partial, ends_at }, self.value)?;
         let totals = [before, Totals::of_row(key, digest, bytes.len(), partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
-        let change = RowChange { key, lsn, unlisted, facts_before, facts };
+        let change = RowChange { key, lsn, facts_before, facts };
         Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change })
     }
 }
-
-/// Largest row key whose outdated feed entries stay until the feed is trimmed. That is cheaper than removing each of
-/// them.
-/// Guess: names with a few UUIDs fit.
-const SHORT_KEY_BYTES_MAX: usize = 160;

@@ -1,7 +1,7 @@
-//! Counts of a partition: its rows and their bytes, and the entries of its change feed with the floor above
+//! Counts of a partition: its rows and their bytes, and the bytes of its change feed with the floor above
 //! which the feed is complete.
 //!
-//! Shape: sealed; version (1), rows (8), bytes (8), entries (8), floor (8), big-endian. The key is the
+//! Shape: sealed; version (1), rows (8), bytes (8), feed bytes (8), floor (8), big-endian. The key is the
 //! partition (5).
 //! Invariant: a partition without counts is empty, or its counts were lost, which its tree shows.
 
@@ -27,16 +27,16 @@ pub(super) struct PartitionCounts {
     pub(super) rows: u64,
     /// Bytes of their keys and values.
     pub(super) bytes: u64,
-    /// Feed entries, including outdated ones.
-    pub(super) entries: u64,
-    /// Every row with a higher lsn has a feed entry.
+    /// Bytes of the feed's entries above the floor.
+    pub(super) feed_bytes: u64,
+    /// Every change with a higher lsn has a feed entry.
     pub(super) floor: Lsn,
 }
 
 impl PartitionCounts {
     pub(super) fn encode(self, key: &[u8]) -> Vec<u8> {
         let mut body = vec![VERSION];
-        for number in [self.rows, self.bytes, self.entries, self.floor.0] {
+        for number in [self.rows, self.bytes, self.feed_bytes, self.floor.0] {
             body.extend_from_slice(&number.to_be_bytes());
         }
         seal(SealedKind::Counts, key, &[&body])
@@ -46,11 +46,11 @@ impl PartitionCounts {
     pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
         let (&version, numbers) = unseal(SealedKind::Counts, key, sealed)?.split_first()?;
         let (numbers, rest) = numbers.as_chunks::<8>();
-        let &[rows, bytes, entries, floor] = numbers else { return None };
+        let &[rows, bytes, feed_bytes, floor] = numbers else { return None };
         (version == VERSION && rest.is_empty()).then_some(Self {
             rows: u64::from_be_bytes(rows),
             bytes: u64::from_be_bytes(bytes),
-            entries: u64::from_be_bytes(entries),
+            feed_bytes: u64::from_be_bytes(feed_bytes),
             floor: Lsn(u64::from_be_bytes(floor)),
         })
     }

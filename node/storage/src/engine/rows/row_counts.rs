@@ -19,6 +19,7 @@ use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition};
 use crate::maintenance::row_counts::RowCounts;
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 
+use super::expiries::Due;
 use super::flush::RowTables;
 use super::objects::{Objects, ReadPairs};
 use super::sorted::Bytes;
@@ -31,8 +32,7 @@ pub(super) type PartitionRowCounts = BTreeMap<KeyspaceId, RowCounts>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RowFacts {
     pub(super) row_counts: RowCounts,
-    /// When the row is due to lose expired values, or to be removed.
-    pub(super) expiry: Option<WallTime>,
+    pub(super) due: Due,
 }
 
 impl RowFacts {
@@ -48,8 +48,8 @@ impl RowFacts {
             Some(_) | None => counts.live = 1,
         }
         // A hint that changes would be delivered again. Its values expire at its target.
-        let expiry = object.filter(|_| !is_hint).and_then(|object| expiries::due_at(object, size.plain, ends_at));
-        Self { row_counts: counts, expiry }
+        let due = object.filter(|_| !is_hint).map(|object| Due::of(object, size.plain, ends_at)).unwrap_or_default();
+        Self { row_counts: counts, due }
     }
 
     pub(super) fn of_stored(
@@ -88,7 +88,7 @@ pub(super) fn update<'a>(
             added.add(&after.map(|facts| facts.row_counts).unwrap_or_default());
             removed.add(&before.map(|facts| facts.row_counts).unwrap_or_default());
         }
-        let [before, after] = [before, after].map(|facts| facts?.expiry);
+        let [before, after] = [before, after].map(|facts| facts.map(|facts| facts.due).unwrap_or_default());
         bytes += expiries::reschedule(&mut tables.expiries, key, before, after)?;
     }
 

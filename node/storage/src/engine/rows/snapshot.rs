@@ -15,8 +15,8 @@ use crate::progress::RowsAt;
 use super::objects::{Codec, Objects};
 use super::quarantine::{self, Quarantines};
 use super::{
-    COUNTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS,
-    ROWS, STATE, STORE_ID, state_number,
+    COUNTS, DROPS, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS,
+    STATE, STORE_ID, state_number,
 };
 
 /// The rows file as of one commit.
@@ -67,7 +67,6 @@ impl Snapshot {
                 ingested: Lsn(number(INGESTED)?),
                 pieces: count(PIECES)?,
                 drops: count(DROPS)?,
-                ended: Lsn(count(ENDED)?),
             },
         })
     }

@@ -3,8 +3,7 @@
 //! in a chunk, lists a chunk of the held locks, and copies a chunk into a smaller file.
 //!
 //! Source: docs/design/storage.md#sweeps.
-//! Invariants: a sweep that reports unfinished work has made progress. Removing a keyspace raises the floor of no
-//! change feed, so watches and handoff of other keyspaces go on.
+//! Invariant: a sweep that reports unfinished work has made progress.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +14,20 @@ use shoal_protocol::time::WallTime;
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
-use crate::hint::{is_hint_partition, keyspace_of};
-use crate::key::{Extent, RowKey, decode_partition};
+use crate::hint::{HintGroup, is_hint_partition};
+use crate::key::{Extent, RowKey, decode_partition, encode_partition, successor};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
-use crate::row::Row;
+use crate::row::{Row, SealedKind};
 use crate::rowset::CommittedChunk;
 
 use super::dropping::{Removal, remove_ended, remove_rows};
-use super::flush::{Bounds, RowTables, put_counts};
+use super::flush::{Bounds, RowTables};
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
-use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, partition_counts, put_state, recount};
+use super::strays::Search;
+use super::{DROPS, EXPIRIES, RowsWriter, expiries, put_state, recount};
 
 /// The findings of one pass over the row counts.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl DueRow {
     /// Decodes the object of a row; `None` if its object is unreadable, or the row is not due at this time.
     fn of(key: &RowKey, row: &Row<'_>, object: &[u8], at: WallTime) -> Option<Self> {
         let (object, ends_at) = (Object::decode(object).ok()?, row.ends_at);
-        let expiry = RowFacts::of(key, row.size, Some(&object), ends_at).expiry;
+        let expiry = RowFacts::of(key, row.size, Some(&object), ends_at).due.at;
         (expiry == Some(at)).then_some(Self { object, ends_at })
     }
 
@@ -103,15 +103,12 @@ impl RowsWriter {
             self.remove_ended(&mut swept)?;
         }
         if let Some(pass) = &work.pass {
-            self.purge(pass, &mut swept)?;
+            self.purge(work, pass, &mut swept)?;
         }
         if survey.row_stats.has_locks {
             self.collect_locks(&mut swept)?;
         }
-        // A row that has both expired values and ended actors loses the actors first, and is due again.
-        swept.expired.reverse();
-        swept.expired.sort_by(|a, b| a.0.cmp(&b.0));
-        swept.expired.dedup_by(|a, b| a.0 == b.0);
+        swept.expired.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         if swept.written.chunks > 0 {
             throttle(CommittedChunk::of(&swept.written, true));
             survey = self.reader().snapshot().survey(work)?;
@@ -150,14 +147,10 @@ impl RowsWriter {
         purged.extend(ended.iter().map(RowKey::partition));
         written.chunks += 1;
 
-        let before = self.reader().at();
+        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
         self.change_rows(|transaction, tables| {
-            let mut last = before.ended;
-            for keys in ended.chunk_by(|a, b| a.partition() == b.partition()) {
-                last = last.max(remove_ended(tables, keys, written)?);
-            }
-            put_state(transaction, ENDED, last.0)?;
-            put_state(transaction, DROPS, before.drops + 1)
+            remove_ended(tables, ended, bounds, written)?;
+            put_state(transaction, DROPS, drops)
         })
     }
 
@@ -174,7 +167,7 @@ impl RowsWriter {
         for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
-            if at > by {
+            if at > by || at >= expiries::PURGE {
                 break;
             }
             if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
@@ -251,7 +244,7 @@ impl RowsWriter {
         self.remove_stale(&stale, swept)
     }
 
-    fn remove_stale(&mut self, stale: &[Vec<u8>], swept: &mut Swept) -> Result<(), StoreFailure> {
+    pub(super) fn remove_stale(&mut self, stale: &[Vec<u8>], swept: &mut Swept) -> Result<(), StoreFailure> {
         if stale.is_empty() {
             return Ok(());
         }
@@ -275,7 +268,8 @@ impl Snapshot {
             }
         })?;
         let first = self.expiries.first().map_err(failed)?;
-        survey.row_stats.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
+        survey.row_stats.next_expiry =
+            first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < expiries::PURGE);
         let last = self.expiries.last().map_err(failed)?;
         survey.row_stats.has_locks = last.is_some_and(|(entry, _)| expiries::decode(entry.value()).0 == expiries::HELD);
         Ok(survey)
@@ -290,34 +284,40 @@ fn remove_dropped(
     swept: &mut Swept,
 ) -> Result<(), StoreFailure> {
     swept.written.chunks += 1;
-    let mut examined_count = 0;
     for &(partition, keyspace) in dropped {
-        // Hints are sorted by their target, so those of one keyspace are all over their partition.
-        let extent = Extent { partition, keyspace: Some(keyspace).filter(|_| !is_hint_partition(partition)) };
-        let is_unwanted = |key: &[u8], _: &[u8]| RowKey::decode(key).is_some_and(|key| keyspace_of(&key) == keyspace);
-        let removal = Removal { extent, start: &extent.prefix(), is_unwanted: &is_unwanted };
-        let next = remove_rows(tables, &removal, bounds, &mut swept.written)?;
         swept.purged.insert(partition);
-
-        // Finding the keyspace's entries takes a pass over the feed, so they go with its last rows.
-        let row_counts_key = row_counts::row_counts_key(partition, keyspace);
-        if next.is_none() || tables.row_counts.get(row_counts_key.as_slice()).map_err(failed)?.is_none() {
-            tables.row_counts.remove(row_counts_key.as_slice()).map_err(failed)?;
-            let mut counts = partition_counts::load(tables, partition)?;
-            examined_count += counts.entries;
-            feed::remove(&mut tables.feed, &mut counts, partition, |key| keyspace_of(key) == keyspace)?;
-            swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+        for prefix in &prefixes_of(tables, partition, keyspace)? {
+            let removal = Removal { partition, prefix, start: prefix, is_unwanted: &|_, _| true };
+            if remove_rows(tables, &removal, bounds, &mut swept.written)?.is_some() {
+                return Ok(());
+            }
         }
-
-        if next.is_some() || examined_count >= EXAMINED_ENTRIES_MAX {
-            break;
-        }
+        tables.row_counts.remove(row_counts::row_counts_key(partition, keyspace).as_slice()).map_err(failed)?;
     }
     Ok(())
 }
 
-/// Feed entries after which a chunk ends. Guess: examining them takes as long as writing a chunk of rows.
-const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;
+/// Returns the prefixes of a keyspace's rows in a partition. Hints have one for each target.
+fn prefixes_of(
+    tables: &RowTables<'_>,
+    partition: Partition,
+    keyspace: KeyspaceId,
+) -> Result<Vec<Vec<u8>>, StoreFailure> {
+    if !is_hint_partition(partition) {
+        return Ok(vec![Extent { partition, keyspace: Some(keyspace) }.prefix()]);
+    }
+    let (mut prefixes, mut from) = (Vec::new(), Some(encode_partition(partition).to_vec()));
+    while let Some(start) = from.take() {
+        Search::ascending(SealedKind::Row, &start).run(&tables.rows, |key, _| {
+            let group = RowKey::decode(key).map(|key| HintGroup::of(&key)).filter(|group| group.partition == partition);
+            prefixes.extend(group.map(|group| group.prefix_of(keyspace)));
+            from = group.and_then(|group| successor(group.extent().prefix()));
+            Ok(false)
+        })?;
+    }
+    Ok(prefixes)
+}
+
 /// A sweep skips this many times as many bytes as it handles. Guess: reading a row is that much quicker than rewriting it.
 const SKIP_FACTOR: usize = 16;
 /// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.

@@ -4,6 +4,7 @@
 //! ranges, counts, row counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
 //! of a stored value.
 
+mod bounded;
 mod cases;
 mod checks;
 mod compactions;
@@ -31,7 +32,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 use self::cases::flipped;
 use self::compactions::InMemory;
 use super::*;
-use crate::effect::{Flush, ScanId, ScanRequest, StoreDone};
+use crate::effect::{FeedContent, FeedId, FeedRequest, Flush, ScanId, ScanRequest, StoreDone};
 use crate::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
@@ -123,7 +124,7 @@ proptest! {
 
 /// Small limits, so that short histories have several chunks and trimmed feeds.
 const BOUNDS: Bounds =
-    Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_slack: 4, fanout: Fanout::PAIRS };
+    Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_bytes_min: 600, fanout: Fanout::PAIRS };
 
 struct World {
     writer: RowsWriter,
@@ -235,7 +236,7 @@ impl World {
     }
 
     fn drop_rows(&mut self, extent: Extent, kept: u64, chunks: usize) {
-        let work = DropRows { id: DropId(0), extent, through: Lsn(self.lsn.saturating_sub(kept)) };
+        let work = DropRows { id: DropId(0), extent, through: Lsn(self.lsn.saturating_sub(kept)), from: None };
         let gone: Vec<_> = self
             .pairs(ROWS)
             .into_iter()
@@ -250,17 +251,18 @@ impl World {
             self.damaged.remove(&key);
         }
 
-        let mut left = chunks;
-        let _ = catch_unwind(AssertUnwindSafe(|| {
-            self.writer.drop_rows(&work, &mut |_| {
-                left = left.checked_sub(1).unwrap_or_else(|| std::panic::resume_unwind(Box::new(())));
-            })
-        }));
-        self.check_rows();
-
-        let before = self.writer.reader().at().drops;
-        self.writer.drop_rows(&work, &mut |_| ()).unwrap();
-        assert_eq!(self.writer.reader().at().drops, before + 1);
+        for steps_max in [chunks, usize::MAX] {
+            let mut step = work.clone();
+            for _ in 0..steps_max {
+                let before = self.writer.reader().at().drops;
+                step.from = self.writer.drop_rows(&step, &mut |_| ()).unwrap().1;
+                assert_eq!(self.writer.reader().at().drops, before + 1);
+                if step.from.is_none() {
+                    break;
+                }
+            }
+            self.check_rows();
+        }
         assert!(self.feed(extent.partition, 1).floor >= work.through);
         // Repeating an earlier flush would bring the rows back.
         self.last_flush = None;
@@ -370,7 +372,7 @@ impl World {
     }
 
     fn feed(&self, partition: Partition, rows_max: usize) -> FeedRows {
-        self.reader().feed(partition, Lsn(0), rows_max, usize::MAX).unwrap()
+        self.reader().feed(&feed_request(partition, Lsn(0), rows_max, usize::MAX)).unwrap()
     }
 
     fn partitions(&self) -> BTreeSet<Partition> {
@@ -433,6 +435,10 @@ impl World {
         let found = decode_partition(*key.first_chunk().unwrap());
         self.spoiled.insert(found);
     }
+}
+
+fn feed_request(partition: Partition, after: Lsn, rows_max: usize, bytes_max: usize) -> FeedRequest {
+    FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content: FeedContent::Objects }
 }
 
 fn partition(index: u16) -> Partition {

@@ -1,10 +1,11 @@
 //! Dropped rows stay deleted after any crash, and later writes as well as other rows are kept.
 
+use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Element, Object, Operation};
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{BUDGET, History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, options, partition, random, verify};
-use shoal_storage::{DropId, Extent, RepairEvent, StoreBudget, StoreEvent};
+use shoal_storage::{DropId, Extent, RepairEvent, RowKey, RowsEffect, StoreBudget, StoreEffect, StoreEvent};
 use shoal_testkit::tier;
 
 /// The extent that is dropped.
@@ -174,11 +175,43 @@ fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
     let last = rig.store.flush_all(&mut rig.out);
     let drop = rig.store.drop_rows(EXTENT, last, &mut rig.out).unwrap();
     rig.step();
-    assert!(is_dropped(&rig, drop) && rig.store.flushed_through() < last);
+    assert!(rig.store.flushed_through() < last);
+    while !is_dropped(&rig, drop) {
+        let flushes: Vec<_> =
+            rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(RowsEffect::Flush(_)))).collect();
+        assert!(!rig.out.is_empty());
+        rig.step();
+        rig.out.extend(flushes);
+    }
 
     let done = Done { history, is_complete: true, dropped: true, later: None };
     check(&disk.crash_copy(Survival::Nothing, 0), &done, "during the flush");
     rig.settle();
     assert_eq!(rig.store.flushed_through(), last);
     check(&disk.crash(Survival::Nothing, 0), &done, "after the flush");
+}
+
+#[test]
+fn a_long_drop_lets_a_flush_pass_and_continues_after_a_crash() {
+    let disk = SimDisk::default();
+    let (mut rig, mut history) = (Rig::open(&disk).unwrap(), History::default());
+    let delta = history.delta(&key(0), Operation::SetAdd { element: Element::Int(1) });
+    let numbered = |row| RowKey::new(partition(), &Place { key: format!("row-{row:04}").into(), ..key(0).place() });
+    rig.store.ingest((0..1_200).map(|row| (numbered(row), delta.encode())).collect(), &mut rig.out);
+    rig.settle();
+
+    let drop = rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, Lsn(u64::MAX), &mut rig.out).unwrap();
+    history.apply(&mut rig, key(0), delta);
+    let last = rig.store.flush_all(&mut rig.out);
+    (0..3).for_each(|_| rig.step());
+    assert!(rig.store.flushed_through() == last && !is_dropped(&rig, drop));
+
+    let image = disk.crash(Survival::Nothing, 0);
+    for resumed_count in [1, 0] {
+        let mut rig = Rig::open(&image).unwrap();
+        assert_eq!(rig.store.dropping().count(), resumed_count);
+        rig.settle();
+        assert_eq!(rig.scan_all(SIBLINGS).rows.len(), 1);
+    }
+    verify(&image, "after the drop");
 }

@@ -74,6 +74,29 @@ fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
 }
 
 #[test]
+fn a_page_of_keys_names_a_key_that_an_unsynced_delta_has_moved_and_waits_for_its_sync() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for _ in 0..2 {
+        rig.settle();
+        let delta = history.delta(&key(0), Operation::Enable);
+        history.apply(&mut rig, key(0), delta);
+    }
+    let unsynced = std::mem::take(&mut rig.out);
+    let [known, forged] = [0, 1 << 60].map(Lsn).map(|after| {
+        let (partition, content) = (partition(), FeedContent::Keys);
+        rig.store
+            .feed(FeedRequest { id: FeedId(0), partition, after, rows_max: 9, bytes_max: 999, content }, &mut rig.out)
+    });
+    rig.settle();
+    assert!(!rig.events.iter().any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { .. }))));
+
+    rig.out = unsynced;
+    rig.settle();
+    assert_eq!(page(&mut rig, known).changes[0].key, key(0));
+    assert_eq!(page(&mut rig, forged).floor, Lsn(u64::MAX));
+}
+
+#[test]
 fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
     let (mut pages, mut ingested) = (0, 0);
     for seed in tier::seeds([4, 40, 40]) {

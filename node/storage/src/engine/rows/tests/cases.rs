@@ -67,22 +67,6 @@ fn an_empty_partition_is_not_reported_as_damaged() {
 }
 
 #[test]
-fn the_feed_of_a_busy_row_is_trimmed_and_its_floor_rises() {
-    let mut world = World::new();
-    for _ in 0..50 {
-        world.step(Step::Flush(vec![(0, 2)]));
-    }
-    let partition = row_key(0).partition();
-    let page = world.feed(partition, 10);
-    let entries = world.pairs(FEED).len() as u64;
-    assert_eq!(entries, 2 + BOUNDS.feed_slack);
-    assert_eq!((page.rows.len(), page.finished), (1, true));
-    assert_eq!(page.floor, Lsn(page.rows[0].lsn.0 - entries));
-    let behind = world.reader().feed(partition, Lsn(u64::MAX), 10, 10).unwrap();
-    assert_eq!((behind.rows.len(), behind.through, behind.finished), (0, Lsn(u64::MAX), true));
-}
-
-#[test]
 fn two_rows_with_one_lsn_are_refused() {
     let mut world = World::new();
     let object = Object::default().encode();

@@ -95,7 +95,7 @@ impl World {
         let mut floor = Lsn(0);
         let mut found = Vec::new();
         loop {
-            let page = self.reader().feed(partition, after, 2, 300).unwrap();
+            let page = self.reader().feed(&feed_request(partition, after, 2, 300)).unwrap();
             assert!(page.damaged.iter().all(|key| unlisted.contains(key)));
             assert!(page.rows.iter().all(|row| after < row.lsn && row.lsn <= page.through));
             assert!(page.finished || after < page.through);

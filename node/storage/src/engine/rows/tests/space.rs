@@ -15,25 +15,16 @@ impl World {
         key
     }
 
-    fn feed_bytes(&self) -> usize {
+    pub(super) fn feed_bytes(&self) -> usize {
         self.pairs(FEED).iter().map(|(key, value)| key.len() + value.len()).sum()
     }
-}
-
-#[test]
-fn a_row_with_a_long_key_has_one_entry_in_the_feed() {
-    let mut world = World::new();
-    for _ in 0..5 {
-        world.flush_one("k".repeat(200), &Operation::Enable);
-    }
-    assert_eq!((world.pairs(FEED).len(), world.feed(partition(0), 10).floor), (1, Lsn(0)));
 }
 
 #[test]
 fn while_space_is_scarce_changed_rows_do_not_make_the_feed_larger() {
     let growth = |free_space| {
         let mut world = World::new();
-        world.writer.bounds.feed_slack = 16;
+        world.writer.bounds.feed_bytes_min = 8_000;
         (0..100).for_each(|row| _ = world.flush_one(row.to_string(), &Operation::Enable));
         let before = world.feed_bytes();
 

@@ -107,8 +107,9 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
 }
 
 #[test]
-fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
+fn a_row_of_an_expiring_keyspace_ends_and_leaves_only_its_feed_entries() {
     let mut world = World::new();
+    world.writer.bounds.feed_bytes_min = 1 << 20;
     world.lww = Arc::new(LwwKeyspaces([(LWW, Some(1))].into()));
     for _ in 0..3 {
         world.step(Step::Flush((0..KEYS_COUNT).step_by(3).map(|row| (row, 204)).collect()));
@@ -119,7 +120,7 @@ fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
     world.compact();
     assert_eq!(world.sweep(61_000, None).keyspaces, BTreeMap::new());
     world.check();
-    for table in [ROWS, RANGES, FEED, ROW_COUNTS, EXPIRIES] {
+    for table in [ROWS, RANGES, ROW_COUNTS, EXPIRIES] {
         assert_eq!(world.pairs(table), [], "{table}");
     }
     assert_eq!(world.feed(partition(0), 100).floor, Lsn(0), "watches and handoff must be able to go on");
@@ -175,15 +176,16 @@ fn a_lost_expiry_is_found_by_the_scrub_and_a_damaged_one_is_removed() {
 #[test]
 fn removing_a_keyspace_keeps_the_feed_of_the_others() {
     let mut world = expiring();
+    world.writer.bounds.feed_bytes_min = 1 << 20;
     world.step(Step::Sweep(0, Some(true)));
     world.check();
     assert_eq!(world.feed(partition(0), 100).floor, Lsn(0));
-    for table in [ROWS, FEED, EXPIRIES] {
+    for table in [ROWS, EXPIRIES] {
         assert_eq!(world.pairs(table).len(), KEYS_COUNT / 3 * 2, "{table}");
     }
 
     world.step(Step::Sweep(0, Some(false)));
-    assert!([ROWS, RANGES, FEED, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
+    assert!([ROWS, RANGES, ROW_COUNTS, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
 }
 
 #[test]
