@@ -23,7 +23,7 @@ PROMETHEUS = DEPLOY / "prometheus"
 class Files(unittest.TestCase):
     def test_the_manifests_are_valid_and_refer_to_each_other(self):
         manifests, packages = DEPLOY / "kubernetes/shoal.yaml", DEPLOY.parent / "target/python"
-        validate = [sys.executable, packages / "bin/kubernetes-validate", "--quiet", "--strict", manifests]
+        validate = [sys.executable, packages / "bin/kubernetes-validate", "--quiet", "--strict", manifests, DEPLOY / "kubernetes/backup.yaml"]
         subprocess.run(validate, check=True, env=os.environ | {"PYTHONPATH": str(packages)})
 
         sys.path.append(str(packages))

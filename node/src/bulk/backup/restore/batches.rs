@@ -49,3 +49,24 @@ impl FinishedBatches {
 }
 
 const FINISHED: &str = "finished.json";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_process_at_a_time_continues_after_the_finished_batches() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || FinishedBatches::open(directory.path().join("progress"));
+        let mut finished = open().unwrap();
+        let ledger = finished.ledger();
+        std::fs::write(&ledger, "").unwrap();
+        finished.add(LineCounts { imported: 7, ..LineCounts::default() }).unwrap();
+        assert!(open().is_err() && !ledger.exists());
+
+        drop(finished);
+        let finished = open().unwrap();
+        assert_eq!((finished.count, finished.lines.imported), (1, 7));
+        assert_ne!(finished.ledger(), ledger);
+    }
+}

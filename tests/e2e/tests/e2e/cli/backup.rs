@@ -206,6 +206,23 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
 }
 
 #[tokio::test]
+async fn many_changed_keys_are_listed_in_steps_that_miss_none() {
+    let dev = Dev::start_one();
+    let keyspace = Client::connect(dev.url()).await.unwrap().keyspace("app").await.unwrap();
+    let place = keyspace.collection("n").unwrap().key("0").unwrap().address().place(keyspace.info().id);
+    let reader = keyspace.partition_reader(place.partition(keyspace.info().spec.class).index, None);
+    let start = reader.position().await.unwrap();
+    let lines: String = (0..400).map(|n| format!("{{\"key\":\"{n:0500}\",\"value\":{{\"json\":1}}}}\n")).collect();
+    dev.run(&["import", "app", "--collection", "n", &dev.place.write("long-keys.ndjson", &lines)]).ok();
+
+    let all = reader.changes(&start, usize::MAX).await.unwrap().unwrap();
+    let first = reader.changes(&start, 1).await.unwrap().unwrap();
+    let rest = reader.changes(&first.position, usize::MAX).await.unwrap().unwrap();
+    assert_eq!((all.keys.len(), first.finished, rest.finished), (400, false, true));
+    assert!(rest.keys.len() < 400 && &first.keys | &rest.keys == all.keys);
+}
+
+#[tokio::test]
 async fn a_restore_takes_objects_beyond_the_limits_and_keys_with_several_types() {
     let servers = Servers::start_with(1, &[("SHOAL_OBJECT_BYTES_MAX", "2000"), ("SHOAL_SIBLINGS_MAX", "2")]);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0) {}

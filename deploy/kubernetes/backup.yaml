@@ -1,0 +1,37 @@
+# Hourly backups to S3, of which two full ones are kept with all later ones (docs/runbooks/restoring.md). Like
+# shoal.yaml, this file is tested against the schemas of Kubernetes, but has not run in a cluster yet.
+#
+#   kubectl create secret generic shoal-backup --from-env-file=backup.env
+#   kubectl create configmap shoal-backup-ca --from-file=/etc/ssl/certs/ca-certificates.crt
+#   kubectl apply -f deploy/kubernetes/backup.yaml
+#
+# backup.env sets REPOSITORY, SHOAL_URL, SHOAL_TOKEN and the AWS_* variables.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: shoal-backup
+spec:
+  schedule: "17 * * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          restartPolicy: OnFailure
+          enableServiceLinks: false
+          securityContext: { runAsNonRoot: true, runAsUser: 10001, seccompProfile: { type: RuntimeDefault } }
+          # The old backups are pruned only after a new one has succeeded.
+          initContainers:
+            - &container
+              name: create
+              image: shoal:0.3.0
+              args: [backup, create, $(REPOSITORY)]
+              envFrom: [{ secretRef: { name: shoal-backup } }]
+              securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+              volumeMounts: [{ name: ca, mountPath: /etc/ssl/certs, readOnly: true }]
+          containers:
+            - <<: *container
+              name: prune
+              args: [backup, prune, $(REPOSITORY), --keep-full, "2"]
+          volumes:
+            - { name: ca, configMap: { name: shoal-backup-ca } }
