@@ -43,7 +43,7 @@ impl World {
     /// Removes rows of the first partition, which has the even numbers.
     fn remove_rows(&mut self, rows: impl IntoIterator<Item = usize>) {
         let keys: Vec<_> = rows.into_iter().map(row_key).collect();
-        self.writer.change_rows(|_, tables| remove_ended(tables, &keys, &mut WriteVolume::default())).unwrap();
+        self.writer.change_rows(|_, tables| remove_ended(tables, &keys, BOUNDS, &mut WriteVolume::default())).unwrap();
     }
 }
 
