@@ -121,7 +121,7 @@ pub enum RepairCause {
     ReadRepair,
     /// The write was missed and delivered later, from the sender's data or from a hint.
     Handoff,
-    /// A Merkle diff found that the data was missing.
+    /// Anti-entropy found that the data was missing.
     AntiEntropy,
     /// All or almost all of the partition was missing and was transferred as a whole.
     Transfer,

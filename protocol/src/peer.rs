@@ -369,7 +369,7 @@ pub enum ApplyCause {
     ReadRepair,
     /// The replica missed the write, and another replica delivers it.
     Handoff,
-    /// A Merkle diff found that this replica was behind.
+    /// Anti-entropy found that this replica was behind.
     AntiEntropy,
     /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
     /// nothing.

@@ -1,61 +1,31 @@
 //! Anti-entropy: requests between nodes that compare replicas, to make them equal.
 //!
-//! The rows of a partition are divided into `BUCKETS_COUNT` buckets. These are the leaves of a
-//! Merkle tree with levels of 1, 16, 256 and 1,024 nodes. A node first requests the roots, then the children
-//! of tree nodes that differ, then the keys of buckets that differ, then the objects that differ (`Get`, or
-//! `Scan` if all of them do).
-//! Units: hashes are the first 64 bits of what the tree has.
-//! Source: Dynamo §4.7 (Merkle trees); docs/design/repair.md.
+//! The rows of a partition form a Merkle tree of key ranges. A node first requests the roots, which makes a *cut*: a
+//! snapshot that later requests read. It then sends the hashes of its own ranges, level by level, and the peer names those
+//! of its ranges that are not among them. The last level does the same for rows, and brings the objects.
+//! Units: hashes have 64 bits. A *position* is a row key without its partition.
+//! Source: Dynamo §4.7 (Merkle trees); docs/design/repair.md#anti-entropy.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::address::Place;
 use crate::healing::Amount;
 use crate::id::Partition;
-use crate::object::Digest;
 
 /// A request that compares the rows of two replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairRequest {
-    /// Return the roots of these partitions' trees, over everything synced when the request arrived. Response:
-    /// `Roots`.
+    /// Make a cut with everything that was synced when the request arrived, and return its roots. Response: `Roots`.
     Roots {
         /// At most `ROOTS_MAX`.
         partitions: Vec<Partition>,
     },
-    /// Return the hashes of the children of some tree nodes of one level. Response: `Nodes`.
-    Nodes {
-        /// The partition.
-        partition: Partition,
-        /// The level; 0 is that of the root.
-        level: u8,
-        /// The tree nodes in ascending order; at most `NODES_MAX`.
-        nodes: Vec<u16>,
-    },
-    /// Return keys and digests of the rows in these buckets. Response: `Keys`.
-    Keys {
-        /// The partition.
-        partition: Partition,
-        /// Ascending; at most `BUCKETS_MAX`.
-        buckets: Vec<u16>,
-        /// Return only rows that may have changed since the receiver's tree had this root, if it remembers
-        /// when that was. All others were equal on both sides then.
-        since: Option<u64>,
-        /// Where the list begins.
-        paging: KeyPaging,
-    },
-    /// Return the sizes of the receiver's partitions, for everything synced when the request arrived. Response:
-    /// `Sizes`.
+    /// Read a part of one level of a tree. Response: `Page`.
+    Page(Box<PageRequest>),
+    /// End the snapshot of a cut. Response: `PeerResponse::Same`.
+    Release(CutId),
+    /// Return the sizes of the receiver's partitions, without its memtables. Response: `Sizes`.
     Sizes,
-}
-
-/// How the keys of one bucket are listed. A client can choose keys so that millions of them are in the same bucket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeyPaging {
-    /// The response may end inside a bucket.
-    FirstPage,
-    /// The same, and the response begins after this row. The request names one bucket.
-    After(Box<Place>),
 }
 
 impl RepairRequest {
@@ -64,59 +34,162 @@ impl RepairRequest {
     pub fn partitions(&self) -> &[Partition] {
         match self {
             Self::Roots { partitions } => partitions,
-            Self::Nodes { partition, .. } | Self::Keys { partition, .. } => std::slice::from_ref(partition),
-            Self::Sizes => &[],
+            Self::Page(request) => std::slice::from_ref(&request.partition),
+            Self::Release(_) | Self::Sizes => &[],
         }
+    }
+}
+
+/// A request for a part of one level of a tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageRequest {
+    /// The partition.
+    pub partition: Partition,
+    /// The snapshot to read. If it has ended, the receiver reads its present rows.
+    pub cut: CutId,
+    /// The cut with which the walk began. The receiver refuses with `NotSynced` if it has restarted since, or has lost rows
+    /// of the partition.
+    pub first_cut: CutId,
+    /// 0 for rows, 1 for the smallest ranges.
+    pub level: u8,
+    /// Ascending, disjoint, and not empty.
+    pub spans: Vec<KeySpan>,
+    /// The sender's hashes in these spans, 8 bytes each. `None` asks for those of the receiver.
+    pub have: Option<Bytes>,
+    /// The page ends when this many bytes were read. It covers at least one range or row.
+    pub bytes_max: u32,
+}
+
+/// Names a cut of one process. Later cuts have greater numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct CutId(pub u64);
+
+/// The positions `from..to` of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeySpan {
+    /// The first position; empty for the start of the partition.
+    pub from: Bytes,
+    /// The first position after the span; `None` for the end of the partition.
+    pub to: Option<Bytes>,
+}
+
+impl KeySpan {
+    /// A whole partition.
+    pub const ALL: Self = Self { from: Bytes::new(), to: None };
+
+    /// Returns the span that has only this position.
+    #[must_use]
+    pub fn only(position: &[u8]) -> Self {
+        Self { from: Bytes::copy_from_slice(position), to: Some([position, &[0]].concat().into()) }
+    }
+
+    /// Returns whether a position lies in the span.
+    #[must_use]
+    pub fn contains(&self, position: &[u8]) -> bool {
+        *self.from <= *position && self.ends_after(position)
+    }
+
+    /// Returns whether a position lies before the end of the span.
+    #[must_use]
+    pub fn ends_after(&self, position: &[u8]) -> bool {
+        self.to.as_deref().is_none_or(|to| position < to)
+    }
+
+    /// Returns whether two spans share a position.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.ends_after(&other.from) && other.ends_after(&self.from)
+    }
+
+    /// Returns the positions that two spans share; `None` if there are none.
+    #[must_use]
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
+        let to = self.to.iter().chain(&other.to).min().cloned();
+        let shared = Self { from: Ord::max(&self.from, &other.from).clone(), to };
+        shared.contains(&shared.from).then_some(shared)
     }
 }
 
 /// The response to a `RepairRequest`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairResponse {
-    /// Roots in the order of the request; `None` if the receiver does not hold the partition, or is still
-    /// catching up on it.
-    Roots(Vec<Option<Root>>),
-    /// Hashes of the children of each requested tree node, in order.
-    Nodes(Vec<u64>),
-    /// Readable rows with their digests, bucket by bucket, each in row order.
-    Keys {
-        /// Place and digest of each row.
-        keys: Vec<(Place, Digest)>,
-        /// The last bucket in this response. Later ones did not fit and must be requested again.
-        through: u16,
-        /// The last row that is listed, if further rows of the bucket `through` did not fit.
-        cut_after: Option<Box<Place>>,
-    },
-    /// All partitions with data, with their sizes.
+    /// A new cut.
+    Roots(CutRoots),
+    /// A part of one level.
+    Page(Box<TreePage>),
+    /// All partitions with rows, with the plain bytes of their keys and objects.
     Sizes(Vec<(Partition, Amount)>),
 }
 
-/// The root of a partition's tree, with the number of its rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The roots of some partitions in one snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutRoots {
+    /// The snapshot.
+    pub cut: CutId,
+    /// In the order of the request; `None` if the receiver does not hold the partition, or is still catching up on it.
+    pub roots: Vec<Option<Root>>,
+    /// Whether the receiver is still removing the tombstones of the present horizon.
+    pub is_purging: bool,
+}
+
+/// The root of a partition's tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
-    /// Hash of the root. Equal rows have equal hashes.
-    pub hash: u64,
-    /// Number of rows. A node with far fewer rows than the other side requests whole rows instead of
-    /// comparing.
+    /// Equal hashes mean equal rows. `None` if a range is damaged.
+    pub hash: Option<u64>,
+    /// The lowest level that has only one range.
+    pub level: u8,
+    /// Number of rows.
     pub rows: u64,
+    /// Plain bytes of their keys and objects.
+    pub bytes: u64,
     /// Whether the replica has every write of the actors that ended by the horizon. A replica that is behind may take
     /// over from it (docs/design/tombstone-gc.md#taking-over).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
+    /// Whether the replica's node is walking this partition itself, with any peer.
+    pub is_walking: bool,
+}
+
+/// The response to a `PageRequest`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreePage {
+    /// What was found.
+    pub content: PageContent,
+    /// The first position that is not covered; `None` if all spans are.
+    pub next: Option<Bytes>,
+    /// Whether the page was read from the requested snapshot.
+    pub is_of_cut: bool,
+    /// Whether rows of the page may be missing, because a range is damaged.
+    pub is_damaged: bool,
+    /// As in `Root`.
     pub is_complete: bool,
 }
 
-/// Returns the bucket of a place in its partition: the top bits of its row hash.
-#[must_use]
-pub fn bucket_of(place: &Place) -> u16 {
-    let bucket = place.row_hash() >> (u64::BITS - u32::from(BUCKETS_COUNT).trailing_zeros());
-    u16::try_from(bucket).expect("only ten bits are left")
+/// What a page has found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PageContent {
+    /// For a request without `have`.
+    Hashes {
+        /// 8 bytes for each row, or for each range that is not damaged.
+        hashes: Bytes,
+        /// On level 0, the row of each hash.
+        positions: Vec<Bytes>,
+    },
+    /// The ranges that are not in `have`, ascending and clipped to the spans, each with the size of the whole range.
+    Ranges(Vec<(KeySpan, Amount)>),
+    /// The difference of the rows.
+    Rows {
+        /// The rows that are not in `have`, as `shoal_storage::unpack_rows` reads them.
+        packed: Bytes,
+        /// One bit for each hash in `have`, the lowest first: whether the receiver has found that row.
+        matched: Bytes,
+    },
 }
 
-/// Number of leaves of a partition's tree.
-pub const BUCKETS_COUNT: u16 = 1_024;
 /// Most roots in one request: all partitions of a replication class.
 pub const ROOTS_MAX: usize = 256;
-/// Most tree nodes in one request: a whole level.
-pub const NODES_MAX: usize = 256;
-/// Most buckets in one request.
-pub const BUCKETS_MAX: usize = 1_024;
+/// Greatest `bytes_max` of a request.
+pub const TREE_PAGE_BYTES_MAX: u32 = 4 << 20;
+/// Bytes with which each span of a level above 0 counts: finding it can take a read from the disk.
+pub const SPAN_BYTES: usize = 2 << 10;

@@ -1,49 +1,67 @@
 //! The cost of finding and repairing the differences between two nodes with the same keys.
 //!
 //! Shape: all runs use the same two nodes. Before each run, the given number of keys is overwritten on one of
-//! them. The output is a Markdown table.
+//! them, and both start again with empty caches. The output is a Markdown table.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, Dot};
-use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::id::{Actor, PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
 use shoal_protocol::time::Hlc;
+use shoal_sim::cluster::dice::Dice;
+use shoal_sim::walks::{CLASS, KEYSPACES, Replicas, WalkSettings};
 use shoal_storage::RowKey;
 
 use crate::meter::cpu;
-use crate::peer::{CLASS, Pair, Traffic};
 use crate::{Options, Outcome};
 
 pub(crate) fn run(options: &Options) -> Outcome<()> {
-    let mut pair = Pair::open()?;
+    let mut pair = replicas(2);
     for rows in rows(options, options.keys)?.chunks(INGEST_ROWS) {
-        pair.load(rows)?;
+        pair.sides.iter_mut().for_each(|side| side.load(rows.to_vec()));
     }
-    pair.exchange()?;
 
     println!("\n{} keys of {} B\n", options.keys, options.value_bytes);
     println!(
-        "| differing keys | bytes both ways | roots | tree nodes | keys | objects | messages | CPU, ms | per key, us |"
+        "| differing keys | bytes both ways | besides objects | read by the peer | pages | CPU, ms | per key, us |"
     );
-    println!("|---:|---:|---:|---:|---:|---:|---:|---:|---:|");
+    println!("|---:|---:|---:|---:|---:|---:|---:|");
 
     for (run, differences) in (1..).zip(&options.differences) {
-        pair.overwrite(&changes(options, *differences, run)?)?;
-        let cpu_before = cpu().all;
-        let Traffic { roots, tree_nodes, keys, objects, messages } = pair.exchange()?;
+        changes(options, *differences, run)?.iter().for_each(|(key, object)| pair.sides[1].write(key, object));
+        for side in 0..2 {
+            pair.sides[side].flush();
+            pair.sides[side].settle();
+            pair.restart(side, pair.sides[side].disk.copy());
+        }
+
+        let (cpu_before, read_before, wire_before) = (cpu().all, pair.sides[1].disk.read_bytes(), pair.wire_bytes);
+        pair.connect(0);
+        pair.run();
         let cpu = cpu().all - cpu_before;
+        if pair.sides[0].repair.never_clean_count() > 0 {
+            return Err("the nodes still differ after an exchange".into());
+        }
         println!(
-            "| {differences} | {} | {roots} | {tree_nodes} | {keys} | {objects} | {messages} | {:.1} | {:.0} |",
-            roots + tree_nodes + keys + objects,
+            "| {differences} | {} | {} | {} | {} | {:.1} | {:.0} |",
+            pair.wire_bytes - wire_before,
+            pair.sides[0].repair.metrics().overhead_bytes,
+            pair.sides[1].disk.read_bytes() - read_before,
+            pair.sides[1].pages_count,
             cpu.as_secs_f64() * 1e3,
             cpu.as_secs_f64() * 1e6 / f64::from((*differences).max(1)),
         );
-        pair.check()?;
     }
     Ok(())
+}
+
+/// Returns empty replicas of all partitions.
+pub(crate) fn replicas(count: usize) -> Replicas {
+    let partitions = (0..PARTITIONS_COUNT).map(|index| Partition { class: CLASS, index }).collect();
+    Replicas::new(count, partitions, WalkSettings::default(), Dice::new(0))
 }
 
 /// Returns the first `count` keys with their first value, in row order.
@@ -83,11 +101,8 @@ fn context(actor: Actor, n: u64) -> Context {
 }
 
 fn key(number: u32) -> RowKey {
-    let place = Place {
-        keyspace: KeyspaceId(1),
-        collection: Bytes::new(),
-        key: format!("key-{number:08}").into_bytes().into(),
-    };
+    let place =
+        Place { keyspace: KEYSPACES[0], collection: Bytes::new(), key: format!("key-{number:08}").into_bytes().into() };
     RowKey::new(place.partition(CLASS), &place)
 }
 

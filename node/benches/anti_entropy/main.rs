@@ -1,7 +1,7 @@
 //! Benchmark of repair: the costs of anti-entropy, transfers and the loss of a node.
 //!
 //! Shape: *differences* compares two stores with real engines, each with its repair module and server,
-//! connected without a network. Their messages are encoded, so that the bytes are those of a real connection.
+//! on simulated disks. Their messages are encoded, so that the bytes are those of a real connection.
 //! *Transfer* and *outage* run clusters of real nodes in this process, with the clients on this thread.
 //! Results that are compared are measured alternately in one run. The benchmark has no limits on time.
 //!
@@ -15,7 +15,6 @@ mod cluster;
 mod differences;
 mod meter;
 mod outage;
-mod peer;
 mod transfer;
 
 use std::error::Error;

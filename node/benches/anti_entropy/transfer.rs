@@ -14,9 +14,8 @@ use shoal_server::testing::Cluster;
 use tokio::time::sleep;
 
 use crate::cluster::{Keys, Kind, Measured, metric, status};
-use crate::differences::{INGEST_ROWS, rows};
+use crate::differences::{INGEST_ROWS, replicas, rows};
 use crate::meter::cpu;
-use crate::peer::Pair;
 use crate::{Options, Outcome};
 
 /// The data that a joining node received.
@@ -45,7 +44,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     println!("| | holders flushed, s | rows | MB | s | rows/s | MB/s | CPU us per row |");
     println!("|---|---:|---:|---:|---:|---:|---:|---:|");
     for (what, moved) in [
-        ("loaded in order, bypassing the WAL", &loaded),
+        ("loaded in order, to a disk in memory", &loaded),
         ("moved to a fourth node, unlimited rate", &moved),
         ("moved to a fifth node, default rate", &bound),
     ] {
@@ -78,15 +77,15 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
 /// Loads rows like those of the cluster, in order, into each of two engines, one after the other.
 fn load(options: &Options) -> Outcome<Moved> {
     let rows = rows(options, options.cluster_keys)?;
-    let mut pair = Pair::open()?;
+    let mut alone = replicas(1);
     let start = Instant::now();
     let cpu_before = cpu().all;
     for chunk in rows.chunks(INGEST_ROWS) {
-        pair.load(chunk)?;
+        alone.sides[0].load(chunk.to_vec());
     }
     let bytes = rows.iter().map(|(key, object)| (key.as_bytes().len() + object.len()) as u64).sum();
-    let time = start.elapsed() / 2;
-    let cpu = (cpu().all - cpu_before) / 2;
+    let time = start.elapsed();
+    let cpu = cpu().all - cpu_before;
     Ok(Moved { waited: Duration::ZERO, rows: rows.len() as u64, bytes, time, cpu })
 }
 

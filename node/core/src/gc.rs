@@ -141,6 +141,11 @@ impl TombstoneGc {
         self.following.is_in_step()
     }
 
+    /// Returns whether the stores are still following a new horizon.
+    pub(crate) const fn is_purging(&self) -> bool {
+        self.following.is_purging()
+    }
+
     /// Returns the partitions that have every write of the actors that ended by the horizon.
     pub(crate) const fn complete(&self) -> &BTreeSet<Partition> {
         &self.record.complete

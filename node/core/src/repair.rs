@@ -3,8 +3,8 @@
 //!
 //! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
 //! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
-//! smaller parts, down to objects, which both sides merge (`exchange`, `merkle_diff`, `objects`). If this node lacks
-//! a partition, its rows are copied as a stream. `RowServer` responds to the requests of anti-entropy exchanges.
+//! smaller parts, down to objects, which both sides merge (`anti_entropy`). A transfer is
+//! the same walk. `RowServer` responds to the requests of anti-entropy exchanges.
 //! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.
 //! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
@@ -20,8 +20,6 @@ mod input;
 mod range_heal;
 mod rate_limit;
 mod scrub;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,18 +30,19 @@ use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
 
-use self::anti_entropy::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Tag};
-use self::anti_entropy::merkle_diff::{DiffRequestKind, ExchangeSide};
+use self::anti_entropy::exchange::{Exchange, PartitionStates};
 use self::anti_entropy::schedule::Schedule;
 use self::anti_entropy::yielding::Yielding;
-use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
+use self::calls::{CallPurpose, RepairCall, RepairCalls};
 use self::heal::Heals;
 use self::rate_limit::RateLimit;
 use self::scrub::Scrub;
 
 pub use self::anti_entropy::schedule::Clean;
-pub use self::anti_entropy::serve::{KEYS_BYTES_MAX, QueryId, RowServer, ServeEffect, Shown};
+pub use self::anti_entropy::serve::{RowServer, ServeEffect, Shown};
+pub use self::anti_entropy::step::{ExchangeSide, WalkFailure, WalkProgress};
 pub use self::heal::Holding;
 pub use self::hinted_handoff::Handoff;
 pub use self::hinted_handoff::effect::{
@@ -62,8 +61,6 @@ pub struct Repair {
     schedule: Schedule,
     exchanges: BTreeMap<NodeId, Exchange>,
     exchanges_count: u64,
-    /// For each peer, the roots of the partitions that were equal when they were last compared.
-    equal: BTreeMap<NodeId, BTreeMap<Partition, u64>>,
     calls: RepairCalls,
     alive: BTreeSet<NodeId>,
     budget: RateLimit,
@@ -89,11 +86,14 @@ impl Repair {
         Self {
             me,
             held: BTreeMap::new(),
-            states: PartitionStates::default(),
+            states: PartitionStates {
+                cut_ranges_max: config.cut_ranges_max,
+                page_bytes_max: config.page_bytes_max,
+                ..PartitionStates::default()
+            },
             schedule: Schedule::new(Duration::from_millis(config.anti_entropy_period_ms as u64), schedule_seed),
             exchanges: BTreeMap::new(),
             exchanges_count: 0,
-            equal: BTreeMap::new(),
             calls: RepairCalls::default(),
             alive: BTreeSet::new(),
             budget: RateLimit::new(config.bytes_per_s as u64, config.objects_per_s as u64),
@@ -110,7 +110,7 @@ impl Repair {
 
     /// Handles one input, and appends the work that follows from it to `out`.
     pub fn handle(&mut self, now: Instant, input: RepairInput, out: &mut Vec<RepairEffect>) {
-        self.now = now;
+        (self.now, self.states.now) = (now, now);
         match input {
             RepairInput::Tick => {}
             RepairInput::Held(held) => self.hold(held),
@@ -125,14 +125,17 @@ impl Repair {
             RepairInput::AntiEntropy(wanted) => {
                 wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
             }
-            RepairInput::Restart => self.restart(out),
+            RepairInput::LostRows(lost) => {
+                self.interrupt_walks(|of| lost.contains(&of) && !Rule::LossesHereEndWalks.is_broken())
+            }
+            RepairInput::Restart => self.restart(Rule::SettlesByLaterWalks, out),
             RepairInput::Horizon { horizon, behind } => {
                 (self.states.horizon, self.states.behind) = (horizon, behind);
-                self.restart(out);
+                self.restart(Rule::HorizonsEndWalks, out);
             }
             RepairInput::Behind(partitions) => self.states.behind = partitions,
             RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
-            RepairInput::Ingested { request_id } => self.ingested(request_id, out),
+            RepairInput::Ingested { request_id } => self.on_response(request_id, PeerResponse::Same, out),
             RepairInput::Damaged { keys } => self.damaged(keys, out),
             RepairInput::Quarantined { partition, quarantine } => self.quarantined(partition, quarantine, out),
             RepairInput::Verified { partition, report } => {
@@ -211,60 +214,27 @@ impl Repair {
         self.alive.remove(&node);
         self.yielding.lose(node);
         self.schedule.peer_unreachable(node);
-        for call in self.calls.take(|call| call.to == node) {
-            self.on_no_response(&call);
-        }
-        if let Some(exchange) = self.exchanges.get_mut(&node) {
-            exchange.give_up();
-        }
-        self.settle(node, out);
+        self.give_up_exchanges(|peer| peer == node, out);
+        self.calls.take(|call| call.to == node).iter().for_each(|call| self.on_no_response(call));
     }
 
     fn store_failed(&mut self, out: &mut Vec<RepairEffect>) {
         let me = self.me;
-        for call in self.calls.take(|call| call.to == me) {
-            self.on_no_response(&call);
-        }
-        self.give_up_exchanges(out);
+        self.give_up_exchanges(|_| true, out);
+        self.calls.take(|call| call.to == me).iter().for_each(|call| self.on_no_response(call));
     }
 
-    fn restart(&mut self, out: &mut Vec<RepairEffect>) {
+    /// Drops all that was read so far, as `rule` demands.
+    fn restart(&mut self, rule: Rule, out: &mut Vec<RepairEffect>) {
         self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_) | CallPurpose::List(_)));
         self.heals.restart();
-        self.give_up_exchanges(out);
-        // The next anti-entropy exchanges look at all rows, and not only at those that have changed.
-        self.equal.clear();
-    }
-
-    fn give_up_exchanges(&mut self, out: &mut Vec<RepairEffect>) {
-        for node in self.exchanges.keys().copied().collect::<Vec<_>>() {
-            if let Some(exchange) = self.exchanges.get_mut(&node) {
-                exchange.give_up();
-            }
-            self.settle(node, out);
-        }
+        self.give_up_exchanges(|_| !rule.is_broken(), out);
     }
 
     fn on_response(&mut self, request_id: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
         let Some(call) = self.calls.finish(request_id) else { return };
         match call.purpose {
-            CallPurpose::Exchange { with, side, tag } => {
-                // Objects are asked for many at a time.
-                if !call.purpose.waits_for_flush() && !matches!(tag, Tag::MerkleDiff(_, DiffRequestKind::Object(_))) {
-                    self.yielding.stepped(self.now, call.to, self.now.since(call.began));
-                }
-                self.yielding.ended(self.now, &call);
-                let Some(exchange) = self.open(with) else { return };
-                let is_page = matches!(response, PeerResponse::Rows { .. });
-                let moved = exchange.on_response(side, tag, response);
-                self.moved(with.peer, tag, moved);
-                if is_page {
-                    self.metrics.streamed.add(moved);
-                } else {
-                    self.metrics.exchanged.add(moved);
-                }
-                self.settle(with.peer, out);
-            }
+            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => self.step_ended(&call, Some(response), out),
             CallPurpose::Fetch(key) => {
                 let mut found = None;
                 if let PeerResponse::State { object, .. } = response {
@@ -279,33 +249,6 @@ impl Repair {
                 self.metrics.healed.objects += u64::from(is_healed);
                 self.heals.written(&key, is_healed);
             }
-            CallPurpose::Ingest { .. } => {}
-        }
-    }
-
-    fn ingested(&mut self, request_id: RequestId, out: &mut Vec<RepairEffect>) {
-        let call = self.calls.finish(request_id);
-        let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, began, .. }) = call else { return };
-        self.yielding.stepped(self.now, self.me, self.now.since(began));
-        let Some(exchange) = self.open(with) else { return };
-        exchange.ingested(partition);
-        match exchange.position(partition) {
-            Some(position) => drop(self.states.positions.insert(partition, position)),
-            None => drop(self.states.positions.remove(&partition)),
-        }
-        self.settle(with.peer, out);
-    }
-
-    fn open(&mut self, with: ExchangeId) -> Option<&mut Exchange> {
-        self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number)
-    }
-
-    fn moved(&mut self, with: NodeId, tag: Tag, moved: Moved) {
-        self.budget.spend(moved);
-        if let Tag::MerkleDiff(partition, _) = tag
-            && self.schedule.is_wanted(partition, with)
-        {
-            self.pulls.moved.add(moved);
         }
     }
 
@@ -313,112 +256,29 @@ impl Repair {
     fn expire(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
         while let Some(call) = self.calls.expired(now) {
-            self.yielding.ended(self.now, &call);
+            self.step_ended(&call, None, out);
             self.on_no_response(&call);
-            if let CallPurpose::Exchange { with, .. } = call.purpose {
-                self.settle(with.peer, out);
-            }
         }
     }
 
+    /// Tells the restoration that has sent a request, if any, that no response will come.
     fn on_no_response(&mut self, call: &RepairCall) {
         match &call.purpose {
-            CallPurpose::Exchange { with, tag, .. } => {
-                if let Some(exchange) = self.open(*with) {
-                    exchange.on_no_response(*tag);
-                }
-            }
             CallPurpose::Fetch(key) => self.heals.on_response(call.to, key, None),
             CallPurpose::List(scan) => self.heals.listed(call.to, scan, None),
             CallPurpose::Heal(key) => self.heals.written(key, false),
-            // These fail only with the store, and then `store_failed` ends the exchange.
-            CallPurpose::Ingest { .. } => {}
+            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => {}
         }
-    }
-
-    /// Reports the new verdicts of an exchange, and removes the exchange when it is over.
-    fn settle(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
-        let Some(exchange) = self.exchanges.get_mut(&node) else { return };
-        let number = exchange.number;
-        for (partition, verdict) in exchange.verdicts() {
-            if verdict == PartitionVerdict::Clean {
-                self.states.positions.remove(&partition);
-                let is_complete = exchange.is_complete_there(partition);
-                self.states.behind.remove(&partition);
-                out.push(RepairEffect::Equal { partition, with: node, is_complete });
-            } else if let PartitionVerdict::NoSource { is_shown } = verdict {
-                out.push(RepairEffect::NoSource(NoSource { partition, with: node, is_shown }));
-            }
-            if self.schedule.record_verdict(self.now, ExchangeId { peer: node, number }, partition, verdict) {
-                out.push(RepairEffect::Pulled { partition, from: node });
-            } else if !verdict.is_pulled() && self.schedule.is_wanted(partition, node) {
-                out.push(RepairEffect::NotPulled { partition, from: node });
-            }
-        }
-        if exchange.is_over() {
-            self.equal.insert(node, std::mem::take(&mut exchange.equal));
-            self.exchanges.remove(&node);
-            self.metrics.exchanges_count += 1;
-        }
-    }
-
-    /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
-    fn has_capacity(&self) -> bool {
-        self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
     }
 
     /// Begins the exchanges, restorations and verifications that are due, and continues those that have begun.
     fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
-        while self.has_capacity()
-            && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
-        {
-            self.exchanges_count += 1;
-            let plan = self.plan(node, partitions);
-            self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
-        }
-
-        let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
-        let ready_at = self.budget.ready_at(now).max(self.yielding.ready_at());
-        self.blocked_until = Some(ready_at).filter(|at| *at > now && !peers.is_empty());
-        if self.blocked_until.is_none() {
-            for node in peers {
-                let others = self.exchanges.iter().filter(|(other, _)| **other != node);
-                self.states.busy = others.flat_map(|(_, exchange)| exchange.open()).collect();
-                self.states.stride = self.yielding.stride(now, node);
-                while let Some(exchange) = self.exchanges.get_mut(&node)
-                    && let Some(action) = exchange.next(&self.states)
-                {
-                    let with = ExchangeId { peer: node, number: exchange.number };
-                    self.act(with, action, out);
-                }
-                self.settle(node, out);
-            }
-        }
-
+        self.advance_exchanges(out);
         while let Some(step) = self.heals.next(now, &self.held, |node| self.alive.contains(&node)) {
             self.heal(step, out);
         }
         out.extend(self.scrub.next(now, self.held.keys().copied()).map(RepairEffect::Verify));
-    }
-
-    fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
-        match action {
-            ExchangeAction::Request { side, tag, request } => {
-                let to = match side {
-                    ExchangeSide::Here => self.me,
-                    ExchangeSide::There => with.peer,
-                };
-                self.send_request(to, CallPurpose::Exchange { with, side, tag }, *request, out);
-            }
-            ExchangeAction::Ingest { partition, rows } => {
-                let purpose = CallPurpose::Ingest { with, partition };
-                // This needs no deadline: either the rows become durable, or the store fails.
-                let request_id =
-                    self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
-                out.push(RepairEffect::Ingest { request_id, partition, rows });
-            }
-        }
     }
 
     fn send_request(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
@@ -428,8 +288,6 @@ impl Repair {
     }
 }
 
-/// Most exchanges at a time. Source: docs/design/repair.md#anti-entropy.
-const EXCHANGES_MAX: usize = 2;
 /// Longest wait for a response. The other side may have to write its memtables to a slow disk first.
 const CALL_MAX: Duration = Duration::from_secs(15);
 const NEVER: Instant = Instant(u64::MAX);

@@ -12,20 +12,19 @@ use bytes::Bytes;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{ClusterId, KeyspaceId, Lsn, Partition};
 use shoal_protocol::object::DigestKey;
+use shoal_protocol::repair::CutId;
 
 use crate::feed::watching::Changed;
 use crate::key::{RowKey, RowRange};
 use crate::lease::StoreLeases;
 use crate::lww::LwwKeyspaces;
+use crate::maintenance::cuts::{TreeRead, TreeResult};
 use crate::maintenance::dropping::{DropId, DropRows};
-use crate::maintenance::repair::{KeysId, KeysRequest};
 use crate::maintenance::scrubbing::{Mend, Mended, ScrubRequest};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
-use crate::rowset::{
-    BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
-};
+use crate::rowset::{FeedRow, FeedRows, IngestRow, LoadedRow, ScannedRows, VerifyReport, WriteVolume};
 use crate::tree::Quarantine;
 
 /// Work for the engine, grouped by I/O thread.
@@ -77,6 +76,8 @@ pub enum RowsEffect {
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
+    /// Hold the snapshots of these cuts, and no others. A new cut gets the present rows. `Held` follows, and returns `reads`.
+    Hold { cuts: BTreeSet<CutId>, reads: Vec<TreeRead> },
     /// Check suspect ranges, or end a quarantine. `Mended` follows.
     Mend(Mend),
 }
@@ -90,18 +91,12 @@ pub enum ReadEffect {
     Scan(ScanRequest),
     /// Read a page of a partition's change feed. `FeedRead` follows.
     Feed(FeedRequest),
-    /// Read the digests of a partition's rows. `RepairEvent::Digests` follows.
-    Digests {
-        partition: Partition,
-        /// Changes that are not durable yet have a higher lsn.
-        limit: Lsn,
-    },
+    /// Read roots, or a page of a Merkle tree. `RepairEvent::Tree` follows.
+    Tree(TreeRead),
     /// Verify some ranges of a partition. `RepairEvent::Verified` follows.
     Scrub(Box<ScrubRequest>),
     /// List the partitions that have rows. `RepairEvent::Partitions` follows.
     Partitions,
-    /// List the rows of some buckets. `RepairEvent::Keys` follows.
-    Keys(KeysRequest),
     /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
@@ -261,7 +256,9 @@ pub enum StoreDone {
     },
     /// A sweep has ended. The rows that it has removed are removed durably.
     Swept(Box<Swept>),
-    /// Digests, partitions or keys were read, or a partition was verified. The store passes the result on.
+    /// The snapshots for these reads are held.
+    Held { reads: Vec<TreeRead> },
+    /// Trees or partitions were read, or a partition was verified. The store passes the result on.
     Repair(RepairEvent),
     /// The free space left on the disk changed.
     Space(DiskSpace),
@@ -341,18 +338,12 @@ pub enum RepairEvent {
         id: FeedId,
         page: FeedPage,
     },
-    /// The digests of a partition's rows.
-    Digests { partition: Partition, digests: PartitionDigests },
+    /// The result of a `TreeTask`.
+    Tree { id: u64, result: TreeResult },
     /// The partitions that have rows.
     Partitions {
         /// Each partition with the amount of its data.
         partitions: BTreeMap<Partition, Amount>,
-    },
-    /// The rows of some buckets.
-    Keys {
-        /// The id that was passed to `list_keys`.
-        id: KeysId,
-        keys: BucketKeys,
     },
     /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`, `Dropped`,
     /// `Purged` and `Verified` report other changes.)
@@ -361,8 +352,6 @@ pub enum RepairEvent {
     Ingested {
         /// The id that `ingest` returned.
         id: IngestId,
-        /// The partitions of the objects.
-        partitions: BTreeSet<Partition>,
     },
     /// The rows are removed for good.
     Dropped {

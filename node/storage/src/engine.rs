@@ -12,6 +12,7 @@
 pub mod cells;
 mod disk;
 mod free_space;
+mod held;
 pub mod inspect;
 mod io_threads;
 mod meta;

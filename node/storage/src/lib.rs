@@ -5,7 +5,7 @@
 //! the work with blocking calls, on redb over a byte-level disk. The host runs an engine in threads; the
 //! simulator runs it in virtual time.
 //!
-//! Shape: **visible object = row ⊔ frozen memtable ⊔ active memtable**, where ⊔ (*join*) merges objects. Storing
+//! Shape: **visible object = row ⊔ frozen memtables ⊔ active memtable**, where ⊔ (*join*) merges objects. Storing
 //! a delta joins it into the active memtable without reading its row; only `visible` and `scan` read rows. A full
 //! active memtable is frozen and joined into the rows piece by piece (`Flush`). Each piece is dropped from memory
 //! once it is in the rows, and after the last piece the memtable's WAL records are dropped, too.
@@ -36,6 +36,7 @@ mod lww;
 mod maintenance;
 mod memory;
 mod memtable;
+mod packed;
 mod progress;
 mod read;
 mod row;
@@ -55,6 +56,7 @@ use shoal_protocol::peer::PeerScan;
 use feed::Feeds;
 use feed::watching::FeedWatches;
 use lease::LeaseBook;
+use maintenance::cuts::Cuts;
 use maintenance::dropping::PartitionDrops;
 use maintenance::sweeping::Sweeper;
 use memtable::pair::Memtables;
@@ -76,19 +78,20 @@ pub use key::{Extent, RowKey, RowRange};
 pub use lease::{DOTS_BLOCK, StoreLeases};
 pub use lww::LwwKeyspaces;
 pub use maintenance::census::{Census, SizedCollection};
+pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
 pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
-pub use maintenance::repair::{KeysId, KeysRequest};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
 pub use maintenance::scrubbing::{Mend, MendTask, Mended, ScrubRequest};
 pub use maintenance::sweeping::{LockLease, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
+pub use packed::{PackedRow, unpack_rows};
 pub use progress::RowsAt;
 pub use read::cache::ObjectRef;
 pub use rowset::{
-    BucketDigest, BucketKeys, CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead,
-    ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
+    CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow, VerifyReport,
+    WriteVolume,
 };
 pub use tree::{Fanout, KeySpan, ListedRow, Quarantine, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
 
@@ -119,6 +122,7 @@ pub struct Store {
     watches: FeedWatches,
     sweeper: Sweeper,
     drops: PartitionDrops,
+    cuts: Cuts,
     free_space: DiskSpace,
     salvage_bytes: u64,
     /// Totals written by flushes and ingests since this store was created.
@@ -159,6 +163,7 @@ impl Store {
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
             drops: PartitionDrops::default(),
+            cuts: Cuts::default(),
             free_space: DiskSpace::default(),
             salvage_bytes: 0,
             written: WriteVolume::default(),
@@ -397,8 +402,7 @@ impl Store {
                 self.watches.ingested();
                 self.committed(keys.iter());
                 self.cache.forget(keys.iter());
-                let partitions = keys.iter().map(RowKey::partition).collect();
-                events.push(StoreEvent::Repair(RepairEvent::Ingested { id, partitions }));
+                events.push(StoreEvent::Repair(RepairEvent::Ingested { id }));
                 self.reveal(events);
             }
             StoreDone::Dropped { work, written } => {
@@ -406,6 +410,7 @@ impl Store {
                 self.dropped(work, out, events);
             }
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
+            StoreDone::Held { reads } => out.extend(reads.into_iter().map(ReadEffect::Tree).map(StoreEffect::Reads)),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
             StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
             StoreDone::Space(free_space) => {
@@ -419,6 +424,7 @@ impl Store {
         }
 
         self.release_flushed(out);
+        self.advance_cuts(out);
         self.read_for_watches(out);
     }
 
@@ -453,6 +459,7 @@ impl Store {
         self.scans.clear();
         self.feeds.clear();
         self.watches.clear();
+        self.cuts = Cuts::default();
         out.push(StoreEffect::Reopen);
         events.push(StoreEvent::Failed(failure));
     }

@@ -95,44 +95,6 @@ pub struct FeedRow {
     pub lsn: Lsn,
 }
 
-/// Bucket digests of a partition. They match its rows exactly.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionDigests {
-    /// Buckets that are not empty, ascending.
-    pub buckets: Vec<(u16, BucketDigest)>,
-    /// Number of rows in all buckets.
-    pub rows_count: u64,
-    /// Whether the stored digests were damaged, so that these were computed from the rows.
-    pub recomputed: bool,
-    /// Later changes of these rows have a higher lsn.
-    pub through: Lsn,
-    /// State of the rows when they were read.
-    pub at: RowsAt,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BucketDigest {
-    /// Sum of the digests of its readable rows, modulo 2^128.
-    pub sum: u128,
-    /// Number of rows.
-    pub count: u32,
-}
-
-/// The rows of some buckets of a partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BucketKeys {
-    /// Readable rows with their digests, bucket by bucket, each in row order.
-    pub keys: Vec<(RowKey, Digest)>,
-    /// Rows that are unreadable, or replaced an unreadable one.
-    pub damaged: Vec<RowKey>,
-    /// Whether the rows do not add up to their digests. Some may be missing without a trace of their keys.
-    pub has_lost_rows: bool,
-    /// The last bucket listed. The caller must request the later ones again.
-    pub through: u16,
-    /// The last row listed, if further rows of that bucket are left out.
-    pub cut_after: Option<RowKey>,
-}
-
 /// Result of verifying rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifyReport {

@@ -81,6 +81,32 @@ pub enum Rule {
     FloorsAreKnown,
     /// The exchanges of a take-over do not wait for hinted handoff.
     TakesOverAtOnce,
+    /// The hash of a range covers both of its bounds.
+    HashesCoverBounds,
+    /// A page covers all of its spans, also by a range that begins before one.
+    PagesCoverSpans,
+    /// A cut has what the memtables held when it was requested.
+    CutsFlush,
+    /// A day is settled only by walks whose first cut came after all stores had closed it.
+    SettlesByLaterWalks,
+    /// A pull is done only by a walk whose first cut came after the pull was wanted.
+    PullsByLaterWalks,
+    /// A past owner drops a partition only after a walk whose first cut came after its last write.
+    HandsOverByLaterWalks,
+    /// A walk continues only with the process and the store that made its first cut.
+    WalksBelongToStores,
+    /// A walk is clean only if the peer has synced what it was sent.
+    PushesAreSynced,
+    /// A page says so if one of its ranges fails its check.
+    DamageProvesNoAbsence,
+    /// A take-over uses only pages that say that the peer is still complete.
+    SourcesStayComplete,
+    /// A walk begins again when this node loses rows of its partition.
+    LossesHereEndWalks,
+    /// The same for the peer.
+    LossesThereEndWalks,
+    /// A walk begins again at a new horizon.
+    HorizonsEndWalks,
     /// A replica accepts no ballot of an epoch before the one that it has promised.
     PromisesAreKept,
     /// A replica promises each epoch once.

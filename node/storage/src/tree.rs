@@ -6,40 +6,9 @@
 
 use bytes::Bytes;
 use shoal_protocol::object::Digest;
+pub use shoal_protocol::repair::KeySpan;
 
 use crate::key::RowKey;
-
-/// The positions `from..to` of a partition. The bounds need not be valid keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeySpan {
-    pub from: Bytes,
-    /// `None` is the end of the partition.
-    pub to: Option<Bytes>,
-}
-
-impl KeySpan {
-    pub const ALL: Self = Self { from: Bytes::new(), to: None };
-
-    /// Returns the span that has only this position.
-    pub(crate) fn only(position: &[u8]) -> Self {
-        Self { from: Bytes::copy_from_slice(position), to: Some([position, &[0]].concat().into()) }
-    }
-
-    #[must_use]
-    pub fn contains(&self, position: &[u8]) -> bool {
-        &self.from[..] <= position && self.ends_after(position)
-    }
-
-    #[must_use]
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.ends_after(&other.from) && other.ends_after(&self.from)
-    }
-
-    #[must_use]
-    pub fn ends_after(&self, position: &[u8]) -> bool {
-        self.to.as_deref().is_none_or(|to| position < to)
-    }
-}
 
 /// The shape of the trees. Replicas with different shapes find no range equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

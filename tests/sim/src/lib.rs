@@ -6,3 +6,4 @@ pub mod days;
 pub mod oracle;
 pub mod replay;
 pub mod storage;
+pub mod walks;

@@ -57,6 +57,10 @@ impl Following {
         matches!(self.stage, Stage::InStep | Stage::Sweeping)
     }
 
+    pub(super) const fn is_purging(&self) -> bool {
+        !matches!(self.stage, Stage::InStep)
+    }
+
     /// Returns the number of partitions that wait to be taken over.
     pub(super) fn behind_count(&self) -> usize {
         if matches!(self.stage, Stage::TakingOver { .. }) { self.behind.len() } else { 0 }

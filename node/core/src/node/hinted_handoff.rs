@@ -41,6 +41,8 @@ pub(super) struct HandoffCalls {
     /// Searches for stored hints, which each store needs after it was opened.
     searches: BTreeMap<CellId, ScanId>,
     notices: Notices,
+    /// Pending handoffs that were dropped because their target, or this node, is catching up.
+    left_to_repair: BTreeMap<NodeId, BTreeSet<Partition>>,
 }
 
 impl HandoffCalls {
@@ -205,9 +207,8 @@ impl Node {
                 }
                 self.repair_stored(cx, cell, RepairEvent::Dropped { id, partition });
             }
-            RepairEvent::Digests { .. }
+            RepairEvent::Tree { .. }
             | RepairEvent::Partitions { .. }
-            | RepairEvent::Keys { .. }
             | RepairEvent::Flushed
             | RepairEvent::Ingested { .. }
             | RepairEvent::Purged { .. }
@@ -259,6 +260,7 @@ impl Node {
 
     /// Updates which nodes can be reached, and starts the work that is due.
     pub(super) fn advance_handoff(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.leave_to_repair(now, out);
         let mut reachable = self.cluster.peers.alive.clone();
         if let Some(rings) = &self.cluster.rings {
             // A node that is in no layout, or away for days, may not return for its hints. Counting it as reachable
@@ -273,6 +275,24 @@ impl Node {
         let mut cx = self.begin_step(now, out);
         self.perform_handoff(&mut cx, effects);
         self.route(cx);
+    }
+
+    /// Replaces the pending handoffs to and from a node that is catching up by one exchange afterwards. The node pulls these
+    /// writes anyway, and its own feed is full of what it has pulled.
+    fn leave_to_repair(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let (replaced, left) = (&self.cluster.replaced, &mut self.repairs.handoff_calls.left_to_repair);
+        let waits = |target| replaced.contains_key(&target) || replaced.contains_key(&self.config.node);
+        if !replaced.is_empty() {
+            self.repairs.handoff.retain_pending_handoffs(|target, partition| {
+                if waits(target) {
+                    left.entry(target).or_default().insert(partition);
+                }
+                !waits(target)
+            });
+        }
+        for (peer, partitions) in left.extract_if(.., |target, _| !waits(*target)).collect::<Vec<_>>() {
+            self.repair(now, RepairInput::Lost { peer, partitions }, out);
+        }
     }
 
     pub(super) fn handoff_deadline(&self) -> Option<Instant> {

@@ -19,7 +19,6 @@ use crate::repair::RepairInput;
 /// The part of the node that asked a store to list its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListedFor {
-    Repair,
     Rebalancing,
     Gc,
 }
@@ -160,9 +159,9 @@ mod tests {
     fn a_store_reads_one_list_of_partitions_at_a_time() {
         let (mut node, mut out) = (Rig::start(1).node, Vec::new());
         node.list_partitions_of(CellId::HOME, ListedFor::Gc, &mut out);
-        node.list_partitions_of(CellId::HOME, ListedFor::Repair, &mut out);
+        node.list_partitions_of(CellId::HOME, ListedFor::Rebalancing, &mut out);
         assert_eq!(out.len(), 1);
-        for requester in [ListedFor::Gc, ListedFor::Repair] {
+        for requester in [ListedFor::Gc, ListedFor::Rebalancing] {
             assert_eq!((node.take_listed_for(CellId::HOME, &mut out), out.len()), (Some(requester), 2));
         }
     }

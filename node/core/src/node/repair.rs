@@ -2,8 +2,7 @@
 //!
 //! Shape: requests from this node's own repair are served with what its stores contain, complete or not,
 //! because repair looks for what is missing. Requests from other nodes are served only for the partitions
-//! that `Rebalancing::may_serve_anti_entropy` allows. Some responses need a flush first; this file notes which requests
-//! wait for which cells.
+//! that `Rebalancing::may_serve_anti_entropy` allows.
 //! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
 //! the rows are healed.
 
@@ -11,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use shoal_protocol::id::{
-    KeyspaceId, LayoutId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, ReplicationClass, RequestId,
+    KeyspaceId, LayoutId, NodeId, PARTITIONS_COUNT, Partition, RefillCount, ReplicationClass, RequestId,
 };
-use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::{Instant, Now};
-use shoal_storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
+use shoal_storage::{CellId, IngestId, RepairEvent, RowKey};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::calls::{CallId, Owner};
 use super::hinted_handoff::HandoffCalls;
@@ -26,10 +25,7 @@ use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
 use crate::cluster::rebalancing;
 use crate::gc;
-use crate::repair::{
-    Handoff, HeldData, Holding, KEYS_BYTES_MAX, QueryId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
-    Shown,
-};
+use crate::repair::{Handoff, HeldData, Holding, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown};
 use crate::replica::{DotFloor, IncomingRequest};
 
 /// The parts of the repair module, and their pending work in the cells.
@@ -39,8 +35,6 @@ pub(super) struct Repairs {
     pub(super) handoff: Handoff,
     pub(super) handoff_calls: HandoffCalls,
     server: RowServer<Requester>,
-    /// Requests that wait for flushes, each with the lsn up to which the cells must flush.
-    flushes: BTreeMap<QueryId, BTreeMap<CellId, Lsn>>,
     ingests: BTreeMap<(CellId, IngestId), RequestId>,
     /// The inputs from which the partitions of this node were last computed.
     held_by: Option<HeldBy>,
@@ -63,15 +57,14 @@ impl Repairs {
             anti_entropy: Repair::new(config.node, config.limits.repair, seed),
             handoff: Handoff::new(config.limits.handoff),
             handoff_calls: HandoffCalls::default(),
-            server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX)),
-            flushes: BTreeMap::new(),
+            server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX), xxh3_64(&seed)),
             ingests: BTreeMap::new(),
             held_by: None,
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.anti_entropy.next_deadline()
+        self.anti_entropy.next_deadline().into_iter().chain(self.server.next_deadline()).min()
     }
 }
 
@@ -79,6 +72,7 @@ impl Node {
     /// Passes an input to repair, and carries out the effects.
     pub(super) fn repair(&mut self, now: Now, input: RepairInput, out: &mut Vec<Effect>) {
         let mut cx = self.begin_step(now, out);
+        cx.work.extend(self.repairs.server.expire(now.instant).into_iter().map(Work::Serve));
         self.notify_repair(&mut cx, input);
         self.route(cx);
     }
@@ -163,109 +157,47 @@ impl Node {
             request.partitions().iter().copied().filter(is_shown).collect()
         };
         let complete = shown.intersection(self.tombstone_gc.complete()).copied().collect();
-        let mut effects = Vec::new();
-        self.repairs.server.handle_request(from, request, Shown { shown, complete }, &mut effects);
-        cx.work.extend(effects.into_iter().map(Work::Serve));
+        let walking = self.repairs.anti_entropy.walks().map(|(partition, ..)| partition).collect();
+        let shown = Shown { shown, complete, walking, is_purging: self.tombstone_gc.is_purging() };
+        cx.work.extend(
+            self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
+        );
     }
 
     pub(super) fn route_serve(&mut self, cx: &mut StepContext<'_>, effect: ServeEffect<Requester>) {
-        let mut effects = Vec::new();
-        let cell = match effect {
-            ServeEffect::Respond { to, response } => return self.respond_to(cx, to, response),
-            ServeEffect::Flush { query_id, partitions } => return self.flush_for(cx, query_id, &partitions),
-            ServeEffect::List(cell) => return self.list_partitions_of(cell, ListedFor::Repair, cx.out),
-            ServeEffect::Digests(partition) => {
-                let (cell, replica) = self.cells.of(partition);
-                replica.store().read_digests(partition, &mut effects);
-                cell
+        match effect {
+            ServeEffect::Respond { to, response } => self.respond_to(cx, to, response),
+            ServeEffect::Store(cell, work) if self.cells.get(cell).store().is_serving() => {
+                let mut effects = Vec::new();
+                self.cells.get_mut(cell).store_mut().work_on_tree(work, &mut effects);
+                cx.store(cell, effects);
             }
-            ServeEffect::LostRows(_) => return,
-            ServeEffect::Keys { query_id, partition, buckets, after, paging } => {
-                let (cell, replica) = self.cells.of(partition);
-                let id = KeysId(query_id);
-                let request = KeysRequest { id, partition, buckets, after, paging, bytes_max: KEYS_BYTES_MAX };
-                replica.store().list_keys(request, &mut effects);
-                cell
+            ServeEffect::Store(cell, _) => {
+                cx.work.extend(self.repairs.server.failed(cell).into_iter().map(Work::Serve))
             }
-        };
-        self.perform_stores(cx, cell, effects);
-    }
-
-    /// Passes effects to the store of a cell. If the store has failed, refuses the requests that wait for
-    /// it.
-    fn perform_stores(&mut self, cx: &mut StepContext<'_>, cell: CellId, effects: Vec<StoreEffect>) {
-        if self.cells.get(cell).store().is_serving() {
-            cx.store(cell, effects);
-        } else {
-            let mut refusals = Vec::new();
-            self.repairs.server.failed(cell, &mut refusals);
-            cx.work.extend(refusals.into_iter().map(Work::Serve));
         }
-    }
-
-    /// Flushes these partitions, because the response to a request is read from the rows.
-    fn flush_for(&mut self, cx: &mut StepContext<'_>, query_id: QueryId, partitions: &[Partition]) {
-        let mut waits = BTreeMap::new();
-        for partition in partitions {
-            let (cell, replica) = self.cells.of(*partition);
-            if waits.contains_key(&cell) || !replica.store().holds_unflushed(*partition) {
-                continue;
-            }
-            let mut effects = Vec::new();
-            waits.insert(cell, replica.store_mut().flush_all(&mut effects));
-            self.perform_stores(cx, cell, effects);
-        }
-        self.repairs.flushes.insert(query_id, waits);
-        self.finish_flushes(cx);
-    }
-
-    /// Continues the requests that have got all their flushes.
-    fn finish_flushes(&mut self, cx: &mut StepContext<'_>) {
-        let cells = &self.cells;
-        let is_done = |waits: &BTreeMap<CellId, Lsn>| {
-            waits.iter().all(|(cell, lsn)| *lsn <= cells.get(*cell).store().flushed_through())
-        };
-        let done = self.repairs.flushes.extract_if(.., |_, waits| is_done(waits));
-        let done: Vec<QueryId> = done.map(|(query_id, _)| query_id).collect();
-        let mut effects = Vec::new();
-        for query_id in done {
-            self.repairs.server.flushed(query_id, &mut effects);
-        }
-        cx.work.extend(effects.into_iter().map(Work::Serve));
     }
 
     /// Handles the result of a store's work.
     pub(super) fn repair_stored(&mut self, cx: &mut StepContext<'_>, cell: CellId, event: RepairEvent) {
-        let server = &mut self.repairs.server;
-        let mut effects = Vec::new();
         match event {
-            RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
+            RepairEvent::Tree { id, result } => {
+                cx.work.extend(self.repairs.server.on_read(cx.now.instant, cell, id, result).map(Work::Serve));
+            }
             RepairEvent::Partitions { partitions } => match self.take_listed_for(cell, cx.out) {
                 Some(ListedFor::Rebalancing) => {
                     self.notify_rebalancing(cx, rebalancing::Input::Listed(partitions.into_keys().collect()));
                 }
                 Some(ListedFor::Gc) => self.listed_at_horizon(cx, cell, &partitions),
-                Some(ListedFor::Repair) | None => self.repairs.server.listed(cell, partitions, &mut effects),
+                None => {}
             },
-            RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
-            RepairEvent::Dropped { id, partition } => {
-                server.changed(cell, Some(partition));
-                self.notify_rebalancing(cx, rebalancing::Input::Dropped { cell, id });
-            }
-            RepairEvent::Flushed => {
-                server.changed(cell, None);
-                self.finish_flushes(cx);
-            }
-            RepairEvent::Ingested { id, partitions } => {
-                partitions.into_iter().for_each(|partition| server.changed(cell, Some(partition)));
+            RepairEvent::Dropped { id, .. } => self.notify_rebalancing(cx, rebalancing::Input::Dropped { cell, id }),
+            RepairEvent::Ingested { id } => {
                 if let Some(request_id) = self.repairs.ingests.remove(&(cell, id)) {
                     self.notify_repair(cx, RepairInput::Ingested { request_id });
                 }
             }
-            RepairEvent::Purged { partitions } => {
-                partitions.iter().for_each(|partition| server.changed(cell, Some(*partition)));
-                self.purged(cx, cell, &partitions);
-            }
+            RepairEvent::Purged { partitions } => self.purged(cx, cell, &partitions),
             RepairEvent::Verified { partition, report } => {
                 if let Some(damage) = &report.first_damage {
                     tracing::error!(?partition, damage, "the scrub found damage");
@@ -277,19 +209,16 @@ impl Node {
                 self.notify_repair(cx, RepairInput::Quarantined { partition, quarantine });
             }
             RepairEvent::Locks(locks) => self.found_locks(cx, cell, locks),
-            RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
+            RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } | RepairEvent::Flushed => {}
         }
-        cx.work.extend(effects.into_iter().map(Work::Serve));
     }
 
     /// Ends the pending work in a cell after its storage has failed.
     pub(super) fn repair_failed(&mut self, cx: &mut StepContext<'_>, cell: CellId) {
-        let mut effects = Vec::new();
-        self.repairs.server.failed(cell, &mut effects);
+        let effects = self.repairs.server.failed(cell);
         self.routing.lists.clear(cell);
         self.notify_rebalancing(cx, rebalancing::Input::StoreFailed(cell));
         cx.work.extend(effects.into_iter().map(Work::Serve));
-        self.repairs.flushes.retain(|_, waits| !waits.contains_key(&cell));
         self.repairs.ingests.retain(|(of, _), _| *of != cell);
         self.notify_repair(cx, RepairInput::Failed);
     }
@@ -372,27 +301,25 @@ impl Node {
         cx: &mut StepContext<'_>,
         request_id: RequestId,
         partition: Partition,
-        mut rows: Vec<(RowKey, Bytes)>,
+        rows: Vec<(RowKey, Bytes)>,
     ) {
-        let mut effects = Vec::new();
         let (cell, replica) = self.cells.of(partition);
-        if replica.salvage.guards(partition) {
-            // An ingest saves nothing. The exchange that follows each stream merges these rows one by one.
-            rows.retain(|(_, bytes)| Object::decode_shared(bytes).is_ok_and(|row| row.purged_through().is_none()));
-            if rows.is_empty() {
-                return self.notify_repair(cx, RepairInput::Ingested { request_id });
+        match replica.ingest(partition, rows) {
+            Ok(id) => {
+                cx.store(cell, replica.store_effects());
+                self.repairs.ingests.insert((cell, id), request_id);
+            }
+            Err(why) => {
+                self.notify_repair(cx, RepairInput::Response { request_id, response: PeerResponse::Refused(why) })
             }
         }
-        let Some(id) = replica.store_mut().ingest(rows, &mut effects) else {
-            return self.notify_repair(cx, RepairInput::Failed);
-        };
-        self.repairs.ingests.insert((cell, id), request_id);
-        cx.store(cell, effects);
     }
 
     /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and a dot
     /// floor keeps the store from continuing dots from before the loss.
     pub(super) fn refill(&mut self, cx: &mut StepContext<'_>, partitions: &BTreeSet<Partition>) {
+        self.repairs.server.lost(partitions);
+        self.notify_repair(cx, RepairInput::LostRows(partitions.clone()));
         self.notify_gc(cx, gc::Input::Lost(partitions.clone()));
         let me = self.config.node;
         let incarnation = self.cells.incarnation();

@@ -1,15 +1,16 @@
 //! Anti-entropy: finds the differences between two replicas with Merkle trees, and merges them (Dynamo §4.7).
 //!
-//! Shape: `schedule` chooses a peer, and an `exchange` compares the roots of their partitions. Where roots differ,
-//! `merkle_diff` finds the keys, and `objects` merges them. `serve` is the side that responds.
-//! `super::Repair` drives them. Source: docs/design/repair.md.
+//! Shape: `schedule` chooses a peer, and an `exchange` compares the roots of their partitions. Where roots differ, a `walk`
+//! finds the rows, `page` by page, and `objects` merges them. `driving` connects exchanges with `super::Repair`. `serve` is
+//! the side that responds. Source: docs/design/repair.md.
 
+mod driving;
 pub(crate) mod exchange;
-pub(crate) mod merkle_diff;
-pub(crate) mod merkle_tree;
-pub(crate) mod objects;
-pub(crate) mod planning;
+mod objects;
+mod page;
+mod planning;
 pub(crate) mod schedule;
 pub(crate) mod serve;
-pub(crate) mod stream;
+pub(crate) mod step;
+mod walk;
 pub(crate) mod yielding;

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, Partition, RequestId};
+use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
-use super::anti_entropy::exchange::Tag;
-use super::anti_entropy::merkle_diff::{DiffRequestKind, ExchangeSide};
+use super::anti_entropy::step::{ExchangeSide, Tag};
 
 /// Requests without a response yet.
 #[derive(Debug, Default)]
@@ -31,8 +30,8 @@ pub(super) struct RepairCall {
 pub(super) enum CallPurpose {
     /// A request of an exchange, to one of its two sides.
     Exchange { with: ExchangeId, side: ExchangeSide, tag: Tag },
-    /// A page of a stream, which is being written to the rows.
-    Ingest { with: ExchangeId, partition: Partition },
+    /// A page that is being written to the rows.
+    Ingest { with: ExchangeId, tag: Tag },
     /// Another replica's object for a damaged row.
     Fetch(RowKey),
     /// Another replica's keys in a range that is in quarantine.
@@ -44,7 +43,7 @@ pub(super) enum CallPurpose {
 impl CallPurpose {
     /// Returns whether the other side flushes its memtables before it responds.
     pub(super) const fn waits_for_flush(&self) -> bool {
-        matches!(self, Self::Exchange { tag: Tag::Roots | Tag::MerkleDiff(_, DiffRequestKind::Size), .. })
+        matches!(self, Self::Exchange { tag: Tag::Roots, .. })
     }
 }
 
@@ -69,9 +68,13 @@ impl RepairCalls {
         self.open.values().filter_map(peer).collect::<BTreeSet<_>>().len()
     }
 
-    pub(super) fn begin(&mut self, call: RepairCall) -> RequestId {
+    pub(super) const fn fresh_id(&mut self) -> RequestId {
         self.next += 1;
-        let id = RequestId(self.next);
+        RequestId(self.next)
+    }
+
+    pub(super) fn begin(&mut self, call: RepairCall) -> RequestId {
+        let id = self.fresh_id();
         self.by_deadline.insert((call.deadline, id));
         self.open.insert(id, call);
         id

@@ -123,7 +123,7 @@ impl Handoff {
 
     /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull it, so they need no
     /// handoff.
-    pub fn retain_pending_handoffs(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+    pub fn retain_pending_handoffs(&mut self, is_needed: impl FnMut(NodeId, Partition) -> bool) {
         self.pending_handoffs.keep(is_needed);
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition, ReplicationClass, RequestId};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::repair::TREE_PAGE_BYTES_MAX;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::{Quarantine, RowKey, ScrubRequest, VerifyReport};
 
@@ -22,6 +23,10 @@ pub struct RepairConfig {
     pub bytes_per_s: usize,
     /// Most objects per second that anti-entropy may move.
     pub objects_per_s: usize,
+    /// About the most ranges that an exchange repairs under one cut. Only tests change it.
+    pub cut_ranges_max: usize,
+    /// Most bytes that one page of a walk reads. Only tests change it.
+    pub page_bytes_max: u32,
 }
 
 impl Default for RepairConfig {
@@ -32,6 +37,8 @@ impl Default for RepairConfig {
             scrub_period_s: 7 * 24 * 3_600,
             bytes_per_s: 128 << 20,
             objects_per_s: 500_000,
+            cut_ranges_max: 16_384,
+            page_bytes_max: TREE_PAGE_BYTES_MAX,
         }
     }
 }
@@ -66,6 +73,8 @@ pub enum RepairInput {
     Lost { peer: NodeId, partitions: BTreeSet<Partition> },
     /// Run anti-entropy on these partitions with each peer soon.
     AntiEntropy(BTreeMap<NodeId, BTreeSet<Partition>>),
+    /// This node has lost rows of these partitions, so their walks must begin again.
+    LostRows(BTreeSet<Partition>),
     /// End the running exchanges and restorations, and drop what they have read.
     Restart,
     /// The horizon has moved: `Restart` and `Behind` in one step.
@@ -99,7 +108,7 @@ pub enum RepairEffect {
         deadline: Instant,
         request: PeerRequest,
     },
-    /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`.
+    /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`, or a refusal as `Response`.
     Ingest {
         request_id: RequestId,
         partition: Partition,
@@ -159,10 +168,12 @@ pub struct PullProgress {
 pub struct RepairMetrics {
     /// Exchanges that have ended.
     pub exchanges_count: u64,
-    /// Amount of data that anti-entropy sent and received.
-    pub exchanged: Moved,
-    /// Amount of data that arrived as whole rows in a stream.
-    pub streamed: Moved,
+    /// Bytes that this node's exchanges sent and received besides objects: hashes and the bounds of ranges.
+    pub overhead_bytes: u64,
+    /// Rows that were received, and written without the WAL.
+    pub ingested: Moved,
+    /// Rows that were received, and had nothing new.
+    pub redundant: Moved,
     /// Amount of data that was read from other replicas to restore damaged rows.
     pub healed: Moved,
     /// Partitions verified.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
@@ -17,7 +18,7 @@ use shoal_protocol::object::{Object, View, merge};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::{Day, WallTime};
 use shoal_storage::rules::Rule;
-use shoal_storage::{DiskSpace, HintKey, RowKey, StoreEffect, WalEffect, is_hint_partition};
+use shoal_storage::{DiskSpace, HintKey, IngestId, RowKey, StoreEffect, WalEffect, is_hint_partition};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::Replica;
@@ -61,13 +62,29 @@ struct DroppedContent {
 
 impl Salvage {
     /// Returns whether a merge into this partition can drop content that must be saved.
-    pub(crate) fn guards(&self, partition: Partition) -> bool {
+    fn guards(&self, partition: Partition) -> bool {
         self.unshared.partitions.contains_key(&partition)
             || self.unshared.has_late_hints && is_hint_partition(partition)
     }
 }
 
 impl<T: Clone> Replica<T> {
+    /// Merges ascending rows of a partition without the WAL, as `Store::ingest` does.
+    ///
+    /// # Errors
+    /// A row could drop content that must be saved, the disk is full, or the store does not serve. Nothing was merged. The
+    /// caller may send each row as an `Apply`, which reads the stored one first.
+    pub fn ingest(&mut self, partition: Partition, rows: Vec<(RowKey, Bytes)>) -> Result<IngestId, Refusal> {
+        let drops_nothing = |bytes| Object::decode_shared(bytes).is_ok_and(|row| row.purged_through().is_none());
+        if self.salvage.guards(partition) && !rows.iter().all(|(_, bytes)| drops_nothing(bytes)) {
+            return Err(Refusal::NotSynced);
+        }
+        if self.store.free_space() == DiskSpace::None {
+            return Err(Refusal::Full);
+        }
+        self.store.ingest(rows, &mut self.store_effects).ok_or(Refusal::Storage)
+    }
+
     /// Saves the content that a merge of `delta` would drop from its row.
     pub(super) fn salvage_row(
         &mut self,

@@ -275,7 +275,7 @@ const FAMILIES: &[Family] = &[
         "Longest time since a partition was last found equal",
         &[(&[], "repair_partitions_clean_age_max_s")],
     ),
-    family("anti_entropy_bytes", MetricKind::Counter, "Bytes moved by anti-entropy", &[(&[], "anti_entropy_bytes")]),
+    family("anti_entropy_bytes", MetricKind::Counter, "Bytes of hashes and bounds", &[(&[], "anti_entropy_bytes")]),
     family(
         "repair_keys",
         MetricKind::Counter,

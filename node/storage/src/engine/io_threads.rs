@@ -5,6 +5,7 @@
 //! nothing more; everything reported as done stays done.
 
 use super::free_space::FreeSpaceMonitor;
+use super::held::HeldSnapshots;
 use super::meta::Meta;
 use super::rows::{RowRules, RowsReader, RowsWriter};
 use super::salvage::SalvageFiles;
@@ -193,7 +194,7 @@ impl<D: Disk> WalWork<D> {
 
 /// Flushes, ingests, drops, sweeps and mends rows.
 pub struct RowsThread {
-    rows: Mortal<RowsWriter>,
+    rows: Mortal<(RowsWriter, HeldSnapshots)>,
     rest: Rest,
 }
 
@@ -201,8 +202,8 @@ pub struct RowsThread {
 pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsThread {
-    pub(super) fn new(rows: RowsWriter) -> Self {
-        Self { rows: Mortal(Some(rows)), rest: Box::new(|_| {}) }
+    pub(super) fn new(rows: RowsWriter, held: HeldSnapshots) -> Self {
+        Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}) }
     }
 
     /// Sets the function that is called after every chunk.
@@ -223,7 +224,7 @@ impl IoThread for RowsThread {
 
     fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
         let rest = &mut self.rest;
-        self.rows.work(|rows, done| {
+        self.rows.work(|(rows, held), done| {
             let mut effects = effects.into_iter().peekable();
             while let Some(effect) = effects.next() {
                 done.push(match effect {
@@ -247,6 +248,10 @@ impl IoThread for RowsThread {
                         StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
                     RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
+                    RowsEffect::Hold { cuts, reads } => {
+                        held.hold(cuts, &rows.reader().snapshot());
+                        StoreDone::Held { reads }
+                    }
                     RowsEffect::Mend(work) => StoreDone::Mended(Box::new(rows.mend(work)?)),
                 });
             }
@@ -293,11 +298,11 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
 
 /// Reads rows, without waiting for the other I/O threads. Clones can work in parallel.
 #[derive(Clone, Debug)]
-pub struct ReadThread(Mortal<RowsReader>);
+pub struct ReadThread(Mortal<(RowsReader, HeldSnapshots)>);
 
 impl ReadThread {
-    pub(super) fn new(rows: RowsReader) -> Self {
-        Self(Mortal(Some(rows)))
+    pub(super) fn new(rows: RowsReader, held: HeldSnapshots) -> Self {
+        Self(Mortal(Some((rows, held))))
     }
 }
 
@@ -305,7 +310,7 @@ impl IoThread for ReadThread {
     type Effect = ReadEffect;
 
     fn perform(&mut self, effects: Vec<ReadEffect>) -> Vec<StoreDone> {
-        self.0.work(|rows, done| {
+        self.0.work(|(rows, held), done| {
             let rows = rows.snapshot();
             let mut effects = effects.into_iter().peekable();
             while let Some(effect) = effects.next() {
@@ -321,9 +326,7 @@ impl IoThread for ReadThread {
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
                     ReadEffect::Feed(request) => StoreDone::FeedRead { id: request.id, read: rows.feed(&request)? },
-                    ReadEffect::Digests { partition, limit } => {
-                        StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
-                    }
+                    ReadEffect::Tree(read) => StoreDone::Repair(held.read(read, &rows)?),
                     ReadEffect::Scrub(step) => StoreDone::Repair(RepairEvent::Verified {
                         partition: step.partition,
                         report: rows.scrub(*step)?,
@@ -331,9 +334,6 @@ impl IoThread for ReadThread {
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
                     ReadEffect::Weigh { key, bytes, rows_count } => {
                         StoreDone::Weighed { weight: rows.flush_debt(&key, bytes)? * rows_count }
-                    }
-                    ReadEffect::Keys(request) => {
-                        StoreDone::Repair(RepairEvent::Keys { id: request.id, keys: rows.bucket_keys(&request)? })
                     }
                 });
             }

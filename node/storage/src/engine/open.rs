@@ -23,6 +23,7 @@ use crate::tree::Fanout;
 
 use super::disk::Disk;
 use super::free_space::FreeSpaceMonitor;
+use super::held::HeldSnapshots;
 use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, MetaContent, StoreIdentity};
 use super::rows::{self, Marks, RowsWriter};
@@ -192,9 +193,10 @@ impl<D: Disk> Engine<D> {
             blobs,
             damaged_records,
         };
+        let held = HeldSnapshots::default();
         let engine = Self {
-            reads: ReadThread::new(rows.reader()),
-            rows: RowsThread::new(rows),
+            reads: ReadThread::new(rows.reader(), held.clone()),
+            rows: RowsThread::new(rows, held),
             wal: WalThread::new(WalWork {
                 disk: disk.clone(),
                 wal,

@@ -12,14 +12,13 @@
 
 mod compaction;
 mod copy;
-mod digests;
+mod diff;
 mod dropping;
 mod expiries;
 mod feed;
 mod flush;
 mod gc;
 mod join;
-mod listing;
 mod marks;
 mod mend;
 mod objects;
@@ -59,7 +58,7 @@ use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
 use objects::Codec;
 pub use objects::packed;
-use snapshot::Snapshot;
+pub(super) use snapshot::Snapshot;
 
 /// Writes the rows file. There is only one.
 #[derive(Debug)]

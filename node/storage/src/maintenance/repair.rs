@@ -4,14 +4,13 @@
 //! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller first flushes
 //! the memtables.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shoal_protocol::id::{Lsn, Partition};
-use shoal_protocol::repair::KeyPaging;
+use shoal_protocol::id::Lsn;
 
+use super::cuts::TreeResult;
 use crate::Store;
 use crate::effect::{
     FeedContent, FeedId, FeedPage, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId,
@@ -21,24 +20,6 @@ use crate::feed::join_feed;
 use crate::hint::all_hints;
 use crate::key::{Extent, RowKey};
 use crate::rowset::{FeedRows, IngestRow, WriteVolume};
-
-/// Identifies a listing of keys of one store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeysId(pub u64);
-
-/// A request to list rows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeysRequest {
-    /// Repeated with the list.
-    pub id: KeysId,
-    pub partition: Partition,
-    pub buckets: BTreeSet<u16>,
-    /// List only rows that changed after this lsn, if the change feed reaches back that far.
-    pub after: Option<Lsn>,
-    pub paging: KeyPaging,
-    /// Most bytes of keys and digests. One row is listed in any case, or without paging one bucket.
-    pub bytes_max: usize,
-}
 
 impl Store {
     /// Reads the changes of a partition after an lsn. `RepairEvent::Feed` follows with this id.
@@ -51,25 +32,10 @@ impl Store {
         id
     }
 
-    /// Reads the digests of a partition's rows. `RepairEvent::Digests` follows. Memtables are not included:
-    /// call `flush` first.
-    pub fn read_digests(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
-        if self.progress.serving {
-            out.push(StoreEffect::Reads(ReadEffect::Digests { partition, limit: self.feed_limit() }));
-        }
-    }
-
     /// Lists the partitions that have rows. `RepairEvent::Partitions` follows.
     pub fn list_partitions(&self, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Partitions));
-        }
-    }
-
-    /// Lists the rows of some buckets, without memtables. `RepairEvent::Keys` follows.
-    pub fn list_keys(&self, request: KeysRequest, out: &mut Vec<StoreEffect>) {
-        if self.progress.serving {
-            out.push(StoreEffect::Reads(ReadEffect::Keys(request)));
         }
     }
 
@@ -161,14 +127,11 @@ impl Store {
         }
     }
 
-    /// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
+    /// Passes on a result of the engine, and follows up the damage in it.
     pub(crate) fn pass_on(&mut self, event: RepairEvent, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        if let RepairEvent::Keys { keys, .. } = &event
-            && !keys.damaged.is_empty()
-        {
-            events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
-        }
-        if let RepairEvent::Verified { partition, report } = &event {
+        if let RepairEvent::Tree { result: TreeResult::Page { partition, suspects, .. }, .. } = &event {
+            self.check_ranges(*partition, suspects.clone(), out);
+        } else if let RepairEvent::Verified { partition, report } = &event {
             self.check_ranges(*partition, report.suspects.clone(), out);
             self.report_damaged(report.damaged_rows.clone(), events);
         } else if let RepairEvent::Quarantined { partition, .. } = &event {

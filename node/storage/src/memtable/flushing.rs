@@ -3,7 +3,7 @@
 //! Shape: a memtable is frozen when it is full, or when a caller needs its content in the rows (`flush_all`).
 //! Once everything in it is synced, it is flushed piece by piece.
 //! Invariants: no memtable is flushed before it is synced and the digest key is set; a caller of `flush_all`
-//! waits for at most two memtables.
+//! waits for at most three memtables.
 
 use std::sync::Arc;
 
@@ -56,6 +56,7 @@ impl Store {
         }
         self.progress.flushed(replay_from);
         out.extend(replay_from.map(|replay_from| StoreEffect::Wal(WalEffect::Trim { replay_from })));
+        self.advance_cuts(out);
         self.flush_frozen(out);
         self.flush_when_due(out);
     }

@@ -1,12 +1,12 @@
-//! The two memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
-//! piece.
+//! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
+//! piece. A cut does not wait for that, and freezes a second one, which is flushed next.
 //!
 //! Shape: `active` is frozen when it reaches its limit in memory, in the WAL or in flush debt. The flush begins once
 //! everything in it is synced, so rows never have data that the WAL lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
 //! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
 //! Units: bytes as `Memtable::bytes` counts them, and bytes of the WAL as `Synced` reports them.
-//! Invariant: at most one memtable is frozen, and at most one of its pieces is being flushed; no key is in
+//! Invariant: at most two memtables are frozen, and at most one piece is being flushed; no key is in
 //! both the piece and the rest.
 
 use std::collections::VecDeque;
@@ -26,6 +26,8 @@ use crate::key::{Extent, RowKey, RowRange};
 pub(crate) struct Memtables {
     active: Memtable,
     frozen: Option<FrozenMemtable>,
+    /// Only while there is a `frozen` one.
+    second: Option<FrozenMemtable>,
     /// Length of the WAL.
     wal_end: u64,
     /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
@@ -65,7 +67,7 @@ pub(crate) struct Piece {
 }
 
 /// The parts in which something may be held. For the same key, older parts come first.
-pub(crate) type Parts<T> = [Option<T>; 3];
+pub(crate) type Parts<T> = [Option<T>; 4];
 
 impl Memtables {
     /// Starts with the replayed WAL, all of which is synced.
@@ -74,6 +76,7 @@ impl Memtables {
         Self {
             active: replayed,
             frozen: None,
+            second: None,
             wal_end: 0,
             unsynced,
             unsynced_bytes,
@@ -100,7 +103,7 @@ impl Memtables {
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
     pub(crate) fn drop_range(&mut self, extent: &Extent, through: Lsn) {
         self.active.drop_range(&extent.bounds(), through);
-        if let Some(frozen) = &mut self.frozen {
+        for frozen in self.frozen.iter_mut().chain(&mut self.second) {
             frozen.rest.drop_range(&extent.bounds(), through);
             frozen.drops.push((*extent, through));
         }
@@ -110,7 +113,7 @@ impl Memtables {
     /// is.
     pub(crate) fn put_in_order(&mut self, partition: Partition) {
         self.active.put_in_order(partition);
-        if let Some(frozen) = &mut self.frozen {
+        for frozen in self.frozen.iter_mut().chain(&mut self.second) {
             frozen.rest.put_in_order(partition);
         }
     }
@@ -118,14 +121,20 @@ impl Memtables {
     /// Prepares the memtables for a scan, as `put_in_order` does for readers of changes.
     pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
         if !range.is_empty() {
-            let (bounds, frozen) = (range.bounds(), self.frozen.as_mut().map(|frozen| &mut frozen.rest));
-            frozen.into_iter().chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
+            let (bounds, frozen) =
+                (range.bounds(), self.frozen.iter_mut().chain(&mut self.second).map(|frozen| &mut frozen.rest));
+            frozen.chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
         }
     }
 
     pub(crate) fn tables(&self) -> Parts<&Memtable> {
-        let frozen = self.frozen.as_ref();
-        [frozen.map(|frozen| &frozen.rest), frozen.and_then(|frozen| frozen.piece.as_deref()), Some(&self.active)]
+        let (frozen, second) = (self.frozen.as_ref(), self.second.as_ref().map(|second| &second.rest));
+        [
+            frozen.map(|frozen| &frozen.rest),
+            frozen.and_then(|frozen| frozen.piece.as_deref()),
+            second,
+            Some(&self.active),
+        ]
     }
 
     /// Returns the entries of `key`.
@@ -141,7 +150,7 @@ impl Memtables {
     /// Returns the highest lsn that is not being flushed yet; `None` if there is none.
     pub(crate) fn last(&self) -> Option<Lsn> {
         if self.active.is_empty() {
-            self.frozen.as_ref().map(|frozen| frozen.rest.last())
+            self.second.as_ref().or(self.frozen.as_ref()).map(|frozen| frozen.rest.last())
         } else {
             Some(self.active.last())
         }
@@ -228,18 +237,27 @@ impl Memtables {
     /// emptied is frozen, too, because a caller may wait until its last lsn is flushed.
     pub(crate) fn freeze(&mut self, flushed: Lsn) {
         if self.frozen.is_none() && (!self.active.is_empty() || self.active.last() > flushed) {
-            let rest = std::mem::take(&mut self.active);
-            self.frozen = Some(FrozenMemtable {
-                rest,
-                piece: None,
-                is_paused: false,
-                drops: Vec::new(),
-                pieces_count: 0,
-                is_ending: false,
-                wal_from: self.active_from,
-                work_before: std::mem::replace(&mut self.work_before, self.work),
-            });
-            self.active_from = self.wal_end;
+            self.frozen = Some(self.take_active());
+        }
+    }
+
+    /// Freezes the active memtable behind the one that is being flushed, unless another one waits there.
+    pub(crate) fn freeze_second(&mut self) {
+        if self.frozen.is_some() && self.second.is_none() && !self.active.is_empty() {
+            self.second = Some(self.take_active());
+        }
+    }
+
+    fn take_active(&mut self) -> FrozenMemtable {
+        FrozenMemtable {
+            rest: std::mem::take(&mut self.active),
+            piece: None,
+            is_paused: false,
+            drops: Vec::new(),
+            pieces_count: 0,
+            is_ending: false,
+            wal_from: std::mem::replace(&mut self.active_from, self.wal_end),
+            work_before: std::mem::replace(&mut self.work_before, self.work),
         }
     }
 
@@ -262,7 +280,9 @@ impl Memtables {
     /// Removes the piece that is in the rows now, if there was one.
     pub(crate) fn flushed(&mut self) -> Option<Arc<Memtable>> {
         let piece = self.frozen.as_mut()?.piece.take()?;
-        self.frozen.take_if(|frozen| frozen.is_ending);
+        if self.frozen.as_ref().is_some_and(|frozen| frozen.is_ending) {
+            self.frozen = self.second.take();
+        }
         Some(piece)
     }
 

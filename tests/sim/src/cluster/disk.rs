@@ -84,6 +84,7 @@ struct State {
     operations: u64,
     usage: DiskUsage,
     reads: u64,
+    read_bytes: u64,
     faults: Faults,
     dead: bool,
 }
@@ -147,6 +148,12 @@ impl SimDisk {
     #[must_use]
     pub fn usage(&self) -> DiskUsage {
         self.state().usage
+    }
+
+    /// Returns the bytes that were read so far, without those of the WAL.
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        self.state().read_bytes
     }
 
     /// Returns whether the disk has lost power.

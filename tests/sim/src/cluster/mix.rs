@@ -45,6 +45,11 @@ impl Scenario {
                 HandoffLimits { hint_bytes_per_target_max: 200, hint_bytes_max: 300, ..HandoffLimits::default() };
         }
 
+        // Most walks take several pages and cuts, although there are few keys.
+        if self.seed % 5 != 4 {
+            (self.repair.cut_ranges_max, self.repair.page_bytes_max) = (3, 300);
+        }
+
         // Use another generator, so that seeds without duplicate nodes give the same histories as before.
         let mut apart = Dice::new(!self.seed);
         if loses {

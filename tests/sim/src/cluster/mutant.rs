@@ -19,7 +19,7 @@ pub enum Mutant {
     NoRepair,
     /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too early.
     HintDropped,
-    /// A Merkle diff skips a level.
+    /// A walk skips a level.
     SkipLevel,
     /// An anti-entropy exchange treats the second half of the partitions as equal.
     TruncatedRanges,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_core::gc::GcConfig;
-use shoal_core::repair::HandoffLimits;
+use shoal_core::repair::{HandoffLimits, RepairConfig};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
@@ -63,6 +63,8 @@ pub struct Scenario {
     pub scrub_period_s: usize,
     /// Limits on hints.
     pub handoff: HandoffLimits,
+    /// Limits on the pages and cuts of walks.
+    pub repair: RepairConfig,
     pub tombstone_gc: GcConfig,
 }
 
@@ -204,6 +206,7 @@ impl Scenario {
             rots: false,
             scrub_period_s: 3_600,
             handoff: HandoffLimits::default(),
+            repair: RepairConfig::default(),
             tombstone_gc: GcConfig::default(),
             stores: dice.pick(&[1, 1, 1, 2, 3]),
             workers: 1,

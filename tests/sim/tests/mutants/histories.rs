@@ -20,7 +20,7 @@ mutants! {
     repeating_under_a_fresh_dot_is_seen: FreshDot;
     read_repairs_thrown_away_are_seen: NoRepair;
     a_hint_dropped_before_its_target_synced_it_is_seen: HintDropped;
-    a_merkle_diff_that_skips_a_level_is_seen: SkipLevel;
+    a_walk_that_skips_a_level_is_seen: SkipLevel;
     an_exchange_of_truncated_ranges_is_seen: TruncatedRanges;
     limits_in_merge_are_seen: LimitInMerge;
     taking_validation_for_an_ack_is_seen: ValidatedIsAck;

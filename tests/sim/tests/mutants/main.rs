@@ -8,6 +8,7 @@ mod conditional;
 mod gc;
 mod histories;
 mod stories;
+mod walks;
 
 use std::fmt::Debug;
 use std::fs::{self, File};

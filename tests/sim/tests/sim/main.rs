@@ -20,3 +20,4 @@ mod storage;
 mod stories;
 mod sweeps;
 mod traces;
+mod walks;

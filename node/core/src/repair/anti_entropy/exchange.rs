@@ -1,325 +1,284 @@
-//! An anti-entropy exchange: one round that compares several partitions with one peer.
+//! An anti-entropy exchange: compares several partitions with one peer.
 //!
-//! Shape: both sides are asked for the roots of up to `ROOTS_MAX` partitions. Where the roots differ, a
-//! Merkle diff compares the partition; a few Merkle diffs run at once. For the roots, each side first writes its
-//! memtables to the rows, so an exchange includes everything that was synced when it began.
-//! Invariant: every partition gets exactly one verdict, unless it is abandoned.
+//! Shape: both sides make a *cut*, a snapshot of the same moment, and tell the roots of up to `ROOTS_MAX` partitions. Where
+//! the roots differ, a `Walk` begins. When the walks have repaired a limited number of ranges, the cut is released, and
+//! they go on under the next one.
+//! Invariants: every partition gets exactly one verdict, unless it is abandoned. A partition is walked with one peer at a
+//! time, and under a cut from after its last walk, so that no row is fetched twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
-use shoal_protocol::peer::{PeerRequest, PeerResponse, Refusal};
-use shoal_protocol::repair::{ROOTS_MAX, RepairRequest, RepairResponse, Root};
-use shoal_protocol::time::Day;
-use shoal_storage::RowKey;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::repair::{CutId, CutRoots, ROOTS_MAX, RepairRequest, RepairResponse, Root};
+use shoal_protocol::time::{Day, Instant};
 use shoal_storage::rules::Rule;
 
-use super::merkle_diff::{DiffRequestKind, DiffStep, ExchangeSide, MerkleDiff, ResponsePair};
 use super::objects::Merging;
-use super::stream::StreamPosition;
+use super::step::{
+    ExchangeAction, ExchangeSide, ObjectTraffic, PartitionVerdict, StepEnd, Tag, WalkFailure, WalkProgress,
+};
+use super::walk::{SharedCut, Walk};
 use super::yielding::Stride;
-use crate::repair::rate_limit::Moved;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Exchange {
     /// Later exchanges have greater numbers.
     pub(crate) number: u64,
-    todo: VecDeque<Partition>,
-    roots: Option<Roots>,
-    /// Partitions with different roots, for which no Merkle diff has begun.
-    differing: VecDeque<Partition>,
-    merkle_diffs: BTreeMap<Partition, MerkleDiff>,
-    verdicts: Vec<(Partition, PartitionVerdict)>,
-    /// Partitions of which the peer could not send an object, because it does not fit into a frame.
-    too_large: BTreeSet<Partition>,
-    /// Partitions that the peer compares, too.
-    mutual: BTreeSet<Partition>,
-    behind: BTreeSet<Partition>,
-    /// Partitions that are complete at the peer.
-    complete: BTreeSet<Partition>,
-    /// Partitions that were abandoned after their roots were asked for.
-    abandoned: BTreeSet<Partition>,
-    /// Roots of the partitions that were equal on both sides, in this exchange or in an earlier one with the
-    /// same peer.
-    pub(crate) equal: BTreeMap<Partition, u64>,
+    plan: Plan,
+    stage: ExchangeStage,
+    /// The partitions that another exchange has walked since the present cut was requested.
+    outdated: BTreeSet<Partition>,
+    walks: BTreeMap<Partition, Walk>,
+    pages_count: u64,
+    /// New verdicts, each with whether the peer was complete.
+    pub(super) verdicts: Vec<(Partition, PartitionVerdict, bool)>,
+    /// Cuts that are no longer needed.
+    pub(super) released: Vec<(ExchangeSide, CutId)>,
 }
 
 /// The partitions to compare, with what is known about them.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    pub(crate) partitions: Vec<Partition>,
-    /// Partitions that the peer compares, too. If the peer lacks most of such a partition, it copies the rows
+    /// Partitions without a walk that wait for the next cut.
+    pub(crate) todo: Vec<Partition>,
+    /// Partitions that the peer compares, too. If the peer lacks much of such a partition, it fetches the rows
     /// itself, and this node does not send them one by one.
     pub(crate) mutual: BTreeSet<Partition>,
-    /// Roots of the partitions that were equal when they were last compared with the peer.
-    pub(crate) equal: BTreeMap<Partition, u64>,
     /// Partitions that are behind the horizon. They are compared only if the peer is complete.
     pub(crate) behind: BTreeSet<Partition>,
+    /// Partitions that can wait for the next period.
+    pub(crate) optional: BTreeSet<Partition>,
 }
 
-#[derive(Debug)]
-struct Roots {
-    partitions: Vec<Partition>,
-    pair: ResponsePair<Vec<Option<Root>>>,
+#[derive(Debug, Default)]
+enum ExchangeStage {
+    #[default]
+    Idle,
+    /// The roots are requested. A partition that has been taken out since is `None`.
+    Cutting { partitions: Vec<Option<Partition>>, first: Option<(ExchangeSide, CutRoots)> },
+    /// `differing`: the partitions whose walk has not begun.
+    Walking { cut: SharedCut, differing: VecDeque<(Partition, [Root; 2])> },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PartitionVerdict {
-    /// Both sides are equal, or were made equal.
-    Clean,
-    /// Both sides are equal except for objects that do not fit into a frame. That is enough for a pull, which could
-    /// otherwise never end. It is not enough to drop the partition.
-    CleanButTooLarge,
-    /// The peer does not hold the partition, or is still catching up.
-    Absent,
-    /// The partition is behind, and the peer is not complete. `is_shown`: the peer has shown its root.
-    NoSource { is_shown: bool },
-    /// The peer lacks most of the partition, and will copy it from this node.
-    Fills,
-    /// A request got no response, or an object could not be merged.
-    Failed,
-}
-
-impl PartitionVerdict {
-    /// Returns whether this node has all of the partition that the peer can send.
-    pub(crate) const fn is_pulled(self) -> bool {
-        matches!(self, Self::Clean | Self::CleanButTooLarge)
-    }
-}
-
-/// The request that a response belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tag {
-    Roots,
-    MerkleDiff(Partition, DiffRequestKind),
-}
-
-/// The next step of an exchange.
-#[derive(Debug)]
-pub(crate) enum ExchangeAction {
-    Request { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
-    Ingest { partition: Partition, rows: Vec<(RowKey, Bytes)> },
-}
-
-/// The state of partitions that Merkle diffs need.
+/// What exchanges need to know of this node.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionStates {
+    pub(crate) now: Instant,
     /// The keyspaces of each replication class.
     pub(crate) keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
-    /// Where to continue the streams that were interrupted.
-    pub(crate) positions: BTreeMap<Partition, StreamPosition>,
-    /// Partitions that are being compared with another peer. They wait, so that the same rows are not copied
-    /// twice.
+    /// Partitions that are being walked with another peer.
     pub(crate) busy: BTreeSet<Partition>,
     pub(crate) stride: Stride,
+    /// See `RepairConfig`.
+    pub(crate) cut_ranges_max: usize,
+    pub(crate) page_bytes_max: u32,
     pub(crate) horizon: Day,
     /// Partitions that are behind the horizon.
     pub(crate) behind: BTreeSet<Partition>,
 }
 
 impl Exchange {
-    pub(crate) fn new(number: u64, Plan { partitions, mutual, equal, behind }: Plan) -> Self {
-        Self {
-            number,
-            mutual,
-            behind,
-            complete: BTreeSet::new(),
-            abandoned: BTreeSet::new(),
-            equal,
-            todo: partitions.into(),
-            roots: None,
-            differing: VecDeque::new(),
-            merkle_diffs: BTreeMap::new(),
-            verdicts: Vec::new(),
-            too_large: BTreeSet::new(),
+    pub(super) fn new(number: u64, plan: Plan) -> Self {
+        Self { number, plan, ..Self::default() }
+    }
+
+    /// Returns the steps that are possible now.
+    pub(super) fn advance(&mut self, states: &PartitionStates) -> Vec<ExchangeAction> {
+        let mut steps: Vec<_> = std::iter::from_fn(|| self.next_of_walks(states)).collect();
+        if matches!(self.stage, ExchangeStage::Walking { .. }) && self.pages_in_flight() == 0 {
+            self.end_cut();
+        }
+        if !matches!(self.stage, ExchangeStage::Idle) {
+            return steps;
+        }
+
+        let free = self.plan.todo.extract_if(.., |partition| !states.busy.contains(partition));
+        let partitions: Vec<Partition> = self.walks.keys().copied().chain(free).take(ROOTS_MAX).collect();
+        if !partitions.is_empty() {
+            let request = RepairRequest::Roots { partitions: partitions.clone() };
+            steps.extend(ExchangeSide::BOTH.map(|side| ExchangeAction::ask(side, Tag::Roots, request.clone())));
+            self.stage = ExchangeStage::Cutting { partitions: partitions.into_iter().map(Some).collect(), first: None };
+            self.outdated.clear();
+        }
+        steps
+    }
+
+    fn next_of_walks(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
+        let has_room = self.pages_in_flight() < states.stride.pages_max;
+        let ExchangeStage::Walking { cut, differing } = &mut self.stage else { return None };
+        let step = self.walks.values_mut().find_map(|walk| walk.next(cut));
+        if step.is_some() || !has_room {
+            return step;
+        }
+
+        self.pages_count += 1;
+        loop {
+            let step = self.walks.values_mut().find_map(|walk| walk.begin_page(self.pages_count, cut, states.stride));
+            if step.is_some() || cut.ranges_left == 0 {
+                return step;
+            }
+            let (partition, roots) = differing.pop_front()?;
+            if self.outdated.contains(&partition) {
+                self.plan.todo.push(partition);
+                continue;
+            }
+            let takes_over = self.plan.behind.contains(&partition);
+            let merging = Merging { horizon: states.horizon, takes_over, is_transfer: roots[0].rows == 0 };
+            self.walks.insert(partition, Walk::new(states.now, partition, cut, roots, merging));
         }
     }
 
-    /// Returns the next step, or `None` while responses are missing.
-    pub(crate) fn next(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
-        while self.merkle_diffs.len() < states.stride.merkle_diffs_max
-            && let Some(at) = self.differing.iter().position(|partition| !states.busy.contains(partition))
-            && let Some(partition) = self.differing.remove(at)
+    /// Handles the end of a step.
+    pub(super) fn on_end(&mut self, end: StepEnd, states: &PartitionStates) -> ObjectTraffic {
+        let mut traffic = ObjectTraffic::default();
+        let Some(page) = end.tag.page() else {
+            self.on_roots(end, states).unwrap_or_else(|failure| self.give_up(&failure));
+            return traffic;
+        };
+        if let ExchangeStage::Walking { cut, .. } = &mut self.stage
+            && let Some(walk) = self.walks.get_mut(&page.partition)
+            && let Some(verdict) = walk.on_end(end, cut, states, &mut traffic)
         {
-            let keyspaces = states.keyspaces.get(&partition.class).cloned().unwrap_or_default();
-            let position = states.positions.get(&partition).cloned();
-            // The root is removed, so the next exchange includes all rows again, in case looking only at
-            // changes has missed one.
-            let takes_over = self.behind.contains(&partition);
-            let since = self.equal.remove(&partition).filter(|_| !takes_over);
-            let merging = Merging { horizon: states.horizon, takes_over };
-            self.merkle_diffs.insert(partition, MerkleDiff::new(partition, keyspaces, position, since, merging));
+            self.verdicts.push((page.partition, verdict, walk.is_complete_there));
+            self.walks.remove(&page.partition);
         }
-
-        for (partition, diff) in &mut self.merkle_diffs {
-            match diff.next(states.stride) {
-                Some(DiffStep::Request { side, kind, request }) => {
-                    return Some(ExchangeAction::Request { side, tag: Tag::MerkleDiff(*partition, kind), request });
-                }
-                Some(DiffStep::Ingest { rows }) => {
-                    return Some(ExchangeAction::Ingest { partition: *partition, rows });
-                }
-                None => {}
-            }
-        }
-        if self.roots.is_none() && self.differing.is_empty() && !self.todo.is_empty() {
-            let partitions = self.todo.drain(..self.todo.len().min(ROOTS_MAX)).collect();
-            self.roots = Some(Roots { partitions, pair: ResponsePair::default() });
-        }
-
-        let Roots { partitions, pair } = self.roots.as_mut()?;
-        let side = pair.next_side()?;
-        let request = RepairRequest::Roots { partitions: partitions.clone() };
-        Some(ExchangeAction::Request { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(request)) })
+        traffic
     }
 
-    /// Handles a response. Returns what it moved.
-    pub(crate) fn on_response(&mut self, side: ExchangeSide, tag: Tag, mut response: PeerResponse) -> Moved {
-        match tag {
-            Tag::Roots => {
-                let Some(Roots { partitions, pair }) = &mut self.roots else { return Moved::default() };
-                let PeerResponse::Repair(RepairResponse::Roots(roots)) = response else {
-                    self.give_up();
-                    return Moved::default();
-                };
-                if roots.len() != partitions.len() {
-                    self.give_up();
-                    return Moved::default();
-                }
-                let moved = Moved { bytes: roots.len() as u64 * ROOT_BYTES, objects: 0 };
-                if let Some((here, there)) = pair.on_response(side, roots) {
-                    self.compare_roots(&here, &there);
-                }
-                moved
-            }
-            Tag::MerkleDiff(partition, kind) => {
-                let Some(diff) = self.merkle_diffs.get_mut(&partition) else { return Moved::default() };
-                if let (DiffRequestKind::Object(_), PeerResponse::Refused(Refusal::Request(error))) = (kind, &response)
-                    && error.is_frame_limit()
-                {
-                    tracing::warn!(?partition, %error, "an object is too large to be copied from another node");
-                    self.too_large.insert(partition);
-                    response = PeerResponse::Same;
-                }
-                let moved = diff.on_response(side, kind, response);
-                self.settle(partition);
-                moved
-            }
-        }
+    /// Ends the exchange: all partitions without a verdict have failed.
+    pub(super) fn give_up(&mut self, failure: &WalkFailure) {
+        self.fail(|_| true, failure);
+        self.end_cut();
+        let failed = |partition| (partition, PartitionVerdict::Failed(failure.clone()), false);
+        self.verdicts.extend(self.plan.todo.drain(..).map(failed));
     }
 
-    /// Continues the stream of a partition after a page was made durable.
-    pub(crate) fn ingested(&mut self, partition: Partition) {
-        if let Some(diff) = self.merkle_diffs.get_mut(&partition) {
-            diff.ingested();
-            self.settle(partition);
+    /// Lets those of some partitions fail whose first cut was already requested.
+    pub(super) fn fail(&mut self, which: impl Fn(Partition) -> bool, failure: &WalkFailure) {
+        for partition in self.take_out(which) {
+            self.verdicts.push((partition, PartitionVerdict::Failed(failure.clone()), false));
         }
-    }
-
-    /// Handles a request that got no response.
-    pub(crate) fn on_no_response(&mut self, tag: Tag) {
-        match tag {
-            Tag::Roots => self.give_up(),
-            Tag::MerkleDiff(partition, _) => {
-                if let Some(diff) = self.merkle_diffs.get_mut(&partition) {
-                    diff.give_up();
-                    self.settle(partition);
-                }
-            }
-        }
-    }
-
-    /// Ends the exchange: all partitions without a verdict have failed. Used when the peer or this node's own
-    /// store does not respond.
-    pub(crate) fn give_up(&mut self) {
-        let roots = self.roots.take().into_iter().flat_map(|roots| roots.partitions);
-        let merkle_diffs = std::mem::take(&mut self.merkle_diffs).into_keys();
-        let left = self.todo.drain(..).chain(self.differing.drain(..));
-        self.verdicts
-            .extend(left.chain(roots).chain(merkle_diffs).map(|partition| (partition, PartitionVerdict::Failed)));
     }
 
     /// Stops comparing the partitions for which `is_needed` is false.
-    pub(crate) fn abandon_unless(&mut self, is_needed: impl Fn(Partition) -> bool) {
-        self.todo.retain(|partition| is_needed(*partition));
-        self.differing.retain(|partition| is_needed(*partition));
-        self.merkle_diffs.retain(|partition, _| is_needed(*partition));
-        let requested = self.roots.iter().flat_map(|roots| &roots.partitions);
-        self.abandoned.extend(requested.filter(|partition| !is_needed(**partition)));
+    pub(super) fn abandon_unless(&mut self, is_needed: impl Fn(Partition) -> bool) {
+        self.plan.todo.retain(|partition| is_needed(*partition));
+        self.take_out(|partition| !is_needed(partition));
     }
 
-    /// Returns the partitions that Merkle diffs are comparing now.
-    pub(crate) fn open(&self) -> impl Iterator<Item = Partition> {
-        self.merkle_diffs.keys().copied()
+    /// Notes that another exchange is walking these partitions.
+    pub(super) fn outdate(&mut self, partitions: &[Partition]) {
+        self.outdated.extend(partitions);
     }
 
-    /// Returns where the stream of a partition is to continue; `None` if there is no unfinished one.
-    pub(crate) fn position(&self, partition: Partition) -> Option<StreamPosition> {
-        self.merkle_diffs.get(&partition).and_then(MerkleDiff::position).cloned()
+    pub(super) fn walks(&self) -> impl Iterator<Item = (Partition, WalkProgress)> {
+        self.walks.iter().map(|(partition, walk)| (*partition, walk.progress))
     }
 
-    /// Returns the new verdicts since the last call.
-    pub(crate) fn verdicts(&mut self) -> Vec<(Partition, PartitionVerdict)> {
-        std::mem::take(&mut self.verdicts)
+    pub(super) fn is_over(&self) -> bool {
+        self.plan.todo.is_empty() && self.walks.is_empty() && matches!(self.stage, ExchangeStage::Idle)
     }
 
-    pub(crate) fn is_complete_there(&self, partition: Partition) -> bool {
-        self.complete.contains(&partition)
+    fn pages_in_flight(&self) -> usize {
+        self.walks.values().map(Walk::pages_count).sum()
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.todo.is_empty() && self.roots.is_none() && self.differing.is_empty() && self.merkle_diffs.is_empty()
-    }
-
-    fn compare_roots(&mut self, here: &[Option<Root>], there: &[Option<Root>]) {
-        let Some(Roots { partitions, .. }) = self.roots.take() else { return };
-        for (partition, (here, there)) in partitions.into_iter().zip(here.iter().zip(there)) {
-            if self.abandoned.remove(&partition) {
-                continue;
+    /// Removes partitions from the walks and the present cut, and returns them.
+    fn take_out(&mut self, which: impl Fn(Partition) -> bool) -> BTreeSet<Partition> {
+        let mut taken: BTreeSet<_> = self.walks.extract_if(.., |of, _| which(*of)).map(|(of, _)| of).collect();
+        match &mut self.stage {
+            ExchangeStage::Idle => {}
+            ExchangeStage::Cutting { partitions, .. } => {
+                taken.extend(partitions.iter_mut().filter_map(|slot| slot.take_if(|partition| which(*partition))));
             }
-            let is_behind = self.behind.contains(&partition);
-            let is_complete = there.is_some_and(|root| root.is_complete || Rule::TakesFromComplete.is_broken());
-            self.complete.extend(is_complete.then_some(partition));
-            match (here, there) {
-                (Some(_), _) if is_behind && !is_complete => {
-                    self.verdicts.push((partition, PartitionVerdict::NoSource { is_shown: there.is_some() }));
-                }
-                (Some(here), Some(there)) if here.hash == there.hash => {
-                    self.equal.insert(partition, here.hash);
-                    self.verdicts.push((partition, PartitionVerdict::Clean));
-                }
-                (Some(here), Some(there))
-                    if !is_behind && self.mutual.contains(&partition) && lacks_most(there, here) =>
-                {
-                    self.verdicts.push((partition, PartitionVerdict::Fills));
-                }
-                (Some(_), Some(_)) => self.differing.push_back(partition),
-                (None, _) => self.verdicts.push((partition, PartitionVerdict::Failed)),
-                (Some(_), None) => self.verdicts.push((partition, PartitionVerdict::Absent)),
+            ExchangeStage::Walking { differing, .. } => {
+                taken.extend(differing.iter().map(|(partition, _)| *partition).filter(|partition| which(*partition)));
+                differing.retain(|(partition, _)| !taken.contains(partition));
+            }
+        }
+        taken
+    }
+
+    fn end_cut(&mut self) {
+        match std::mem::take(&mut self.stage) {
+            ExchangeStage::Idle => {}
+            ExchangeStage::Cutting { first, .. } => self.released.extend(first.map(|(side, roots)| (side, roots.cut))),
+            ExchangeStage::Walking { cut, differing } => {
+                self.released.extend(ExchangeSide::BOTH.into_iter().zip(cut.ids));
+                self.plan.todo.splice(..0, differing.into_iter().map(|(partition, _)| partition));
             }
         }
     }
 
-    fn settle(&mut self, partition: Partition) {
-        let Some(is_clean) = self.merkle_diffs.get(&partition).and_then(MerkleDiff::verdict) else { return };
-        self.merkle_diffs.remove(&partition);
-        let verdict = match (is_clean, self.too_large.remove(&partition)) {
-            (true, false) => PartitionVerdict::Clean,
-            (true, true) => PartitionVerdict::CleanButTooLarge,
-            (false, _) => PartitionVerdict::Failed,
+    fn on_roots(&mut self, StepEnd { side, result, .. }: StepEnd, states: &PartitionStates) -> Result<(), WalkFailure> {
+        let ExchangeStage::Cutting { partitions, first } = &mut self.stage else { return Ok(()) };
+        let PeerResponse::Repair(RepairResponse::Roots(roots)) = result? else { return Err(WalkFailure::Unmergeable) };
+        if roots.roots.len() != partitions.len() {
+            return Err(WalkFailure::Unmergeable);
+        }
+        let [here, there] = match first.take() {
+            Some((ExchangeSide::Here, here)) => [here, roots],
+            Some((ExchangeSide::There, there)) => [roots, there],
+            None => {
+                *first = Some((side, roots));
+                return Ok(());
+            }
         };
-        self.verdicts.push((partition, verdict));
+
+        let (mut differing, is_purging) = (VecDeque::new(), here.is_purging || there.is_purging);
+        for (partition, (ours, mut theirs)) in
+            std::mem::take(partitions).into_iter().zip(here.roots.into_iter().zip(there.roots))
+        {
+            let Some(partition) = partition else { continue };
+            theirs.iter_mut().for_each(|root| root.is_complete |= Rule::TakesFromComplete.is_broken());
+            match (self.compare(partition, ours, theirs, is_purging), self.walks.get_mut(&partition)) {
+                (Ok([_, theirs]), Some(walk)) => walk.resume(&theirs),
+                (Ok(roots), None) => differing.push_back((partition, roots)),
+                (Err(verdict), _) => {
+                    self.walks.remove(&partition);
+                    self.verdicts.push((partition, verdict, theirs.is_some_and(|root| root.is_complete)));
+                }
+            }
+        }
+        let cut = SharedCut { ids: [here.cut, there.cut], ranges_left: states.cut_ranges_max.max(1) };
+        self.stage = ExchangeStage::Walking { cut, differing };
+        Ok(())
+    }
+
+    /// Returns the roots if the partition needs a walk, and otherwise its verdict.
+    fn compare(
+        &self,
+        partition: Partition,
+        here: Option<Root>,
+        there: Option<Root>,
+        is_purging: bool,
+    ) -> Result<[Root; 2], PartitionVerdict> {
+        let here = here.ok_or(PartitionVerdict::Failed(WalkFailure::Interrupted))?;
+        let is_behind = self.plan.behind.contains(&partition);
+        if is_behind && !there.is_some_and(|root| root.is_complete) {
+            return Err(PartitionVerdict::NoSource { is_shown: there.is_some() });
+        }
+        let there = there.ok_or(PartitionVerdict::Absent)?;
+
+        let may_wait = !is_behind && !self.walks.contains_key(&partition);
+        if here.hash.is_some() && here.hash == there.hash {
+            Err(PartitionVerdict::Clean)
+        } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
+            Err(PartitionVerdict::Postponed)
+        } else if may_wait && self.plan.mutual.contains(&partition) && fills_itself(&there, &here) {
+            Err(PartitionVerdict::Fills)
+        } else {
+            Ok([here, there])
+        }
     }
 }
 
-/// Whether `one` has less than half of the rows of `other`, and should copy them as a stream. Sending objects
-/// one by one costs many times as much.
-const fn lacks_most(one: &Root, other: &Root) -> bool {
-    other.rows >= FILLED_MIN && one.rows < other.rows / 2
+/// Whether `one` lacks most rows of `other`, or lacks many and is already fetching them. Sending it objects one by one
+/// would cost many times as much, and it would get them twice.
+const fn fills_itself(one: &Root, other: &Root) -> bool {
+    other.rows.saturating_sub(one.rows) >= FILLED_MIN && (one.rows < other.rows / 2 || one.is_walking)
 }
 
-/// A partition with fewer rows is sent object by object, however much of it the peer lacks.
+/// Fewer rows are sent object by object.
 const FILLED_MIN: u64 = 64;
-/// Approximate size on the wire.
-const ROOT_BYTES: u64 = 12;

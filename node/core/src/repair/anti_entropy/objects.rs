@@ -1,177 +1,171 @@
-//! The last step of an anti-entropy exchange: merges the objects with different digests on both sides.
+//! The last step of a walk: merges the rows of one page that differ.
 //!
-//! Shape: there is one case for each key. If only one side has a row, its object is sent to the other side.
-//! If both have one, this node fetches the peer's object, reads its own, and sends each side what it lacks.
-//! The digests are slightly older than the objects, so a key that was written during the exchange can turn
-//! out equal, which costs only the request.
-//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. If one key fails, the others are merged nevertheless, but
-//! the exchange counts as failed.
+//! Shape: rows that only the peer has are ingested together, without the WAL. For each other key there is a *case*: this
+//! node reads its own object, and sends each side what it lacks. So does it for the rows that its replica refuses to ingest.
+//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. A case ends when both sides have
+//! synced their parts. If one fails, the others are merged nevertheless.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{DecodeError, Digest, Object, merge};
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
+use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
 
-use super::merkle_diff::{DiffRequestKind, DiffStep, ExchangeSide};
+use super::step::ExchangeSide::{self, Here, There};
+use super::step::{ExchangeAction, ObjectTraffic, Omissions, PageId, StepEnd, Tag, WalkFailure};
 use crate::repair::rate_limit::Moved;
 
-#[derive(Debug, Default)]
-pub(crate) struct Objects {
+#[derive(Debug)]
+pub(super) struct Objects {
+    page: PageId,
     todo: VecDeque<(RowKey, FoundOn)>,
     cases: BTreeMap<u32, Case>,
-    /// Requests that open cases send next.
-    requests: VecDeque<DiffStep>,
+    /// The steps that open cases take next.
+    steps: VecDeque<ExchangeAction>,
     cases_count: u32,
     /// The light objects since the last heavy one. Each allows one more open case.
     light_count: usize,
-    has_failed: bool,
     merging: Merging,
 }
 
 /// How the objects of two sides are merged.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Merging {
+pub(super) struct Merging {
     /// A side is not sent an object that it has purged at this horizon.
-    pub(crate) horizon: Day,
+    pub(super) horizon: Day,
     /// Whether this node is behind the horizon. Then the content of ended actors that the peer lacks was removed.
-    pub(crate) takes_over: bool,
+    pub(super) takes_over: bool,
+    /// Whether this node had no row of the partition. Then even a few rows are ingested.
+    pub(super) is_transfer: bool,
 }
 
-/// The sides that have a row for a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FoundOn {
+/// The sides that have a row for a key, with the peer's object.
+#[derive(Clone, Debug)]
+pub(super) enum FoundOn {
     Here,
-    There,
-    /// The peer has one; this node may have one, too.
-    ThereAtLeast,
-    /// Both have one; this node's has this digest.
-    Both(Digest),
+    There(Bytes),
+    Both(Bytes),
 }
 
-/// The progress of one key.
 #[derive(Debug)]
 enum Case {
-    /// The peer was asked for its object. `is_here`: this node may have one, too.
-    Fetching { key: RowKey, is_here: bool },
+    Ingesting(Vec<(RowKey, Bytes)>),
     /// This node reads its own object, to merge it with the peer's.
-    Reading { key: RowKey, theirs: Box<Object> },
-    /// Each side was sent what it lacks; `left` sides have not confirmed it yet.
-    Joining { left: usize },
+    Reading {
+        key: RowKey,
+        theirs: Option<Bytes>,
+    },
+    /// Each side was sent what it lacks; `left` sides have not responded yet.
+    Joining {
+        left: usize,
+    },
 }
 
 impl Objects {
-    /// Finds the keys that differ between two lists of the same buckets. With `are_changes`, the lists
-    /// contain only rows that have changed since the last exchange. A key that is missing in one of them
-    /// can then still have a row there, even an equal one.
-    pub(crate) fn between(
-        here: BTreeMap<RowKey, Digest>,
-        mut there: BTreeMap<RowKey, Digest>,
-        are_changes: bool,
+    /// Begins to merge the `differing` rows, and the `new` ones that only the peer has, which must be ascending and valid.
+    pub(super) fn new(
+        page: PageId,
+        differing: Vec<(RowKey, FoundOn)>,
+        new: Vec<(RowKey, Bytes)>,
         merging: Merging,
     ) -> Self {
-        let mut todo = VecDeque::new();
-        for (key, digest) in here {
-            match there.remove(&key) {
-                Some(theirs) if theirs == digest => {}
-                None if !are_changes => todo.push_back((key, FoundOn::Here)),
-                Some(_) | None => todo.push_back((key, FoundOn::Both(digest))),
-            }
+        let (cases, steps) = Default::default();
+        let mut objects = Self { page, todo: differing.into(), cases, steps, cases_count: 0, light_count: 0, merging };
+        if new.len() >= if merging.is_transfer { 1 } else { INGESTED_ROWS_MIN } {
+            let (tag, partition) = (Tag::Object(page, 0), page.partition);
+            objects.steps.push_back(ExchangeAction::Ingest { tag, partition, rows: new.clone() });
+            objects.cases.insert(0, Case::Ingesting(new));
+        } else {
+            objects.apply_each(new);
         }
-        let found = if are_changes { FoundOn::ThereAtLeast } else { FoundOn::There };
-        todo.extend(there.into_keys().map(|key| (key, found)));
-        Self { todo, merging, ..Self::default() }
+        objects
     }
 
-    /// Returns whether all keys were merged; `None` while some are left.
-    pub(crate) fn verdict(&self) -> Option<bool> {
-        (self.todo.is_empty() && self.cases.is_empty()).then_some(!self.has_failed)
+    pub(super) fn is_done(&self) -> bool {
+        self.todo.is_empty() && self.cases.is_empty() && self.steps.is_empty()
     }
 
-    pub(crate) fn next(&mut self) -> Option<DiffStep> {
-        if self.requests.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
+    pub(super) fn next(&mut self) -> Option<ExchangeAction> {
+        if self.steps.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
             let (key, found) = self.todo.pop_front()?;
-            self.cases_count = self.cases_count.wrapping_add(1);
-            let number = self.cases_count;
-            let (case, request) = match found {
-                FoundOn::Here => (
-                    Case::Reading { key: key.clone(), theirs: Box::default() },
-                    get(ExchangeSide::Here, number, &key, None),
-                ),
-                FoundOn::There => {
-                    (Case::Fetching { key: key.clone(), is_here: false }, get(ExchangeSide::There, number, &key, None))
+            self.cases_count += 1;
+            match found {
+                FoundOn::Here => self.read_own(key, None),
+                FoundOn::Both(theirs) => self.read_own(key, Some(theirs)),
+                FoundOn::There(theirs) => {
+                    self.note_weight(Object::decode_shared(&theirs).map_or(0, |object| object.weight()));
+                    self.apply(self.cases_count, &key, vec![(Here, theirs)]);
                 }
-                FoundOn::ThereAtLeast => {
-                    (Case::Fetching { key: key.clone(), is_here: true }, get(ExchangeSide::There, number, &key, None))
-                }
-                FoundOn::Both(digest) => (
-                    Case::Fetching { key: key.clone(), is_here: true },
-                    get(ExchangeSide::There, number, &key, Some(digest)),
-                ),
-            };
-            self.cases.insert(number, case);
-            return Some(request);
+            }
         }
-        self.requests.pop_front()
+        self.steps.pop_front()
     }
 
-    /// Handles the response to a case. Returns what it moved.
-    pub(crate) fn on_response(&mut self, number: u32, response: &PeerResponse) -> Moved {
-        let Some(case) = self.cases.remove(&number) else { return Moved::default() };
-        match (case, response) {
-            (Case::Fetching { .. } | Case::Reading { .. }, PeerResponse::Same) => self.light_count += 1,
-            (Case::Fetching { key, is_here }, PeerResponse::State { object, digest }) => {
-                match self.decode(object) {
-                    Ok(theirs) if !is_here && theirs.is_gone_at(self.merging.horizon) => {}
-                    Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
-                    Ok(theirs) => {
-                        self.requests.push_back(get(ExchangeSide::Here, number, &key, Some(*digest)));
-                        self.cases.insert(number, Case::Reading { key, theirs: Box::new(theirs) });
+    /// Continues the case with this number.
+    pub(super) fn on_end(&mut self, number: u32, end: StepEnd, omissions: &mut Omissions, traffic: &mut ObjectTraffic) {
+        let Some(case) = self.cases.remove(&number) else { return };
+        if let Case::Joining { left: left @ 2.. } = case {
+            self.cases.insert(number, Case::Joining { left: left - 1 });
+        }
+        match (case, end.result) {
+            (Case::Ingesting(rows), Ok(_)) => rows.iter().for_each(|(key, row)| traffic.ingested.add(size(key, row))),
+            (Case::Ingesting(rows), Err(_)) => self.apply_each(rows),
+            (Case::Joining { .. }, Ok(PeerResponse::Applied(_))) => {}
+            (Case::Reading { key, theirs }, Ok(PeerResponse::State { object, .. })) => {
+                let Some(mut lacks) = self.lacks(&object, theirs.as_ref()) else {
+                    return omissions.note(Here, WalkFailure::Unmergeable);
+                };
+                if let Some(theirs) = theirs.filter(|_| lacks.iter().all(|(side, _)| *side == There)) {
+                    traffic.redundant.add(size(&key, &theirs));
+                }
+                if let Some((_, delta)) = lacks.pop_if(|(side, _)| *side == There) {
+                    if delta.len() > PAGE_OBJECT_BYTES_MAX as usize {
+                        omissions.has_too_large = true;
+                    } else if !omissions.is_full(There) {
+                        traffic.moved.add(size(&key, &delta));
+                        lacks.push((There, delta));
                     }
-                    Err(_) => self.has_failed = true,
                 }
-                return Moved { bytes: object.len() as u64, objects: 1 };
-            }
-            (Case::Reading { key, theirs }, PeerResponse::State { object, .. }) => {
-                return self.read(number, &key, theirs, object);
-            }
-            (Case::Joining { left }, PeerResponse::Applied(_)) => {
-                if left > 1 {
-                    self.cases.insert(number, Case::Joining { left: left - 1 });
-                }
+                self.apply(number, &key, lacks);
             }
             // The keyspace was deleted in the meantime, so the object is no longer needed.
-            (_, PeerResponse::Refused(Refusal::Request(RequestError::KeyspaceGone { .. }))) => {}
-            // This node's own row is damaged and will be restored (`heal`). The peer's object is merged
-            // nevertheless.
-            (Case::Reading { key, theirs }, PeerResponse::Refused(Refusal::NotSynced)) if !theirs.is_vacant() => {
-                self.apply(number, &key, vec![(ExchangeSide::Here, theirs.encode())]);
+            (_, Err(WalkFailure::Refused(_, Refusal::Request(RequestError::KeyspaceGone { .. })))) => {}
+            // This node's own row is damaged and will be restored (`heal`). The peer's object is merged nevertheless.
+            (Case::Reading { key, theirs }, Err(WalkFailure::Refused(_, Refusal::NotSynced))) => {
+                omissions.note(There, WalkFailure::Damaged(Here));
+                self.apply(number, &key, theirs.map(|theirs| (Here, theirs)).into_iter().collect());
             }
-            (Case::Fetching { .. } | Case::Reading { .. } | Case::Joining { .. }, _) => self.has_failed = true,
+            (Case::Joining { .. }, _) if end.side == There && Rule::PushesAreSynced.is_broken() => {}
+            (Case::Reading { .. } | Case::Joining { .. }, result) => {
+                omissions.note(end.side, result.err().unwrap_or(WalkFailure::Unmergeable));
+            }
         }
-        Moved::default()
     }
 
-    /// Decodes an object, and notes its weight. The responses of all open cases can arrive at once, and clients wait
-    /// behind them.
-    fn decode(&mut self, bytes: &Bytes) -> Result<Object, DecodeError> {
-        let object = Object::decode_shared(bytes)?;
-        self.light_count = if object.weight() > LIGHT_WEIGHT_MAX { 0 } else { self.light_count + 1 };
-        Ok(object)
+    /// The responses of all open cases can arrive at once, and clients wait behind them.
+    const fn note_weight(&mut self, weight: usize) {
+        self.light_count = if weight > LIGHT_WEIGHT_MAX { 0 } else { self.light_count + 1 };
     }
 
-    fn read(&mut self, number: u32, key: &RowKey, theirs: Box<Object>, ours: &Bytes) -> Moved {
-        let Ok(ours) = self.decode(ours) else {
-            self.has_failed = true;
-            return Moved::default();
-        };
-        let Merging { horizon, takes_over } = self.merging;
-        let mut known = Cow::Borrowed(&*theirs);
+    fn read_own(&mut self, key: RowKey, theirs: Option<Bytes>) {
+        self.ask(Here, self.cases_count, ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
+        self.cases.insert(self.cases_count, Case::Reading { key, theirs });
+    }
+
+    /// Returns the delta for each side that lacks something, the peer's last; `None` if an object is malformed.
+    fn lacks(&mut self, ours: &Bytes, theirs: Option<&Bytes>) -> Option<Vec<(ExchangeSide, Bytes)>> {
+        let ours = Object::decode_shared(ours).ok()?;
+        let theirs = theirs.map(Object::decode_shared).transpose().ok()?.unwrap_or_default();
+        self.note_weight(ours.weight().max(theirs.weight()));
+
+        let Merging { horizon, takes_over, .. } = self.merging;
+        let mut known = Cow::Borrowed(&theirs);
         if takes_over && !Rule::TakesOver.is_broken() {
             known.to_mut().purge(horizon);
         }
@@ -179,44 +173,44 @@ impl Objects {
         let joined = merge(&ours, &known);
         let mut lacks = Vec::new();
         if joined != ours && !joined.is_purged_by(&ours, horizon) {
-            lacks.push((ExchangeSide::Here, known.delta_for(&ours).encode()));
+            lacks.push((Here, known.delta_for(&ours).encode()));
         }
-        let mut moved = Moved::default();
-        if joined != *theirs && !joined.is_purged_by(&theirs, horizon) {
-            let delta = if takes_over { &joined } else { &ours }.delta_for(&theirs).encode();
-            moved.add(Moved { bytes: delta.len() as u64, objects: 1 });
-            lacks.push((ExchangeSide::There, delta));
+        if joined != theirs && !joined.is_purged_by(&theirs, horizon) {
+            lacks.push((There, if takes_over { &joined } else { &ours }.delta_for(&theirs).encode()));
         }
-        self.apply(number, key, lacks);
-        moved
+        Some(lacks)
+    }
+
+    fn apply_each(&mut self, rows: Vec<(RowKey, Bytes)>) {
+        self.todo.extend(rows.into_iter().map(|(key, object)| (key, FoundOn::There(object))));
     }
 
     fn apply(&mut self, number: u32, key: &RowKey, lacks: Vec<(ExchangeSide, Bytes)>) {
-        if lacks.is_empty() {
-            return;
+        if !lacks.is_empty() {
+            self.cases.insert(number, Case::Joining { left: lacks.len() });
         }
-        self.cases.insert(number, Case::Joining { left: lacks.len() });
         for (side, delta) in lacks {
-            let request = PeerRequest::Replica(ReplicaRequest::Apply {
-                place: key.place(),
-                delta,
-                cause: ApplyCause::AntiEntropy,
-            });
-            let request = Box::new(request);
-            self.requests.push_back(DiffStep::Request { side, kind: DiffRequestKind::Object(number), request });
+            self.ask(side, number, ReplicaRequest::Apply { place: key.place(), delta, cause: ApplyCause::AntiEntropy });
         }
+    }
+
+    fn ask(&mut self, side: ExchangeSide, number: u32, request: ReplicaRequest) {
+        let (tag, request) = (Tag::Object(self.page, number), Box::new(PeerRequest::Replica(request)));
+        self.steps.push_back(ExchangeAction::Request { side, tag, request });
     }
 }
 
-fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> DiffStep {
-    let request = Box::new(PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have, bytes_max: None }));
-    DiffStep::Request { side, kind: DiffRequestKind::Object(number), request }
+/// Returns the plain size of a row.
+pub(super) fn size(key: &RowKey, object: &Bytes) -> Moved {
+    Moved { bytes: (key.as_bytes().len() + object.len()) as u64, objects: 1 }
 }
 
 /// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes little.
 const CASES_MAX: usize = 32;
 /// Weight of an object whose merge takes a few milliseconds.
 const LIGHT_WEIGHT_MAX: usize = 128 << 10;
+/// Fewer rows share one sync of the WAL, which costs less than a commit of the rows.
+const INGESTED_ROWS_MIN: usize = CASES_MAX;
 
 #[cfg(test)]
 mod tests {
@@ -228,22 +222,17 @@ mod tests {
 
     use super::*;
 
-    /// Returns how many cases are open after ten objects of this size have arrived.
+    /// Returns how many of ten objects of this size are merged at once.
     fn open_count(value_bytes: usize) -> usize {
         let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let put = Operation::Put { value: Value::json("1".repeat(value_bytes)) };
-        let state =
-            PeerResponse::State { object: bind(&put, &mint, &Object::default()).unwrap().encode(), digest: Digest(0) };
+        let object = bind(&put, &mint, &Object::default()).unwrap().encode();
         let place = |n: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![n].into() };
         let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
-        let there = (0..100).map(|n| (RowKey::new(partition, &place(n)), Digest(0))).collect();
+        let new = (0..10).map(|n| (RowKey::new(partition, &place(n)), object.clone())).collect();
 
-        let mut objects = Objects::between(BTreeMap::new(), there, false, Merging::default());
-        for number in 1..=10 {
-            while objects.next().is_some() {}
-            objects.on_response(number, &state);
-        }
-        objects.cases.len()
+        let mut objects = Objects::new(PageId { partition, number: 0 }, Vec::new(), new, Merging::default());
+        std::iter::from_fn(|| objects.next()).count()
     }
 
     #[test]

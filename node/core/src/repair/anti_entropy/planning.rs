@@ -24,6 +24,12 @@ impl Repair {
         let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
         self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
         self.let_damage_go(&held);
+        // A walk from before a partition was given away can lack its last writes.
+        let was_left = |partition| self.held.get(partition).is_some_and(|held| held.is_leftover);
+        let left = held.partitions.iter().filter(|(partition, held)| held.is_leftover && !was_left(*partition));
+        let left: BTreeSet<Partition> = left.map(|(partition, _)| *partition).collect();
+        self.interrupt_walks(|partition| left.contains(&partition) && !Rule::HandsOverByLaterWalks.is_broken());
+
         self.states.keyspaces = held.keyspaces;
         self.held = held.partitions;
 
@@ -53,9 +59,7 @@ impl Repair {
             is_shared && !self.schedule.is_wanted(*partition, node)
         };
         let mutual = partitions.iter().copied().filter(is_mutual).collect();
-        let mut equal = self.equal.remove(&node).unwrap_or_default();
-        equal.retain(|partition, _| self.held.contains_key(partition));
         let behind = partitions.iter().copied().filter(|partition| self.states.behind.contains(partition)).collect();
-        Plan { partitions, mutual, equal, behind }
+        Plan { todo: partitions, mutual, behind, optional: self.schedule.take_optional(node) }
     }
 }

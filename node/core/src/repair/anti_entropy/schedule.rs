@@ -16,8 +16,9 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
 
-use super::exchange::PartitionVerdict;
+use super::step::PartitionVerdict;
 use crate::repair::calls::ExchangeId;
 
 #[derive(Debug)]
@@ -45,6 +46,10 @@ struct PeerSchedule {
     suspected: BTreeSet<Partition>,
     rests_until: Instant,
     failures_count: u32,
+    /// When the peer last became reachable.
+    returned_at: Instant,
+    /// See `take_optional`.
+    optional: BTreeSet<Partition>,
 }
 
 /// When a partition was last equal on this node and on a peer.
@@ -93,7 +98,7 @@ impl Schedule {
     pub(crate) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
         let due_at = now + self.soonish();
         let peer = self.peers.entry(node).or_default();
-        peer.is_alive = true;
+        (peer.is_alive, peer.returned_at) = (true, now);
         peer.failures_count = 0;
         peer.due_at = peer.began_at.map_or(due_at, |began| due_at.max(began + GAP_MIN));
     }
@@ -164,18 +169,22 @@ impl Schedule {
         peer.soon.append(&mut peer.suspected);
         let mut partitions: Vec<Partition> = std::mem::take(&mut peer.soon).into_iter().collect();
         if peer.due_at <= now {
-            partitions.extend(
-                peer.shared
-                    .keys()
-                    .filter(|partition| partitions.binary_search(partition).is_err())
-                    .copied()
-                    .collect::<Vec<_>>(),
-            );
+            let routine: Vec<_> =
+                peer.shared.iter().filter(|(partition, _)| partitions.binary_search(partition).is_err()).collect();
+            let is_recent = |at: Instant| at >= peer.returned_at && now.since(at) < POSTPONED_MAX;
+            peer.optional =
+                routine.iter().filter(|(_, clean)| clean.at.is_some_and(is_recent)).map(|(of, _)| **of).collect();
+            partitions.extend(routine.into_iter().map(|(partition, _)| *partition));
             peer.due_at = again_at;
         }
         peer.began_at = Some(now);
         partitions.sort_by_key(|partition| (!self.is_wanted(*partition, node), *partition));
         Some((node, partitions))
+    }
+
+    /// Returns those partitions of the last `take` that are compared only as a routine, and were equal not long ago.
+    pub(crate) fn take_optional(&mut self, node: NodeId) -> BTreeSet<Partition> {
+        self.peers.get_mut(&node).map(|peer| std::mem::take(&mut peer.optional)).unwrap_or_default()
     }
 
     /// Handles the verdict on a partition. Returns whether a pull is done by it.
@@ -200,7 +209,7 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::CleanButTooLarge => false,
+            PartitionVerdict::CleanButTooLarge | PartitionVerdict::Postponed => false,
             PartitionVerdict::Absent if !is_wanted => {
                 // The peer will have caught up long before the next routine exchange.
                 if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {
@@ -210,7 +219,7 @@ impl Schedule {
                 false
             }
             PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } => is_wanted,
-            PartitionVerdict::Failed | PartitionVerdict::Fills => true,
+            PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_) | PartitionVerdict::Fills => true,
         };
 
         if is_again {
@@ -227,7 +236,7 @@ impl Schedule {
             return false;
         }
         match self.wanted.get_mut(&(partition, node)) {
-            Some(pull) if !pull.is_done && number > pull.after => {
+            Some(pull) if !pull.is_done && (number > pull.after || Rule::PullsByLaterWalks.is_broken()) => {
                 pull.is_done = true;
                 true
             }
@@ -280,6 +289,8 @@ const ABSENT_RETRY: Duration = Duration::from_secs(10);
 const REST_FACTOR: u32 = 4;
 /// The longest such delay.
 const REST_MAX: Duration = Duration::from_secs(30);
+/// Longest time for which routine exchanges wait for tombstones to be purged.
+const POSTPONED_MAX: Duration = Duration::from_hours(1);
 const SOON_US_MAX: u64 = 1_000_000;
 
 #[cfg(test)]
@@ -411,7 +422,12 @@ mod tests {
         schedule.take(now, NOBODY);
         let mut waits = Vec::new();
         for number in 0..9 {
-            schedule.record_verdict(now, ExchangeId { peer: A, number }, partition(1), PartitionVerdict::Failed);
+            schedule.record_verdict(
+                now,
+                ExchangeId { peer: A, number },
+                partition(1),
+                PartitionVerdict::Failed(crate::repair::WalkFailure::Interrupted),
+            );
             let next = schedule.next_at(NOBODY).unwrap();
             waits.push(next.since(now));
             now = next;

@@ -1,678 +1,313 @@
-//! The responding side of anti-entropy: returns roots, tree nodes, keys and sizes of this node's rows, to peers
-//! and to this node's own exchanges.
+//! The responding side of anti-entropy: serves roots, pages and sizes of this node's rows, to peers and to this node's
+//! own exchanges.
 //!
-//! Shape: for a request about roots, the memtables are first written to the rows. Then the digests of each
-//! partition that has rows are read. Roots are cached until the rows of their partition change, and so are
-//! some of the trees.
-//! Invariants: the response to a request about roots includes everything that was synced when the request
-//! arrived. Cached values always describe the current rows. At most `QUERIES_MAX` requests wait.
+//! Shape: the stores do the reading. This module collects their results, ends the cuts that are no longer used, and
+//! remembers when rows were lost. Requests are numbered from a random start, and a cut has the number of its request.
+//! Invariants: a page is shown only if this process has made the walk's first cut, and has lost no row of the partition
+//! since. At most `QUERIES_MAX` requests wait.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_protocol::healing::Amount;
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::repair::{
-    BUCKETS_COUNT, BUCKETS_MAX, KeyPaging, NODES_MAX, ROOTS_MAX, RepairRequest, RepairResponse, Root,
+    CutId, CutRoots, KeySpan, ROOTS_MAX, RepairRequest, RepairResponse, Root, TREE_PAGE_BYTES_MAX,
 };
-use shoal_storage::{BucketKeys, CellId, CellPlace, PartitionDigests};
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+use shoal_storage::{CellId, CellPlace, TreeRead, TreeResult, TreeTask};
 
-use super::merkle_tree::{Tree, empty};
-
-/// The partitions of a cell that have rows, with their sizes.
-type Filled = BTreeMap<Partition, Amount>;
-
-/// Names a request that waits.
-pub type QueryId = u64;
-
-/// Work that `RowServer` requests. Each variant names the function that takes the result.
+/// Work that `RowServer` requests.
 #[derive(Debug)]
 pub enum ServeEffect<T> {
     Respond {
         to: T,
         response: PeerResponse,
     },
-    /// Write what memtables hold of these partitions to the rows. Result: `flushed`.
-    Flush {
-        query_id: QueryId,
-        partitions: Vec<Partition>,
-    },
-    /// List the partitions of a cell that have rows. Result: `listed`.
-    List(CellId),
-    /// Read the digests of a partition. Result: `digests_read`.
-    Digests(Partition),
-    /// Read keys of buckets. Result: `keys_read`.
-    Keys {
-        query_id: QueryId,
-        partition: Partition,
-        buckets: BTreeSet<u16>,
-        /// Return only rows that changed after this lsn.
-        after: Option<Lsn>,
-        paging: KeyPaging,
-    },
-    /// Count a loss of rows in this partition, and verify it now.
-    LostRows(Partition),
+    /// Pass this to `Store::work_on_tree`. Result: `on_read`, or `failed` if the store does not serve.
+    Store(CellId, TreeTask),
 }
 
-/// What this node has of the partitions that a request names.
-#[derive(Debug)]
+/// What this node has of the partitions that a request names. See `Root` and `CutRoots`.
+#[derive(Debug, Default)]
 pub struct Shown {
     /// The partitions that the requester may see.
     pub shown: BTreeSet<Partition>,
-    /// Those of them that are complete; see `Root`.
     pub complete: BTreeSet<Partition>,
+    pub walking: BTreeSet<Partition>,
+    pub is_purging: bool,
 }
 
 /// Responds to requests about this node's rows.
 #[derive(Debug)]
 pub struct RowServer<T> {
-    cells: BTreeMap<CellId, Cell>,
     cells_count: u8,
-    queries: BTreeMap<QueryId, OpenQuery<T>>,
-    queries_count: u64,
-    /// Partitions with digests that must still be read, each with the request that needs them.
-    unread: VecDeque<(QueryId, Partition)>,
-    /// Cached trees of partitions that have not changed since.
-    trees: BTreeMap<Partition, Tree>,
-    /// Recent roots of each partition, the latest one last. Each has an lsn that is smaller than that of every
-    /// change made since, so a peer with the same root needs to be told only later changes.
-    had: BTreeMap<Partition, VecDeque<(u64, Lsn)>>,
+    queries: BTreeMap<u64, OpenQuery<T>>,
+    /// The number of the last request.
+    last: u64,
+    /// Its value for each cell at the start of the process, or when the store last failed.
+    opened_at: Vec<u64>,
+    /// Its value when each partition last lost rows.
+    lost_at: BTreeMap<Partition, u64>,
+    cuts: BTreeMap<CutId, HeldCut>,
 }
 
-/// The cached state of a cell's rows.
-#[derive(Debug, Default)]
-struct Cell {
-    /// Number of changes of the rows so far.
-    changes: u64,
-    /// Number of the last change that may have affected all partitions.
-    all_changed_at: u64,
-    /// For partitions that changed alone after that, the number of their last change.
-    changed_at: BTreeMap<Partition, u64>,
-    filled: Option<Filled>,
-    roots: BTreeMap<Partition, Root>,
-    /// Requests that wait for the list of partitions, in order, each with the number of changes when it began to wait.
-    /// The store makes one list at a time, for the first request and all others with its number.
-    listing: VecDeque<(QueryId, u64)>,
-    /// Requests that wait for digests, in order, each with the number of changes when they were requested.
-    reading: BTreeMap<Partition, VecDeque<(QueryId, u64)>>,
-}
-
-impl Cell {
-    /// Whether a partition is unchanged since the change number `changes`.
-    fn is_as_it_was(&self, partition: Partition, changes: u64) -> bool {
-        let changed_at = self.changed_at.get(&partition).copied().unwrap_or(self.all_changed_at);
-        changed_at <= changes
-    }
+#[derive(Debug)]
+struct HeldCut {
+    made_at: Instant,
+    used_at: Instant,
 }
 
 #[derive(Debug)]
 struct OpenQuery<T> {
     from: T,
     about: About,
+    shown: Shown,
+    /// The cells that have not responded yet.
+    cells: BTreeSet<CellId>,
+    roots: BTreeMap<Partition, Root>,
 }
 
 #[derive(Debug)]
 enum About {
-    Roots {
-        partitions: Vec<(Partition, bool)>,
-        complete: BTreeSet<Partition>,
-        /// The response so far, in the order of the partitions.
-        roots: Vec<Option<Root>>,
-        /// Cells that have not listed their partitions yet.
-        unlisted: BTreeSet<CellId>,
-        /// Partitions with unread digests, and their positions in the response.
-        unread: BTreeMap<Partition, usize>,
-    },
-    Nodes {
-        partition: Partition,
-        level: u8,
-        nodes: Vec<u16>,
-    },
-    Keys {
-        partition: Partition,
-    },
-    Sizes {
-        partitions: BTreeSet<Partition>,
-        sizes: Vec<(Partition, Amount)>,
-        /// Cells that have not listed their partitions yet.
-        unlisted: BTreeSet<CellId>,
-    },
+    Roots(Vec<Partition>),
+    Page { first_cut: CutId },
+    Sizes,
 }
 
-impl About {
-    /// Returns the cells whose list of partitions a request still needs.
-    fn unlisted(&self) -> Option<&BTreeSet<CellId>> {
-        match self {
-            Self::Roots { unlisted, .. } | Self::Sizes { unlisted, .. } => Some(unlisted),
-            Self::Nodes { .. } | Self::Keys { .. } => None,
+impl<T> RowServer<T> {
+    /// Creates a server for the rows of `cells_count` cells. `process` is a random number of this process.
+    #[must_use]
+    pub fn new(cells_count: u8, process: u64) -> Self {
+        let (queries, lost_at, cuts) = Default::default();
+        Self {
+            cells_count,
+            queries,
+            last: process / 2,
+            opened_at: vec![process / 2; cells_count.into()],
+            lost_at,
+            cuts,
         }
     }
-}
 
-impl<T: Clone> RowServer<T> {
-    /// Creates a server for the rows of `cells_count` cells.
-    #[must_use]
-    pub fn new(cells_count: u8) -> Self {
-        let cells = CellPlace::all(cells_count).map(|place| (place.cell, Cell::default())).collect();
-        let (queries, trees, had) = Default::default();
-        Self { cells, cells_count, queries, queries_count: 0, unread: VecDeque::new(), trees, had }
-    }
-
-    /// Handles a request.
+    /// Handles a request. It is refused with `Malformed` if it breaks a limit of the protocol.
     pub fn handle_request(
         &mut self,
+        now: Instant,
         from: T,
         request: RepairRequest,
-        Shown { shown, complete }: Shown,
-        out: &mut Vec<ServeEffect<T>>,
-    ) {
-        if let RepairRequest::Nodes { partition, .. } | RepairRequest::Keys { partition, .. } = &request
-            && !shown.contains(partition)
-        {
-            return refuse(from, Refusal::NotSynced, out);
+        shown: Shown,
+    ) -> Vec<ServeEffect<T>> {
+        if !is_well_formed(&request) {
+            return vec![refuse(from, Refusal::Malformed)];
         }
-        if self.queries.len() >= QUERIES_MAX {
-            return refuse(from, Refusal::Overloaded, out);
-        }
-        if !is_bounded(&request) {
-            return refuse(from, Refusal::Malformed, out);
-        }
+        self.last += 1;
+        let (id, mut out) = (self.last, Vec::new());
+        let mut by_cell: BTreeMap<CellId, Vec<Partition>> = BTreeMap::new();
+        shown.shown.iter().for_each(|of| by_cell.entry(CellPlace::of(*of, self.cells_count)).or_default().push(*of));
+        let cells = by_cell.keys().copied().collect();
+        let ask_cells = |work: &dyn Fn(Vec<Partition>) -> TreeTask| {
+            by_cell.into_iter().map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions))).collect()
+        };
 
-        self.queries_count += 1;
-        let id = self.queries_count;
         let about = match request {
-            RepairRequest::Roots { partitions } => {
-                let partitions: Vec<_> = partitions.into_iter().map(|p| (p, shown.contains(&p))).collect();
-                let shown: Vec<Partition> = partitions.iter().filter(|(_, shown)| *shown).map(|(p, _)| *p).collect();
-                let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
-                out.push(ServeEffect::Flush { query_id: id, partitions: shown });
-                About::Roots {
-                    roots: vec![None; partitions.len()],
-                    partitions,
-                    complete,
-                    unlisted,
-                    unread: BTreeMap::new(),
+            RepairRequest::Release(cut) => {
+                if self.cuts.remove(&cut).is_some() {
+                    self.release(cut, &mut out);
                 }
+                out.push(ServeEffect::Respond { to: from, response: PeerResponse::Same });
+                return out;
+            }
+            _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::Overloaded)],
+            RepairRequest::Page(_) if shown.shown.is_empty() => return vec![refuse(from, Refusal::NotSynced)],
+            RepairRequest::Page(request) => {
+                self.cuts.entry(request.cut).and_modify(|held| held.used_at = now);
+                out = ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
+                About::Page { first_cut: request.first_cut }
+            }
+            RepairRequest::Roots { partitions } => {
+                out = ask_cells(&|partitions| TreeTask::Cut(CutId(id), partitions));
+                About::Roots(partitions)
             }
             RepairRequest::Sizes => {
-                let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
-                out.push(ServeEffect::Flush { query_id: id, partitions: shown.iter().copied().collect() });
-                About::Sizes { partitions: shown, sizes: Vec::new(), unlisted }
-            }
-            RepairRequest::Nodes { partition, level, nodes } => {
-                if let Some(tree) = self.trees.get(&partition) {
-                    return serve_nodes(from, tree, level, &nodes, out);
-                }
-                self.unread.push_back((id, partition));
-                About::Nodes { partition, level, nodes }
-            }
-            RepairRequest::Keys { partition, buckets, since, paging } => {
-                let had = self.had.get(&partition).into_iter().flatten();
-                let after = had.rev().find(|(root, _)| Some(*root) == since).map(|(_, through)| *through);
-                out.push(ServeEffect::Keys {
-                    query_id: id,
-                    partition,
-                    buckets: buckets.into_iter().collect(),
-                    after,
-                    paging,
-                });
-                About::Keys { partition }
+                out = ask_cells(&|partitions| TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }));
+                About::Sizes
             }
         };
-
-        self.queries.insert(id, OpenQuery { from, about });
-        self.read_next(out);
+        out.extend(self.collect(now, id, OpenQuery { from, about, shown, cells, roots: BTreeMap::new() }));
+        out
     }
 
-    /// Continues a request after the memtables were written to the rows for it.
-    pub fn flushed(&mut self, id: QueryId, out: &mut Vec<ServeEffect<T>>) {
-        let unlisted = self.queries.get(&id).and_then(|query| query.about.unlisted().cloned());
-        for cell in unlisted.into_iter().flatten() {
-            let Some(state) = self.cells.get_mut(&cell) else { continue };
-            if let Some(filled) = state.filled.take() {
-                self.look(id, cell, &filled, out);
-                self.cells.entry(cell).or_default().filled = Some(filled);
-            } else {
-                out.extend(state.listing.is_empty().then_some(ServeEffect::List(cell)));
-                state.listing.push_back((id, state.changes));
+    /// Handles `RepairEvent::Tree`. Returns the response, if it is complete now.
+    pub fn on_read(&mut self, now: Instant, cell: CellId, id: u64, result: TreeResult) -> Option<ServeEffect<T>> {
+        let mut query = self.queries.remove(&id)?;
+        match (result, &query.about) {
+            (TreeResult::Roots(roots), _) => {
+                query.cells.remove(&cell);
+                query.roots.extend(roots);
+                self.collect(now, id, query)
             }
-        }
-        self.finish(id, out);
-    }
-
-    /// Handles the list of a cell's partitions that have rows.
-    pub fn listed(&mut self, cell: CellId, partitions: BTreeMap<Partition, Amount>, out: &mut Vec<ServeEffect<T>>) {
-        let Some(state) = self.cells.get_mut(&cell) else { return };
-        let Some(&(_, changes)) = state.listing.front() else { return };
-        let is_current = changes == state.changes;
-        let served: Vec<_> = std::iter::from_fn(|| state.listing.pop_front_if(|(_, at)| *at == changes)).collect();
-        // The next list shows all changes so far.
-        state.listing.iter_mut().for_each(|(_, at)| *at = state.changes);
-        out.extend((!state.listing.is_empty()).then_some(ServeEffect::List(cell)));
-
-        for (id, _) in served {
-            self.look(id, cell, &partitions, out);
-            self.finish(id, out);
-        }
-        if is_current {
-            self.cells.entry(cell).or_default().filled = Some(partitions);
-        }
-    }
-
-    /// Handles the digests of a partition.
-    pub fn digests_read(&mut self, partition: Partition, digests: &PartitionDigests, out: &mut Vec<ServeEffect<T>>) {
-        let cell = self.cell_of(partition);
-        let Some(state) = self.cells.get_mut(&cell) else { return };
-        let Some((id, changes)) = state.reading.get_mut(&partition).and_then(VecDeque::pop_front) else { return };
-        state.reading.retain(|_, waiting| !waiting.is_empty());
-
-        let tree = Tree::of(digests);
-        let root = Root { hash: tree.root(), rows: digests.rows_count, is_complete: false };
-
-        // Remember the root, so that a later listing can leave out the rows that have not changed since.
-        let had = self.had.entry(partition).or_default();
-        had.retain(|(before, _)| *before != root.hash);
-        if had.len() >= HAD_MAX {
-            had.pop_front();
-        }
-        had.push_back((root.hash, digests.through));
-
-        // Cache the tree only if the rows have not changed while it was read.
-        if state.is_as_it_was(partition, changes) {
-            state.roots.insert(partition, root);
-            if self.trees.len() >= TREES_MAX {
-                self.trees.pop_first();
+            (TreeResult::Page { partition, mut page, .. }, About::Page { first_cut })
+                if self.is_intact_since(*first_cut, partition) =>
+            {
+                page.is_complete = query.shown.complete.contains(&partition);
+                Some(ServeEffect::Respond {
+                    to: query.from,
+                    response: PeerResponse::Repair(RepairResponse::Page(page)),
+                })
             }
-            self.trees.insert(partition, tree.clone());
+            (TreeResult::Page { .. }, _) => Some(refuse(query.from, Refusal::NotSynced)),
         }
-
-        match self.queries.get_mut(&id).map(|query| &mut query.about) {
-            Some(About::Roots { roots, unread, .. }) => {
-                if let Some(at) = unread.remove(&partition) {
-                    roots[at] = Some(root);
-                }
-                self.finish(id, out);
-            }
-            Some(About::Nodes { level, nodes, .. }) => {
-                let level = *level;
-                let nodes = std::mem::take(nodes);
-                if let Some(OpenQuery { from, .. }) = self.queries.remove(&id) {
-                    serve_nodes(from, &tree, level, &nodes, out);
-                }
-            }
-            Some(About::Keys { .. } | About::Sizes { .. }) | None => {}
-        }
-        self.read_next(out);
     }
 
-    /// Handles the keys that a request asked for.
-    pub fn keys_read(&mut self, id: QueryId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
-        let Some(OpenQuery { from, about: About::Keys { partition } }) = self.queries.remove(&id) else { return };
-        let BucketKeys { keys, through, cut_after, damaged, has_lost_rows } = keys;
-        out.extend(has_lost_rows.then_some(ServeEffect::LostRows(partition)));
-        if has_lost_rows || !damaged.is_empty() {
-            // The list is incomplete. The peer compares the partition again later, when the row is restored.
-            let response = PeerResponse::Refused(Refusal::NotSynced);
-            return out.push(ServeEffect::Respond { to: from, response });
+    /// Notes that these partitions have lost rows. Walks that began before must begin again.
+    pub fn lost(&mut self, partitions: &BTreeSet<Partition>) {
+        if !Rule::LossesThereEndWalks.is_broken() {
+            self.lost_at.extend(partitions.iter().map(|partition| (*partition, self.last)));
         }
-        let keys = keys.into_iter().map(|(key, digest)| (key.place(), digest)).collect();
-        let cut_after = cut_after.map(|key| Box::new(key.place()));
-        let response = PeerResponse::Repair(RepairResponse::Keys { keys, through, cut_after });
-        out.push(ServeEffect::Respond { to: from, response });
     }
 
-    /// Drops what is cached of a cell, or of one partition, because its rows have changed.
-    pub fn changed(&mut self, cell: CellId, partition: Option<Partition>) {
-        let Some(state) = self.cells.get_mut(&cell) else { return };
-        state.changes += 1;
-        state.filled = None;
-        if let Some(partition) = partition {
-            state.changed_at.insert(partition, state.changes);
-            state.roots.remove(&partition);
-            self.trees.remove(&partition);
-            return;
+    /// Refuses the requests that wait for a cell, because its store has failed. It may come back with fewer rows.
+    pub fn failed(&mut self, cell: CellId) -> Vec<ServeEffect<T>> {
+        self.opened_at[usize::from(cell.0)] = self.last;
+        let mut out = Vec::new();
+        for (id, query) in self.queries.extract_if(.., |_, query| query.cells.contains(&cell)).collect::<Vec<_>>() {
+            self.release(CutId(id), &mut out);
+            out.push(refuse(query.from, Refusal::Storage));
         }
-        state.all_changed_at = state.changes;
-        state.changed_at.clear();
-        state.roots.clear();
-        let count = self.cells_count;
-        self.trees.retain(|partition, _| CellPlace::of(*partition, count) != cell);
+        out
     }
 
-    /// Refuses the requests that needed a cell, because its store has failed.
-    pub fn failed(&mut self, cell: CellId, out: &mut Vec<ServeEffect<T>>) {
-        self.changed(cell, None);
-        if let Some(state) = self.cells.get_mut(&cell) {
-            state.listing.clear();
-            state.reading.clear();
-        }
-        let count = self.cells_count;
-        let is_there = |partition: &Partition| CellPlace::of(*partition, count) == cell;
-        // The store may have lost changes that were not durable, so the lsns of earlier roots no longer
-        // count.
-        self.had.retain(|partition, _| !is_there(partition));
-        let lost = self.queries.extract_if(.., |_, query| match &query.about {
-            About::Roots { unlisted, unread, .. } => unlisted.contains(&cell) || unread.keys().any(is_there),
-            About::Nodes { partition, .. } | About::Keys { partition } => is_there(partition),
-            About::Sizes { unlisted, .. } => unlisted.contains(&cell),
-        });
-        for (_, OpenQuery { from, .. }) in lost {
-            refuse(from, Refusal::Storage, out);
-        }
-        self.read_next(out);
+    /// Returns when `expire` must be called next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.cuts.values().map(HeldCut::ends_at).min()
     }
 
-    /// Adds the available results for a cell's partitions to a request, and requests the rest.
-    fn look(&mut self, id: QueryId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
-        let count = self.cells_count;
-        let Some(state) = self.cells.get(&cell) else { return };
-        let Some(OpenQuery { about, .. }) = self.queries.get_mut(&id) else { return };
-
-        if let About::Sizes { partitions, sizes, unlisted } = about {
-            unlisted.remove(&cell);
-            sizes.extend(
-                filled.iter().filter(|(partition, _)| partitions.contains(partition)).map(|(p, size)| (*p, *size)),
-            );
+    /// Ends the snapshots that are too old, or no longer used.
+    pub fn expire(&mut self, now: Instant) -> Vec<ServeEffect<T>> {
+        let mut out = Vec::new();
+        for (cut, _) in self.cuts.extract_if(.., |_, held| held.ends_at() <= now).collect::<Vec<_>>() {
+            self.release(cut, &mut out);
         }
+        out
+    }
 
-        let About::Roots { partitions, roots, unlisted, unread, .. } = about else { return };
-        unlisted.remove(&cell);
-        for (at, (partition, shown)) in partitions.iter().enumerate() {
-            if !shown || CellPlace::of(*partition, count) != cell {
-                continue;
-            }
-            roots[at] = if filled.contains_key(partition) {
-                state.roots.get(partition).copied()
-            } else {
-                Some(Root { hash: empty(0), rows: 0, is_complete: false })
+    fn release(&self, cut: CutId, out: &mut Vec<ServeEffect<T>>) {
+        out.extend((0..self.cells_count).map(|cell| ServeEffect::Store(CellId(cell), TreeTask::Release(cut))));
+    }
+
+    fn is_intact_since(&self, CutId(number): CutId, partition: Partition) -> bool {
+        let opened_at = self.opened_at[usize::from(CellPlace::of(partition, self.cells_count).0)];
+        let is_own = opened_at < number && number <= self.last || Rule::WalksBelongToStores.is_broken();
+        is_own && self.lost_at.get(&partition).is_none_or(|at| *at < number)
+    }
+
+    /// Keeps a request that waits for cells. Otherwise returns the response with its roots or sizes.
+    fn collect(&mut self, now: Instant, id: u64, query: OpenQuery<T>) -> Option<ServeEffect<T>> {
+        if !query.cells.is_empty() {
+            self.queries.insert(id, query);
+            return None;
+        }
+        let OpenQuery { from, about, shown, roots, .. } = query;
+        let response = if let About::Roots(partitions) = about {
+            let cut = CutId(id);
+            self.cuts.insert(cut, HeldCut { made_at: now, used_at: now });
+            let root = |partition: &Partition| {
+                let root = roots.get(partition)?;
+                let (is_complete, is_walking) = (shown.complete.contains(partition), shown.walking.contains(partition));
+                let hash = root.hash.filter(|_| self.is_intact_since(cut, *partition));
+                Some(Root { hash, is_complete, is_walking, ..*root })
             };
-            if roots[at].is_none() && unread.insert(*partition, at).is_none() {
-                self.unread.push_back((id, *partition));
-            }
-        }
-        self.read_next(out);
-    }
-
-    /// Requests digests, for a few partitions at a time: building a tree from each delays the requests of
-    /// clients.
-    fn read_next(&mut self, out: &mut Vec<ServeEffect<T>>) {
-        let in_flight = self.cells.values().flat_map(|state| state.reading.values()).map(VecDeque::len).sum();
-        for _ in in_flight..READS_MAX {
-            let is_requested = |(id, _): &(QueryId, Partition)| self.queries.contains_key(id);
-            let Some((id, partition)) = std::iter::from_fn(|| self.unread.pop_front()).find(is_requested) else {
-                return;
-            };
-            let cell = self.cell_of(partition);
-            let Some(state) = self.cells.get_mut(&cell) else { return };
-            state.reading.entry(partition).or_default().push_back((id, state.changes));
-            out.push(ServeEffect::Digests(partition));
-        }
-    }
-
-    fn finish(&mut self, id: QueryId, out: &mut Vec<ServeEffect<T>>) {
-        let is_done = |query: &mut OpenQuery<T>| match &query.about {
-            About::Roots { unlisted, unread, .. } => unlisted.is_empty() && unread.is_empty(),
-            About::Sizes { unlisted, .. } => unlisted.is_empty(),
-            About::Nodes { .. } | About::Keys { .. } => false,
+            let roots = partitions.iter().map(root).collect();
+            RepairResponse::Roots(CutRoots { cut, roots, is_purging: shown.is_purging })
+        } else {
+            let filled = roots.into_iter().filter(|(_, root)| root.rows > 0);
+            RepairResponse::Sizes(
+                filled.map(|(of, root)| (of, Amount { keys: root.rows, bytes: root.bytes })).collect(),
+            )
         };
-        let Some((_, OpenQuery { from, about })) = self.queries.extract_if(id..=id, |_, q| is_done(q)).next() else {
-            return;
-        };
-        let response = match about {
-            About::Roots { roots, partitions, complete, .. } => {
-                let with = |root: Root, partition| Root { is_complete: complete.contains(&partition), ..root };
-                let roots =
-                    roots.into_iter().zip(partitions).map(|(root, (partition, _))| Some(with(root?, partition)));
-                RepairResponse::Roots(roots.collect())
-            }
-            About::Sizes { sizes, .. } => RepairResponse::Sizes(sizes),
-            About::Nodes { .. } | About::Keys { .. } => return,
-        };
-        out.push(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) });
-    }
-
-    fn cell_of(&self, partition: Partition) -> CellId {
-        CellPlace::of(partition, self.cells_count)
+        Some(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) })
     }
 }
 
-/// Returns whether the lists of a request are in ascending order and not too long.
-fn is_bounded(request: &RepairRequest) -> bool {
+impl HeldCut {
+    fn ends_at(&self) -> Instant {
+        (self.used_at + CUT_IDLE_MAX).min(self.made_at + CUT_AGE_MAX)
+    }
+}
+
+fn is_well_formed(request: &RepairRequest) -> bool {
     match request {
         RepairRequest::Roots { partitions } => partitions.len() <= ROOTS_MAX,
-        RepairRequest::Nodes { nodes, .. } => nodes.len() <= NODES_MAX && nodes.is_sorted_by(|a, b| a < b),
-        RepairRequest::Keys { buckets, .. } => {
-            buckets.len() <= BUCKETS_MAX
-                && buckets.is_sorted_by(|a, b| a < b)
-                && buckets.last().is_some_and(|last| *last < BUCKETS_COUNT)
+        RepairRequest::Page(request) => {
+            let precedes = |a: &KeySpan, b: &KeySpan| a.to.as_ref().is_some_and(|to| *to <= b.from);
+            request.bytes_max <= TREE_PAGE_BYTES_MAX
+                && request.have.as_ref().is_none_or(|have| have.len() <= TREE_PAGE_BYTES_MAX as usize)
+                && request.spans.iter().all(|span| span.contains(&span.from))
+                && request.spans.is_sorted_by(precedes)
         }
-        RepairRequest::Sizes => true,
+        RepairRequest::Release(_) | RepairRequest::Sizes => true,
     }
 }
 
-fn serve_nodes<T>(from: T, tree: &Tree, level: u8, nodes: &[u16], out: &mut Vec<ServeEffect<T>>) {
-    match tree.children(level, nodes) {
-        Some(hashes) => {
-            let response = PeerResponse::Repair(RepairResponse::Nodes(hashes));
-            out.push(ServeEffect::Respond { to: from, response });
-        }
-        None => refuse(from, Refusal::Malformed, out),
-    }
+const fn refuse<T>(to: T, refusal: Refusal) -> ServeEffect<T> {
+    ServeEffect::Respond { to, response: PeerResponse::Refused(refusal) }
 }
 
-fn refuse<T>(to: T, refusal: Refusal, out: &mut Vec<ServeEffect<T>>) {
-    out.push(ServeEffect::Respond { to, response: PeerResponse::Refused(refusal) });
-}
-
-/// Most bytes of keys and digests in one response. Most partitions have less, and a frame can carry much more.
-pub const KEYS_BYTES_MAX: usize = 4 << 20;
 /// Most requests that wait. This node's two exchanges and one of each peer have only a few requests open at
 /// a time.
 const QUERIES_MAX: usize = 256;
-/// Number of partitions for which digests are read at a time. Reading all 256 at once delayed clients by 20 ms.
-const READS_MAX: usize = 4;
-/// Cached trees, of about 11 KB each.
-const TREES_MAX: usize = 64;
-/// Recent roots remembered for each partition. Guess: enough for the root that each other holder had in
-/// common with this node.
-const HAD_MAX: usize = 4;
+/// Time after which an unused snapshot ends: longer than all attempts at a page.
+const CUT_IDLE_MAX: Duration = Duration::from_mins(1);
+/// Longest life of a snapshot. It keeps a file that a compaction has replaced.
+const CUT_AGE_MAX: Duration = Duration::from_mins(10);
 
 #[cfg(test)]
 mod tests {
     use shoal_protocol::id::ReplicationClass;
-    use shoal_storage::BucketDigest;
+    use shoal_protocol::repair::PageRequest;
 
     use super::*;
+
+    const NOW: Instant = Instant(0);
 
     fn partition(index: u16) -> Partition {
         Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index }
     }
 
-    fn shown(indexes: impl IntoIterator<Item = u16>) -> Shown {
-        Shown { shown: indexes.into_iter().map(partition).collect(), complete: BTreeSet::new() }
-    }
-
-    fn roots_of(indexes: impl IntoIterator<Item = u16>) -> RepairRequest {
-        RepairRequest::Roots { partitions: indexes.into_iter().map(partition).collect() }
-    }
-
-    fn digests(sum: u128) -> PartitionDigests {
-        let buckets = vec![(3, BucketDigest { sum, count: 1 })];
-        PartitionDigests { buckets, rows_count: 1, recomputed: false, through: Lsn(0), at: Default::default() }
-    }
-
-    fn roots(out: Vec<ServeEffect<u8>>) -> Vec<(u8, Vec<Option<Root>>)> {
-        let response = |effect| {
-            let ServeEffect::Respond { to, response: PeerResponse::Repair(RepairResponse::Roots(roots)) } = effect
-            else {
-                return None;
-            };
-            Some((to, roots))
-        };
-        out.into_iter().filter_map(response).collect()
+    fn ask(server: &mut RowServer<()>, request: RepairRequest) -> Vec<ServeEffect<()>> {
+        let shown = Shown { shown: request.partitions().iter().copied().collect(), ..Shown::default() };
+        server.handle_request(NOW, (), request, shown)
     }
 
     #[test]
-    fn roots_are_read_once_per_change_of_the_rows_and_only_of_partitions_that_have_any() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let send = |server: &mut RowServer<u8>, from| {
-            let mut out = Vec::new();
-            server.handle_request(from, roots_of(1..=3), shown(1..=2), &mut out);
-            assert!(matches!(&out[..], [ServeEffect::Flush { query_id, .. }] if *query_id == u64::from(from)));
-            out.clear();
-            server.flushed(u64::from(from), &mut out);
-            out
-        };
+    fn roots_wait_for_all_their_cells_and_an_unused_cut_ends_by_itself() {
+        let mut server = RowServer::new(2, 0);
+        assert_eq!(ask(&mut server, RepairRequest::Roots { partitions: vec![partition(0), partition(1)] }).len(), 2);
+        let responds = |cell| server.on_read(NOW, CellId(cell), 1, TreeResult::Roots(Vec::new())).is_some();
+        assert_eq!([1, 0].map(responds), [false, true]);
 
-        assert!(matches!(&send(&mut server, 1)[..], [ServeEffect::List(CellId::HOME)]));
-        let mut out = Vec::new();
-        server.listed(CellId::HOME, [(partition(2), Amount { keys: 1, bytes: 90 })].into(), &mut out);
-        assert!(matches!(&out[..], [ServeEffect::Digests(read)] if *read == partition(2)));
-
-        out.clear();
-        server.digests_read(partition(2), &digests(7), &mut out);
-        let seven = Root { hash: Tree::of(&digests(7)).root(), rows: 1, is_complete: false };
-        let expected = vec![Some(Root { hash: empty(0), rows: 0, is_complete: false }), Some(seven), None];
-        assert_eq!(roots(out), [(1, expected.clone())]);
-        assert_eq!(roots(send(&mut server, 2)), [(2, expected)]);
-
-        server.changed(CellId::HOME, None);
-        assert!(matches!(&send(&mut server, 3)[..], [ServeEffect::List(CellId::HOME)]));
+        let ended = server.expire(server.next_deadline().unwrap());
+        assert!(matches!(ended[..], [ServeEffect::Store(_, TreeTask::Release(CutId(1))), _]));
+        assert_eq!(server.next_deadline(), None);
     }
 
     #[test]
-    fn requests_share_a_list_unless_the_rows_have_changed_since_it_was_requested() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let mut out = Vec::new();
-        for query_id in 1..=10 {
-            server.handle_request(1, RepairRequest::Sizes, shown(1..=2), &mut Vec::new());
-            server.flushed(query_id, &mut out);
-            if query_id >= 3 {
-                server.changed(CellId::HOME, None);
-            }
-        }
-        assert!(matches!(out[..], [ServeEffect::List(_)]));
-
-        let mut listed = || {
-            let mut out = Vec::new();
-            server.listed(CellId::HOME, BTreeMap::new(), &mut out);
-            let lists_count = out.iter().filter(|effect| matches!(effect, ServeEffect::List(_))).count();
-            (out.len() - lists_count, lists_count)
+    fn requests_that_are_too_large_or_not_in_order_are_refused() {
+        let is_refused = |request| matches!(ask(&mut RowServer::new(1, 0), request)[..], [ServeEffect::Respond { .. }]);
+        let page = |spans: &[[&'static str; 2]], bytes_max| {
+            let spans =
+                spans.iter().map(|[from, to]| KeySpan { from: (*from).into(), to: Some((*to).into()) }).collect();
+            let (partition, cut) = (partition(1), CutId(0));
+            RepairRequest::Page(
+                PageRequest { partition, cut, first_cut: cut, level: 0, spans, have: None, bytes_max }.into(),
+            )
         };
-        assert_eq!([listed(), listed()], [(3, 1), (7, 0)]);
-    }
-
-    #[test]
-    fn only_what_changed_is_read_again() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let amount = Amount { keys: 1, bytes: 90 };
-        let send = |server: &mut RowServer<u8>, query_id| {
-            let mut out = Vec::new();
-            server.handle_request(1, roots_of(1..=2), shown(1..=2), &mut out);
-            server.flushed(query_id, &mut out);
-            server.listed(CellId::HOME, [(partition(1), amount), (partition(2), amount)].into(), &mut out);
-            let read = |effect| if let ServeEffect::Digests(read) = effect { Some(read.index) } else { None };
-            let read: Vec<u16> = out.into_iter().filter_map(read).collect();
-            // The other partition changes while the digests are read.
-            server.changed(CellId::HOME, Some(partition(2)));
-            for index in &read {
-                server.digests_read(partition(*index), &digests(u128::from(*index)), &mut Vec::new());
-            }
-            read
-        };
-
-        assert_eq!(send(&mut server, 1), [1, 2]);
-        assert_eq!(send(&mut server, 2), [2]);
-        server.changed(CellId::HOME, None);
-        assert_eq!(send(&mut server, 3), [1, 2]);
-    }
-
-    #[test]
-    fn a_few_partitions_are_read_at_a_time_until_all_are_known() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let mut out = Vec::new();
-        let all = (0..50).map(partition);
-        server.handle_request(1, roots_of(0..50), shown(0..50), &mut out);
-        server.flushed(1, &mut out);
-        server.listed(
-            CellId::HOME,
-            all.map(|partition| (partition, Amount { keys: 1, bytes: 90 })).collect(),
-            &mut out,
-        );
-
-        let mut read = Vec::new();
-        let responded = loop {
-            let effects = std::mem::take(&mut out);
-            let requested = |effect: &ServeEffect<u8>| {
-                if let ServeEffect::Digests(partition) = effect { Some(*partition) } else { None }
-            };
-            read.extend(effects.iter().filter_map(requested));
-            assert!(read.len() <= READS_MAX);
-            let Some(next) = read.pop() else { break roots(effects) };
-            server.digests_read(next, &digests(7), &mut out);
-        };
-        assert!(matches!(&responded[..], [(1, found)] if found.len() == 50 && found.iter().all(Option::is_some)));
-    }
-
-    #[test]
-    fn sizes_are_of_the_requested_partitions_once_every_cell_has_listed_its_own() {
-        let mut server: RowServer<u8> = RowServer::new(2);
-        let mut out = Vec::new();
-        let size = Amount { keys: 3, bytes: 500 };
-        server.handle_request(1, RepairRequest::Sizes, shown([1, 2, 4]), &mut out);
-        server.flushed(1, &mut out);
-        assert!(matches!(&out[..], [ServeEffect::Flush { .. }, ServeEffect::List(_), ServeEffect::List(_)]));
-        server.listed(CellId(0), [(partition(2), size), (partition(6), size)].into(), &mut out);
-        assert_eq!(out.len(), 3);
-        server.listed(CellId(1), [(partition(1), size)].into(), &mut out);
-        let sizes = RepairResponse::Sizes(vec![(partition(2), size), (partition(1), size)]);
-        let expected = PeerResponse::Repair(sizes);
-        assert!(matches!(out.last(), Some(ServeEffect::Respond { to: 1, response }) if *response == expected));
-    }
-
-    #[test]
-    fn digests_read_before_a_change_are_served_but_not_cached() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let mut out = Vec::new();
-        server.handle_request(
-            1,
-            RepairRequest::Nodes { partition: partition(1), level: 0, nodes: vec![0] },
-            shown([1]),
-            &mut out,
-        );
-        server.changed(CellId::HOME, None);
-        server.digests_read(partition(1), &digests(1), &mut out);
-        assert!(matches!(&out[1], ServeEffect::Respond { to: 1, .. }));
-        assert!(server.trees.is_empty());
-        server.handle_request(
-            2,
-            RepairRequest::Nodes { partition: partition(1), level: 0, nodes: vec![0] },
-            shown([1]),
-            &mut out,
-        );
-        server.failed(CellId::HOME, &mut out);
-        let refused = PeerResponse::Refused(Refusal::Storage);
-        assert!(matches!(out.last(), Some(ServeEffect::Respond { to: 2, response }) if *response == refused));
-    }
-
-    #[test]
-    fn lists_that_are_too_large_or_not_in_order_are_refused() {
-        let mut server: RowServer<u8> = RowServer::new(1);
-        let malformed = |server: &mut RowServer<u8>, requested| {
-            let mut out = Vec::new();
-            server.handle_request(1, requested, shown([1]), &mut out);
-            matches!(&out[..], [ServeEffect::Respond { response: PeerResponse::Refused(Refusal::Malformed), .. }])
-        };
-        let nodes = |nodes| RepairRequest::Nodes { partition: partition(1), level: 0, nodes };
-        let keys = |buckets| RepairRequest::Keys {
-            partition: partition(1),
-            buckets,
-            since: None,
-            paging: KeyPaging::FirstPage,
-        };
-        assert!(malformed(&mut server, roots_of(vec![1; ROOTS_MAX + 1])));
-        assert!(malformed(&mut server, nodes(vec![1, 1])) && malformed(&mut server, nodes((0..300).collect())));
-        assert!(malformed(&mut server, keys(vec![])) && malformed(&mut server, keys(vec![BUCKETS_COUNT])));
-        assert!(!malformed(&mut server, keys(vec![0, 5])));
+        assert!(is_refused(RepairRequest::Roots { partitions: vec![partition(1); ROOTS_MAX + 1] }));
+        assert!(is_refused(page(&[["b", "a"]], 1)) && is_refused(page(&[["a", "c"], ["b", "d"]], 1)));
+        assert!(is_refused(page(&[["a", "b"]], u32::MAX)) && !is_refused(page(&[["a", "b"], ["b", "c"]], 1)));
     }
 }

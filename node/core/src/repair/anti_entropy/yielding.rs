@@ -1,10 +1,10 @@
 //! Lets anti-entropy give way to clients.
 //!
-//! Shape: while this node serves clients, an exchange compares few partitions at a time, in small pages. After each
+//! Shape: while this node serves clients, an exchange has few pages in flight, and small ones. After each
 //! step it is throttled for as long as the step has worked. That time is measured: the duration of the request, less
 //! the round trip to its node. So it includes the processor and the disk of both sides, and the throttles grow when
 //! either side is busy. Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks
-//! when pages are slow, as on a narrow link. A request that waits for a flush gets more time if the last one was slow.
+//! when pages are slow, as on a narrow link or a cold disk. A request that waits for a flush gets more time if the last one was slow.
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
@@ -14,16 +14,15 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
-use super::exchange::Tag;
-use super::merkle_diff::DiffRequestKind;
+use super::step::{ExchangeSide, Tag};
 use crate::repair::CALL_MAX;
 use crate::repair::calls::{CallPurpose, RepairCall};
 
 /// How much an exchange may do at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stride {
-    /// Partitions that are compared at a time.
-    pub(crate) merkle_diffs_max: usize,
+    /// Pages in flight.
+    pub(crate) pages_max: usize,
     /// Rows in a page. It is written in one transaction.
     pub(crate) rows_max: u32,
     /// Bytes after which a page ends.
@@ -55,8 +54,11 @@ impl Yielding {
 
     /// Notes that a call was served or given up.
     pub(crate) fn ended(&mut self, now: Instant, call: &RepairCall) {
-        if let CallPurpose::Exchange { tag: Tag::MerkleDiff(_, DiffRequestKind::Page), .. } = call.purpose {
-            self.paged(now, call.to, now.since(call.began));
+        if let CallPurpose::Exchange { with, side, tag: Tag::Page(_) } = call.purpose {
+            // A quick disk here says nothing about the peer.
+            if side == ExchangeSide::There || now.since(call.began) > PAGE_WITHIN {
+                self.paged(now, with.peer, now.since(call.began));
+            }
         } else if call.purpose.waits_for_flush() {
             self.flush_waits.insert(call.to, now.since(call.began));
         }
@@ -118,19 +120,19 @@ impl Yielding {
         self.paused_until
     }
 
-    /// Returns the stride of an exchange with `peer`. A far peer gets more Merkle diffs, because they mostly wait for
+    /// Returns the stride of an exchange with `peer`. A far peer gets more pages, because they mostly wait for
     /// the network.
     pub(crate) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
         let window_bytes = self.window_bytes(now, peer);
-        let merkle_diffs_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.merkle_diffs_max);
-        let bytes_max = window_bytes / merkle_diffs_max as u32;
-        let stride = Stride { merkle_diffs_max, bytes_max, ..Stride::FULL };
+        let pages_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.pages_max);
+        let bytes_max = window_bytes / pages_max as u32;
+        let stride = Stride { pages_max, bytes_max, ..Stride::FULL };
         if !self.has_clients {
             return stride;
         }
-        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_MERKLE_DIFF) as usize);
+        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_PAGE) as usize);
         Stride {
-            merkle_diffs_max: (1 + trips_count).min(stride.merkle_diffs_max),
+            pages_max: (BUSY_PAGES_MIN + trips_count).min(stride.pages_max),
             rows_max: SMALL_PAGE_ROWS_MAX,
             bytes_max,
         }
@@ -138,9 +140,9 @@ impl Yielding {
 }
 
 impl Stride {
-    /// Guess: enough Merkle diffs that their round trips overlap, and few enough for the memory that their trees and
-    /// lists take. A page fits easily into a frame.
-    pub(crate) const FULL: Self = Self { merkle_diffs_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
+    /// Guess: enough pages that their round trips overlap, and few enough for the memory that they
+    /// take. A page fits easily into a frame.
+    pub(crate) const FULL: Self = Self { pages_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
 }
 
 impl Default for Stride {
@@ -155,13 +157,15 @@ const SPAN: Duration = Duration::from_millis(250);
 const REQUESTS_PER_S_MIN: f64 = 200.0;
 /// Rows in a page while there are clients. Guess: both sides handle them within a millisecond.
 const SMALL_PAGE_ROWS_MAX: u32 = 512;
-/// For each round trip of this length, one more Merkle diff runs.
-const TRIP_PER_MERKLE_DIFF: Duration = Duration::from_millis(10);
+/// Pages in flight while there are clients: one is read while another one is written.
+const BUSY_PAGES_MIN: usize = 2;
+/// For each round trip of this length, one more page is in flight.
+const TRIP_PER_PAGE: Duration = Duration::from_millis(10);
 /// The longest throttle. A step can also be slow because it has waited for a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-const WINDOW_BYTES_MAX: u32 = Stride::FULL.merkle_diffs_max as u32 * Stride::FULL.bytes_max;
+const WINDOW_BYTES_MAX: u32 = Stride::FULL.pages_max as u32 * Stride::FULL.bytes_max;
 /// The window of an unknown link. Those of two peers pass 1 Mbit/s before their calls time out.
-const WINDOW_BYTES_FIRST: u32 = Stride::FULL.merkle_diffs_max as u32 * PAGE_BYTES_MIN;
+const WINDOW_BYTES_FIRST: u32 = Stride::FULL.pages_max as u32 * PAGE_BYTES_MIN;
 /// A smaller window has fewer pages, and not smaller ones, until only one is left.
 const PAGE_BYTES_MIN: u32 = 64 << 10;
 /// The smallest window. It passes a link of 128 kbit/s in a second.
@@ -170,7 +174,7 @@ const WINDOW_BYTES_MIN: u32 = 16 << 10;
 const PAGE_WITHIN: Duration = Duration::from_secs(1);
 /// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
-/// Guess: a request waits for up to two memtables, and a flush can take twice as long as the one before it.
+/// Guess: a request waits for up to two full memtables, and a flush can take twice as long as the one before it.
 const PATIENCE_FACTOR: u32 = 4;
 /// Longest wait for a flush.
 const PATIENCE_MAX: Duration = Duration::from_hours(1);
@@ -180,7 +184,7 @@ mod tests {
     use shoal_protocol::id::{Partition, ReplicationClass};
 
     use super::*;
-    use crate::repair::anti_entropy::merkle_diff::ExchangeSide;
+    use crate::repair::anti_entropy::step::PageId;
     use crate::repair::calls::ExchangeId;
 
     const PEER: NodeId = NodeId(2);
@@ -208,7 +212,10 @@ mod tests {
             let patience = yielding.patience(PEER, &purpose(Tag::Roots));
             let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
             yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
-            assert_eq!(yielding.patience(PEER, &purpose(Tag::MerkleDiff(PARTITION, DiffRequestKind::Page))), CALL_MAX);
+            assert_eq!(
+                yielding.patience(PEER, &purpose(Tag::Page(PageId { partition: PARTITION, number: 0 }))),
+                CALL_MAX
+            );
             patience.as_secs()
         };
         assert_eq!([100, 100, 100, 1, 1].map(send), [15, 60, 240, 400, 15]);
@@ -219,7 +226,7 @@ mod tests {
         assert_eq!(after(10, [1, 31]), (Duration::ZERO, Stride::FULL));
         assert_eq!(
             after(1_000, [1, 31]),
-            (ms(30), Stride { merkle_diffs_max: 1, rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL })
+            (ms(30), Stride { pages_max: 2, rows_max: SMALL_PAGE_ROWS_MAX, ..Stride::FULL })
         );
         assert_eq!(after(1_000, [1, 5_000]).0, PAUSE_MAX);
     }
@@ -233,8 +240,8 @@ mod tests {
     fn the_pages_in_flight_fit_a_narrow_link_and_the_configured_rate() {
         let (mut yielding, now) = (Yielding::new(usize::MAX), Instant(0));
         let mut page_on = |bytes_per_s: f64| {
-            let Stride { merkle_diffs_max, bytes_max, .. } = yielding.stride(now, PEER);
-            let took = Duration::from_secs_f64(merkle_diffs_max as f64 * f64::from(bytes_max) / bytes_per_s);
+            let Stride { pages_max, bytes_max, .. } = yielding.stride(now, PEER);
+            let took = Duration::from_secs_f64(pages_max as f64 * f64::from(bytes_max) / bytes_per_s);
             yielding.paged(now, PEER, took);
             took
         };
@@ -245,6 +252,6 @@ mod tests {
 
         let mut limited = Yielding::new(100_000);
         limited.paged(now, PEER, Duration::ZERO);
-        assert_eq!(limited.stride(now, PEER), Stride { merkle_diffs_max: 1, bytes_max: 100_000, ..Stride::FULL });
+        assert_eq!(limited.stride(now, PEER), Stride { pages_max: 1, bytes_max: 100_000, ..Stride::FULL });
     }
 }

@@ -104,7 +104,7 @@ impl PendingHandoffs {
     }
 
     /// Drops the cursors for which `is_needed` is false.
-    pub(crate) fn keep(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+    pub(crate) fn keep(&mut self, mut is_needed: impl FnMut(NodeId, Partition) -> bool) {
         self.cursors.retain(|(target, partition), _| is_needed(*target, *partition));
     }
 

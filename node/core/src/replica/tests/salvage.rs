@@ -104,3 +104,14 @@ fn the_part_of_a_late_hint_that_its_holder_lacks_is_saved_once() {
     assert_eq!(apply(&mut bench, &hint, ApplyCause::Hint), ["app.unsure Counter(5)", "append"]);
     assert_eq!(apply(&mut bench, &hint, ApplyCause::Hint), ["append"]);
 }
+
+#[test]
+fn a_row_that_could_drop_content_is_not_ingested() {
+    let ingest = |row: Object| {
+        behind(Conflict::Siblings)
+            .replica
+            .ingest(PARTITION, vec![(RowKey::new(PARTITION, &place(0)), row.encode())])
+            .err()
+    };
+    assert_eq!([added(1, 7), purged(added(1, 7))].map(ingest), [None, Some(Refusal::NotSynced)]);
+}

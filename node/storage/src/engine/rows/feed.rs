@@ -7,7 +7,6 @@
 //! Invariants: every change of a row above the floor has an entry. A reader that meets damage is told that it has missed changes.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -211,29 +210,6 @@ impl Snapshot {
         reading.page.damaged.sort_unstable();
         reading.page.damaged.dedup();
         failure.map_or(Ok(reading.page), Err)
-    }
-
-    /// Returns the rows that changed after an lsn, and possibly some that did not. Returns `None` if the feed
-    /// does not reach back that far, or lists more than `count_max`.
-    pub(super) fn changed(
-        &self,
-        partition: Partition,
-        after: Lsn,
-        count_max: usize,
-    ) -> Result<Option<BTreeSet<RowKey>>, StoreFailure> {
-        let mut changed = BTreeSet::new();
-        if self.floor(partition)?.is_none_or(|floor| floor > after) {
-            return Ok(None);
-        }
-        let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
-        let range = (Bound::Excluded(from.as_slice()), Bound::Included(to.as_slice()));
-        for (examined, entry) in self.feed.range::<&[u8]>(range).map_err(failed)?.enumerate() {
-            let (key, value) = entry.map_err(failed)?;
-            let row = row_key(key.value(), value.value());
-            let Some(row) = row.filter(|_| examined < count_max) else { return Ok(None) };
-            changed.insert(row);
-        }
-        Ok(Some(changed))
     }
 
     /// Returns the floor of a partition's feed; `None` if its counts are damaged or lost.

@@ -40,6 +40,7 @@ impl StorageBackend for SimFile {
         let mut state = self.disk.state();
         state.alive()?;
         state.reads += 1;
+        state.read_bytes += out.len() as u64;
         if state.faults.read_error_at == Some(state.reads) {
             return Err(io::Error::other("simulated I/O error"));
         }

@@ -9,7 +9,8 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
-use shoal_protocol::repair::{RepairRequest, RepairResponse};
+use shoal_protocol::repair::{PageContent, RepairRequest, RepairResponse};
+use shoal_storage::{RowKey, unpack_rows};
 
 use super::{CLASS, Tale};
 use crate::cluster::world::OverheardRequest;
@@ -46,10 +47,7 @@ impl Tale {
     pub(super) fn tell_exchange(&mut self, begin: usize, by: Option<&str>) {
         let here = self.key.partition(CLASS);
         let differs = |overheard: &OverheardRequest| match &overheard.request {
-            PeerRequest::Repair(RepairRequest::Nodes { partition, .. } | RepairRequest::Keys { partition, .. }) => {
-                *partition == here
-            }
-            PeerRequest::Replica(ReplicaRequest::Scan(scan)) => scan.partition == here,
+            PeerRequest::Repair(RepairRequest::Page(page)) => page.partition == here,
             PeerRequest::Replica(ReplicaRequest::Get { place, .. } | ReplicaRequest::Apply { place, .. }) => {
                 *place == self.key
             }
@@ -57,10 +55,10 @@ impl Tale {
         };
         let requests = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.requests[begin..]);
         let is_its = |overheard: &OverheardRequest| by.is_none_or(|name| self.cast[overheard.pair.0] == name);
-        let is_merkle_diff = |overheard: &&OverheardRequest| {
-            is_its(overheard) && differs(overheard) && is_anti_entropy(&overheard.request)
+        let is_walk = |overheard: &&OverheardRequest| {
+            is_its(overheard) && differs(overheard) && matches!(overheard.request, PeerRequest::Repair(_))
         };
-        let Some(pair) = requests.iter().find(is_merkle_diff).map(|overheard| overheard.pair) else { return };
+        let Some(pair) = requests.iter().find(is_walk).map(|overheard| overheard.pair) else { return };
         let last = requests.iter().rposition(|overheard| overheard.pair == pair && differs(overheard));
         let end = begin + last.map_or(0, |last| last + 1);
         self.tell(begin..end, |overheard| overheard.pair == pair);
@@ -93,7 +91,6 @@ impl Tale {
     }
 
     fn replica_request(&self, request: &ReplicaRequest) -> Option<String> {
-        let here = self.key.partition(CLASS);
         let text = match request {
             ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
                 ApplyCause::Write | ApplyCause::Restore => format!("store {}", self.object(delta)),
@@ -111,7 +108,6 @@ impl Tale {
             ReplicaRequest::Validate { place, delta, .. } if *place == self.key => {
                 format!("validate {}", self.object(delta))
             }
-            ReplicaRequest::Scan(scan) if scan.partition == here => "all rows of the partition?".into(),
             ReplicaRequest::StoreHint { target, place, delta } if *place == self.key => {
                 format!("hint for {}: {}", self.name_of(*target), self.object(delta))
             }
@@ -126,11 +122,12 @@ impl Tale {
             RepairRequest::Roots { partitions, .. } if partitions.contains(&here) => {
                 format!("the roots of {} trees?", partitions.len())
             }
-            RepairRequest::Nodes { partition, level, nodes, .. } if *partition == here => {
-                format!("what is below {} node of level {level}?", nodes.len())
-            }
-            RepairRequest::Keys { partition, buckets, .. } if *partition == here => {
-                format!("the keys in {} bucket?", buckets.len())
+            RepairRequest::Page(page) if page.partition == here => {
+                let count = page.have.as_ref()?.len() / 8;
+                match page.level {
+                    0 => format!("which rows are not among these {count}?"),
+                    level => format!("which ranges of level {level} are not among these {count}?"),
+                }
             }
             _ => return None,
         };
@@ -145,18 +142,27 @@ impl Tale {
             PeerResponse::Validated => "validated".into(),
             PeerResponse::Same => "the same".into(),
             PeerResponse::State { object, .. } => self.object(object),
-            PeerResponse::Rows { rows, .. } => {
-                let row = rows.iter().find(|(_, key, _)| *key == self.key.key);
-                let shown = row.map_or_else(|| "not this key".into(), |(_, _, object)| self.object(object));
-                format!("{} rows, with {shown}", rows.len())
-            }
             PeerResponse::Refused(refusal) => refusal.to_string(),
-            PeerResponse::Repair(RepairResponse::Roots(hashes)) => format!("{} hashes", hashes.len()),
-            PeerResponse::Repair(RepairResponse::Nodes(hashes)) => format!("{} hashes", hashes.len()),
-            PeerResponse::Repair(RepairResponse::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
+            PeerResponse::Repair(RepairResponse::Roots(cut)) => format!("{} hashes", cut.roots.len()),
+            PeerResponse::Repair(RepairResponse::Page(page)) => match &page.content {
+                PageContent::Hashes { hashes, .. } => format!("{} hashes", hashes.len() / 8),
+                PageContent::Ranges(ranges) => format!("{} ranges", ranges.len()),
+                PageContent::Rows { packed, .. } => {
+                    let rows = unpack_rows(packed).expect("nodes send valid pages");
+                    let key = RowKey::new(self.key.partition(CLASS), &self.key);
+                    let object =
+                        rows.iter().find(|(position, _)| position == key.position()).and_then(|row| row.1.as_ref());
+                    format!(
+                        "{} rows, with {}",
+                        rows.len(),
+                        object.map_or_else(|| "not this key".into(), |row| self.object(row))
+                    )
+                }
+            },
             PeerResponse::HandoffNoted => "noted".into(),
             PeerResponse::TooLarge { .. } => "too large".into(),
             PeerResponse::Metadata { .. }
+            | PeerResponse::Rows { .. }
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }
@@ -195,13 +201,4 @@ impl Tale {
     fn actor(&self, actor: Actor) -> &'static str {
         self.stores.iter().find(|(store, _)| actor.is_of(**store)).map_or("?", |(_, name)| name)
     }
-}
-
-/// Returns whether only anti-entropy sends such a request.
-fn is_anti_entropy(request: &PeerRequest) -> bool {
-    matches!(
-        request,
-        PeerRequest::Replica(ReplicaRequest::Scan(_))
-            | PeerRequest::Repair(RepairRequest::Nodes { .. } | RepairRequest::Keys { .. })
-    )
 }

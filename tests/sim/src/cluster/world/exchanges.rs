@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::{PARTITIONS_COUNT, Partition, RequestId};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
-use shoal_protocol::repair::{RepairRequest, RepairResponse, Root};
+use shoal_protocol::repair::{CutRoots, RepairRequest, RepairResponse, Root};
 
 use crate::cluster::mutant::Mutant;
 
@@ -29,7 +29,7 @@ impl MutantExchanges {
     /// Handles a request on its arrival. For a mutant it is changed.
     pub(super) fn on_request(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
         match (mutant, request) {
-            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairRequest::Nodes { level, .. })) => *level += 1,
+            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairRequest::Page(page))) => page.level += 1,
             (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairRequest::Roots { partitions, .. })) => {
                 self.in_flight.insert(id, partitions.clone());
             }
@@ -46,13 +46,13 @@ impl MutantExchanges {
         mutant: Option<Mutant>,
         response: PeerResponse,
     ) -> PeerResponse {
-        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairResponse::Roots(roots))) = (mutant, &response)
+        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairResponse::Roots(cut))) = (mutant, &response)
         else {
             return response;
         };
         let Some(partitions) = self.in_flight.remove(&id) else { return response };
         let mut response = Vec::new();
-        for (partition, root) in partitions.into_iter().zip(roots) {
+        for (partition, root) in partitions.into_iter().zip(&cut.roots) {
             if let Some(root) = root {
                 self.told.insert((id.node, partition), *root);
             }
@@ -60,6 +60,6 @@ impl MutantExchanges {
             let own = self.told.get(&(caller, partition)).copied().filter(|_| is_left_out);
             response.push(own.or(*root));
         }
-        PeerResponse::Repair(RepairResponse::Roots(response))
+        PeerResponse::Repair(RepairResponse::Roots(CutRoots { roots: response, ..*cut }))
     }
 }

@@ -185,7 +185,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             repair: RepairConfig {
                 anti_entropy_period_ms: ANTI_ENTROPY_PERIOD.as_millis() as usize,
                 scrub_period_s: scenario.scrub_period_s,
-                ..RepairConfig::default()
+                ..scenario.repair
             },
             ..NodeLimits::default()
         },

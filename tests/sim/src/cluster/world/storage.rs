@@ -97,7 +97,7 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Failed(_) => FAILED,
         StoreDone::Reopened(_) => 7,
         StoreDone::FeedRead { .. } => READ,
-        StoreDone::Repair(RepairEvent::Digests { .. }) => 9,
+        StoreDone::Held { .. } => 9,
         StoreDone::Ingested { .. } => 10,
         StoreDone::Mended(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 11,
         StoreDone::Space(_) | StoreDone::Salvage { .. } => 12,
@@ -123,9 +123,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
             format!("reopened {:?} {}", recovered.rows, recovered.memtable.last().0)
         }
         StoreDone::FeedRead { id, read } => format!("feed {} {}", id.0, read.rows.len()),
-        StoreDone::Repair(RepairEvent::Digests { partition, digests }) => {
-            format!("digests {partition:?} {}", digests.rows_count)
-        }
+        StoreDone::Held { reads } => format!("held {}", reads.len()),
         StoreDone::Ingested { id, .. } => format!("ingested {}", id.0),
         StoreDone::Repair(RepairEvent::Verified { partition, report }) => format!("verified {partition:?} {report:?}"),
         StoreDone::Dropped { work, .. } => format!("dropped {}", work.id.0),
@@ -135,7 +133,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Salvage { bytes } => format!("salvaged {bytes}"),
         StoreDone::Space(free_space) => format!("space {free_space:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
-        StoreDone::Repair(RepairEvent::Keys { id, keys }) => format!("keys {} {}", id.0, keys.keys.len()),
+        StoreDone::Repair(RepairEvent::Tree { id, .. }) => format!("tree {id}"),
         StoreDone::Repair(event) => format!("{event:?}"),
     }
 }
@@ -159,9 +157,9 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
         StoreEffect::Reads(ReadEffect::Load { keys }) => format!("load {}", keys.len()),
         StoreEffect::Reads(ReadEffect::Scan(request)) => format!("scan {}", request.id.0),
         StoreEffect::Reads(ReadEffect::Feed(request)) => format!("feed {}", request.id.0),
-        StoreEffect::Reads(ReadEffect::Digests { partition, .. }) => format!("digests {partition:?}"),
+        StoreEffect::Rows(RowsEffect::Hold { cuts, .. }) => format!("hold {}", cuts.len()),
         StoreEffect::Reads(ReadEffect::Partitions) => "partitions".into(),
-        StoreEffect::Reads(ReadEffect::Keys(request)) => format!("keys {}", request.id.0),
+        StoreEffect::Reads(ReadEffect::Tree(_)) => "tree".into(),
         StoreEffect::Reads(ReadEffect::Weigh { .. }) => "weigh".into(),
         StoreEffect::Reopen => "reopen".into(),
     }

@@ -231,7 +231,7 @@ impl World {
                 StoreDone::Leased(_) => 4,
                 StoreDone::Persisted { .. } => 5,
                 StoreDone::FeedRead { .. } => 6,
-                StoreDone::Repair(RepairEvent::Digests { .. }) => 7,
+                StoreDone::Held { .. } => 7,
                 StoreDone::Ingested { .. } => 8,
                 StoreDone::Mended(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,

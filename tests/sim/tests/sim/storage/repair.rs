@@ -1,17 +1,14 @@
 //! The data that repair relies on: a complete change feed, digests that match the rows, and bulk loads.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
-use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Digest, Object, Operation, Value};
-use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, bucket_of};
+use shoal_protocol::object::{Object, Operation, Value};
+use shoal_protocol::repair::CutId;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
-use shoal_sim::storage::{DIGEST_KEY, History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
+use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
 use shoal_storage::{
-    BucketKeys, FeedContent, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey,
-    StoreEvent,
+    FeedContent, FeedId, FeedPage, FeedRequest, IngestId, RepairEvent, RowKey, StoreEvent, TreeResult, TreeTask,
 };
 use shoal_testkit::tier;
 
@@ -149,105 +146,6 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
     tier::coverage(|| assert!(pages > 1_000 && ingested > 500, "{pages} pages, {ingested} loads"));
 }
 
-/// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
-fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
-    let (buckets, paging) = ((0..BUCKETS_COUNT).collect(), KeyPaging::FirstPage);
-    let request = KeysRequest { id: KeysId(7), partition: partition(), buckets, after, paging, bytes_max: usize::MAX };
-    list_page(rig, request).keys.into_iter().collect()
-}
-
-fn list_page(rig: &mut Rig, request: KeysRequest) -> BucketKeys {
-    rig.store.list_keys(request, &mut rig.out);
-    rig.settle();
-    let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Keys { .. })));
-    match rig.events.swap_remove(at.expect("the store responds to each list request")) {
-        StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys,
-        other => unreachable!("expected a list, found {other:?}"),
-    }
-}
-
-#[test]
-fn a_bucket_that_does_not_fit_into_one_list_comes_in_pages() {
-    let mut rig = Rig::open(&SimDisk::default()).unwrap();
-    let (example, delta) = History::default().next_delta(&mut random(0));
-    let places = (0..).map(|number: u32| Place { key: format!("{number:09}").into(), ..example.place() });
-    let places = places.filter(|place| bucket_of(place) < 3).take(120);
-    let rows: BTreeMap<_, _> = places.map(|place| (RowKey::new(partition(), &place), delta.encode())).collect();
-    rig.store.ingest(rows.clone().into_iter().collect(), &mut rig.out).expect("the store serves");
-    rig.settle();
-
-    let bytes_max = 10 * (rows.keys().next().unwrap().as_bytes().len() + size_of::<Digest>());
-    let mut page = |buckets: Range<u16>, paging| {
-        let (id, partition, buckets) = (KeysId(7), partition(), buckets.collect());
-        list_page(&mut rig, KeysRequest { id, partition, buckets, after: None, paging, bytes_max })
-    };
-
-    let mut listed = Vec::new();
-    for bucket in 0..3 {
-        let mut next = Some(page(bucket..3, KeyPaging::FirstPage));
-        while let Some(BucketKeys { keys, through, cut_after, .. }) = next {
-            assert!(keys.len() <= 10 && through == bucket);
-            listed.extend(keys.into_iter().map(|(key, _)| key));
-            next = cut_after.map(|last| page(bucket..bucket + 1, KeyPaging::After(Box::new(last.place()))));
-        }
-    }
-    listed.sort();
-    assert_eq!(listed, rows.into_keys().collect::<Vec<_>>());
-}
-
-#[test]
-fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
-    let (mut lists, mut short) = (0, 0);
-    for seed in tier::seeds([6, 60, 60]) {
-        let mut rig = Rig::open(&SimDisk::default()).unwrap();
-        let mut history = History::default();
-        let mut random = random(seed);
-        let mut before: Option<(Lsn, BTreeMap<RowKey, Digest>)> = None;
-
-        for _ in 0..120 {
-            match below(&mut random, 12) {
-                0 | 1 => rig.store.flush(&mut rig.out),
-                2 => {
-                    let (key, delta) = history.next_delta(&mut random);
-                    let rows = vec![(key, delta.encode())];
-                    rig.store.ingest(rows, &mut rig.out).expect("the store serves");
-                }
-                3 => {
-                    rig.store.read_digests(partition(), &mut rig.out);
-                    rig.step();
-                    let through = rig.events.iter().rev().find_map(|event| match event {
-                        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.through),
-                        _ => None,
-                    });
-                    rig.events.clear();
-                    let held = list(&mut rig, None);
-                    before = through.map(|through| (through, held)).or(before);
-                }
-                4 => {
-                    let Some((through, held)) = &before else { continue };
-                    // Both lists must describe the same state, so nothing may be in progress.
-                    rig.settle();
-                    let (all, changes) = (list(&mut rig, None), list(&mut rig, Some(*through)));
-                    for (key, digest) in &all {
-                        assert!(
-                            held.get(key) == Some(digest) || changes.get(key) == Some(digest),
-                            "seed {seed}: {key:?}"
-                        );
-                    }
-                    (lists, short) = (lists + 1, short + usize::from(changes.len() < all.len()));
-                }
-                5 | 6 => rig.step(),
-                _ => {
-                    let (key, delta) = history.next_delta(&mut random);
-                    history.apply(&mut rig, key, delta);
-                }
-            }
-        }
-    }
-
-    tier::coverage(|| assert!(lists > 300 && short > 50, "{lists} lists, {short} of them shorter than all rows"));
-}
-
 #[test]
 fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     let disk = SimDisk::default();
@@ -266,15 +164,13 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     let mut rig = Rig::open(&image).unwrap();
     assert_eq!(rig.read(&first).as_ref(), Some(&delta));
 
-    rig.store.read_digests(partition(), &mut rig.out);
+    rig.store.work_on_tree(TreeTask::Cut(CutId(1), vec![partition()]), &mut rig.out);
     rig.settle();
-    let digests = rig.events.iter().find_map(|event| match event {
-        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.clone()),
+    let rows_count = rig.events.iter().find_map(|event| match event {
+        StoreEvent::Repair(RepairEvent::Tree { result: TreeResult::Roots(roots), .. }) => Some(roots[0].1.rows),
         _ => None,
     });
-    let digests = digests.expect("the store responds to each digest request");
-    let sums: Vec<u128> = digests.buckets.iter().map(|(_, bucket)| bucket.sum).collect();
-    assert_eq!((digests.rows_count, sums), (1, vec![delta.digest(&DIGEST_KEY, &first.place()).0]));
+    assert_eq!(rows_count, Some(1));
 
     let mut follower = Follower::default();
     assert!(follower.read(&mut rig, 10, 1 << 20));

@@ -1,0 +1,189 @@
+//! Drives the exchanges of `Repair`: begins them, sends their requests within the budget, and reports their verdicts.
+
+use shoal_protocol::codec;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::repair::{CutId, PageContent, RepairRequest, RepairResponse};
+
+use super::exchange::Exchange;
+use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, WalkFailure, WalkProgress};
+use crate::repair::calls::{CallPurpose, ExchangeId, RepairCall};
+use crate::repair::{CALL_MAX, Moved, NEVER, NoSource, Repair, RepairEffect};
+
+impl Repair {
+    /// Returns the running walks, each with its peer.
+    pub fn walks(&self) -> impl Iterator<Item = (Partition, NodeId, WalkProgress)> {
+        let exchanges = self.exchanges.iter();
+        exchanges
+            .flat_map(|(peer, exchange)| exchange.walks().map(|(partition, progress)| (partition, *peer, progress)))
+    }
+
+    /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
+    pub(in crate::repair) fn has_capacity(&self) -> bool {
+        self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
+    }
+
+    /// Begins the exchanges that are due, and continues those that have begun.
+    pub(in crate::repair) fn advance_exchanges(&mut self, out: &mut Vec<RepairEffect>) {
+        let now = self.now;
+        while self.has_capacity()
+            && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
+        {
+            self.exchanges_count += 1;
+            let plan = self.plan(node, partitions);
+            self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
+        }
+
+        let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
+        let ready_at = self.budget.ready_at(now).max(self.yielding.ready_at());
+        self.blocked_until = Some(ready_at).filter(|at| *at > now && !peers.is_empty());
+        for peer in peers {
+            if self.blocked_until.is_none() {
+                self.advance_exchange(peer, out);
+            }
+            self.settle(peer, out);
+        }
+    }
+
+    /// Handles the end of a call of an exchange. `None`: no response has come in time.
+    pub(in crate::repair) fn step_ended(
+        &mut self,
+        call: &RepairCall,
+        response: Option<PeerResponse>,
+        out: &mut Vec<RepairEffect>,
+    ) {
+        let (with, side, tag) = match call.purpose {
+            CallPurpose::Exchange { with, side, tag } => (with, side, tag),
+            CallPurpose::Ingest { with, tag } => (with, ExchangeSide::Here, tag),
+            CallPurpose::Fetch(_) | CallPurpose::List(_) | CallPurpose::Heal(_) => return,
+        };
+        // Objects are merged many at a time, so their durations say little.
+        if response.is_some() && (matches!(tag, Tag::Page(_)) || matches!(call.purpose, CallPurpose::Ingest { .. })) {
+            self.yielding.stepped(self.now, call.to, self.now.since(call.began));
+        }
+        self.yielding.ended(self.now, call);
+        if let (ExchangeSide::There, Some(PeerResponse::Repair(response))) = (side, &response) {
+            self.count_overhead(overhead_bytes(response));
+        }
+
+        let Some(exchange) = self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number) else {
+            if let Some(PeerResponse::Repair(RepairResponse::Roots(roots))) = response {
+                self.release(call.to, roots.cut, out);
+            }
+            return;
+        };
+        let result = match response {
+            Some(PeerResponse::Refused(refusal)) => Err(WalkFailure::Refused(side, refusal)),
+            other => other.ok_or(WalkFailure::NoResponse(side)),
+        };
+        let traffic = exchange.on_end(StepEnd { side, tag, result }, &self.states);
+
+        self.budget.spend(traffic.moved);
+        self.metrics.ingested.add(traffic.ingested);
+        self.metrics.redundant.add(traffic.redundant);
+        if tag.page().is_some_and(|page| self.schedule.is_wanted(page.partition, with.peer)) {
+            self.pulls.moved.add(traffic.moved);
+        }
+        self.settle(with.peer, out);
+    }
+
+    /// Ends the exchanges with some peers.
+    pub(in crate::repair) fn give_up_exchanges(&mut self, with: impl Fn(NodeId) -> bool, out: &mut Vec<RepairEffect>) {
+        for peer in self.exchanges.keys().copied().filter(|peer| with(*peer)).collect::<Vec<_>>() {
+            self.exchanges.entry(peer).and_modify(|exchange| exchange.give_up(&WalkFailure::Interrupted));
+            self.settle(peer, out);
+        }
+    }
+
+    /// Voids what has been compared of some partitions. They are walked again from the start.
+    pub(in crate::repair) fn interrupt_walks(&mut self, which: impl Fn(Partition) -> bool) {
+        self.exchanges.values_mut().for_each(|exchange| exchange.fail(&which, &WalkFailure::Interrupted));
+    }
+
+    fn advance_exchange(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
+        self.states.busy = self.walks().filter(|(_, with, _)| *with != peer).map(|(partition, ..)| partition).collect();
+        self.states.stride = self.yielding.stride(self.now, peer);
+        self.states.stride.bytes_max = self.states.stride.bytes_max.min(self.states.page_bytes_max);
+
+        let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
+        let (with, steps) = (ExchangeId { peer, number: exchange.number }, exchange.advance(&self.states));
+        let walked: Vec<Partition> = exchange.walks().map(|(partition, _)| partition).collect();
+        self.exchanges.iter_mut().filter(|(other, _)| **other != peer).for_each(|(_, other)| other.outdate(&walked));
+        steps.into_iter().for_each(|step| self.act(with, step, out));
+    }
+
+    fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
+        match action {
+            ExchangeAction::Request { side, tag, request } => {
+                if let (ExchangeSide::There, PeerRequest::Repair(request)) = (side, &*request) {
+                    self.count_overhead(codec::encode(request).len());
+                }
+                let to = [self.me, with.peer][side as usize];
+                self.send_request(to, CallPurpose::Exchange { with, side, tag }, *request, out);
+            }
+            ExchangeAction::Ingest { tag, partition, rows } => {
+                // This needs no deadline: the rows become durable or are refused, or the store fails.
+                let (deadline, purpose) = (NEVER, CallPurpose::Ingest { with, tag });
+                let request_id = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline, purpose });
+                out.push(RepairEffect::Ingest { request_id, partition, rows });
+            }
+        }
+    }
+
+    /// Reports the new verdicts of an exchange, and removes the exchange when it is over.
+    fn settle(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
+        let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
+        let id = ExchangeId { peer, number: exchange.number };
+        let (verdicts, released) = (std::mem::take(&mut exchange.verdicts), std::mem::take(&mut exchange.released));
+        if exchange.is_over() {
+            self.exchanges.remove(&peer);
+            self.metrics.exchanges_count += 1;
+        }
+
+        for (partition, verdict, is_complete) in verdicts {
+            if verdict == PartitionVerdict::Clean {
+                self.states.behind.remove(&partition);
+                out.push(RepairEffect::Equal { partition, with: peer, is_complete });
+            } else if let PartitionVerdict::NoSource { is_shown } = verdict {
+                out.push(RepairEffect::NoSource(NoSource { partition, with: peer, is_shown }));
+            } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {
+                tracing::trace!(?partition, %peer, ?failure, "a walk has failed");
+            }
+            let is_pulled = verdict.is_pulled();
+            if self.schedule.record_verdict(self.now, id, partition, verdict) {
+                out.push(RepairEffect::Pulled { partition, from: peer });
+            } else if !is_pulled && self.schedule.is_wanted(partition, peer) {
+                out.push(RepairEffect::NotPulled { partition, from: peer });
+            }
+        }
+        released.into_iter().for_each(|(side, cut)| self.release([self.me, peer][side as usize], cut, out));
+    }
+
+    /// Ends a snapshot. The response is not awaited, because an unused snapshot also ends by itself.
+    fn release(&mut self, to: NodeId, cut: CutId, out: &mut Vec<RepairEffect>) {
+        if to == self.me || self.alive.contains(&to) {
+            let (request_id, request) = (self.calls.fresh_id(), PeerRequest::Repair(RepairRequest::Release(cut)));
+            out.push(RepairEffect::Request { to, request_id, deadline: self.now + CALL_MAX, request });
+        }
+    }
+
+    fn count_overhead(&mut self, bytes: usize) {
+        self.metrics.overhead_bytes += bytes as u64;
+        self.budget.spend(Moved { bytes: bytes as u64, objects: 0 });
+    }
+}
+
+/// Returns the bytes of a response besides its rows.
+fn overhead_bytes(response: &RepairResponse) -> usize {
+    if let RepairResponse::Page(page) = response
+        && let PageContent::Rows { matched, .. } = &page.content
+    {
+        return ROWS_HEADER_BYTES + matched.len() + page.next.as_ref().map_or(0, |next| next.len());
+    }
+    codec::encode(response).len()
+}
+
+/// Most exchanges at a time. Source: docs/design/repair.md#anti-entropy.
+const EXCHANGES_MAX: usize = 2;
+/// About the names, lengths and flags in a page of rows.
+const ROWS_HEADER_BYTES: usize = 32;

@@ -1,0 +1,166 @@
+//! The vocabulary of an exchange: its steps, what they have moved, and how they end.
+
+use bytes::Bytes;
+use shoal_protocol::id::Partition;
+use shoal_protocol::peer::{PeerRequest, PeerResponse, Refusal};
+use shoal_protocol::repair::RepairRequest;
+use shoal_protocol::time::Instant;
+use shoal_storage::RowKey;
+
+use crate::repair::rate_limit::Moved;
+
+/// The node that is asked. Arrays with an element for each side have this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExchangeSide {
+    /// This node.
+    Here,
+    /// The peer.
+    There,
+}
+
+/// Names a page within its exchange.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PageId {
+    pub(crate) partition: Partition,
+    pub(crate) number: u64,
+}
+
+/// The step that a response belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tag {
+    Roots,
+    Page(PageId),
+    /// The merge of an object, or an ingestion, with the number of its case.
+    Object(PageId, u32),
+}
+
+/// The next step of an exchange.
+#[derive(Debug)]
+pub(crate) enum ExchangeAction {
+    Request { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
+    Ingest { tag: Tag, partition: Partition, rows: Vec<(RowKey, Bytes)> },
+}
+
+/// The end of a step. An ingestion ends with `PeerResponse::Same`.
+#[derive(Debug)]
+pub(crate) struct StepEnd {
+    pub(crate) side: ExchangeSide,
+    pub(crate) tag: Tag,
+    /// Never a refusal: those are failures.
+    pub(crate) result: Result<PeerResponse, WalkFailure>,
+}
+
+/// The objects that the end of one step has accounted for, in plain bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ObjectTraffic {
+    /// Sent or received.
+    pub(crate) moved: Moved,
+    /// Written straight to the rows.
+    pub(crate) ingested: Moved,
+    /// Received, although they had nothing new.
+    pub(crate) redundant: Moved,
+}
+
+/// Why a walk has not made two replicas equal. What it has merged stays merged, and it is tried again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WalkFailure {
+    /// The peer was lost, or this node has changed in a way that voids what was compared.
+    Interrupted,
+    NoResponse(ExchangeSide),
+    Refused(ExchangeSide, Refusal),
+    /// A response or an object is malformed.
+    Unmergeable,
+    /// That side has a damaged range.
+    Damaged(ExchangeSide),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PartitionVerdict {
+    /// Both sides are equal, or were made equal.
+    Clean,
+    /// Both sides are equal except for objects that do not fit into a frame. That is enough for a pull, which could
+    /// otherwise never end. It is not enough to drop the partition.
+    CleanButTooLarge,
+    /// This node has everything of the peer, but not the reverse.
+    OnlyPulled(WalkFailure),
+    /// The peer does not hold the partition, or is still catching up.
+    Absent,
+    /// The partition is behind, and the peer is not complete. `is_shown`: the peer has shown its root.
+    NoSource {
+        is_shown: bool,
+    },
+    /// The peer lacks much of the partition, and fetches it itself.
+    Fills,
+    /// One side is still purging tombstones, which would look like differences.
+    Postponed,
+    Failed(WalkFailure),
+}
+
+/// The rows that a walk has had to leave out so far.
+#[derive(Debug, Default)]
+pub(crate) struct Omissions {
+    /// For each side, why it may lack something of the other.
+    pub(crate) lacks: [Option<WalkFailure>; 2],
+    pub(crate) has_too_large: bool,
+}
+
+/// How far a running walk has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalkProgress {
+    /// The objects that were sent or received, in plain bytes.
+    pub moved: Moved,
+    /// By how many plain bytes the peer's replica was larger when the walk began.
+    pub expected_bytes: u64,
+    /// When the walk began, or last got a page or an ack.
+    pub advanced_at: Instant,
+}
+
+impl ExchangeSide {
+    pub(crate) const BOTH: [Self; 2] = [Self::Here, Self::There];
+}
+
+impl Tag {
+    pub(crate) const fn page(self) -> Option<PageId> {
+        match self {
+            Self::Roots => None,
+            Self::Page(page) | Self::Object(page, _) => Some(page),
+        }
+    }
+}
+
+impl ExchangeAction {
+    pub(crate) fn ask(side: ExchangeSide, tag: Tag, request: RepairRequest) -> Self {
+        Self::Request { side, tag, request: Box::new(PeerRequest::Repair(request)) }
+    }
+}
+
+impl PartitionVerdict {
+    /// Returns whether this node has all of the partition that the peer can send.
+    pub(crate) const fn is_pulled(&self) -> bool {
+        matches!(self, Self::Clean | Self::CleanButTooLarge | Self::OnlyPulled(_))
+    }
+}
+
+impl Omissions {
+    /// Notes that `side` may lack something of the other.
+    pub(crate) fn note(&mut self, side: ExchangeSide, failure: WalkFailure) {
+        if !self.is_full(side) {
+            self.lacks[side as usize] = Some(failure);
+        }
+    }
+
+    /// Returns whether a side has refused an object for lack of space.
+    pub(crate) fn is_full(&self, side: ExchangeSide) -> bool {
+        self.lacks[side as usize] == Some(WalkFailure::Refused(side, Refusal::Full))
+    }
+
+    /// Returns the verdict on a walk that has ended with these omissions.
+    pub(crate) fn verdict(&self) -> PartitionVerdict {
+        match self.lacks.clone() {
+            [Some(failure), _] => PartitionVerdict::Failed(failure),
+            [None, Some(failure)] => PartitionVerdict::OnlyPulled(failure),
+            [None, None] if self.has_too_large => PartitionVerdict::CleanButTooLarge,
+            [None, None] => PartitionVerdict::Clean,
+        }
+    }
+}
