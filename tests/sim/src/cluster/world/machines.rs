@@ -200,7 +200,7 @@ impl World {
             fanout: shoal_storage::Fanout::PAIRS,
             compaction_bytes_min: COMPACTION_BYTES_MIN,
             // Histories with small memtables have short feeds, too.
-            feed_bytes_min: (self.scenario.storage.budget_bytes / 4) as u64,
+            feed_bytes_min: (host.config.limits.storage.bytes / 4) as u64,
             doubt: host.doubt[usize::from(place.cell.0)],
         }
     }
