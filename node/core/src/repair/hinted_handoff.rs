@@ -28,7 +28,7 @@ use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 use shoal_storage::{FeedPage, FeedRow, data_partition};
 
-use self::delivery::{Delivery, OutgoingRow};
+use self::delivery::{Delivery, OutgoingRow, can_be_sent};
 use self::effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
 };
@@ -413,8 +413,7 @@ impl Handoff {
     /// Continues a job after a page was delivered.
     fn go_on(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let target = job.target;
-        let partition = job.partition;
+        let (target, partition) = (job.target, job.partition);
         match &mut job.source {
             JobSource::Feed(stretch) => {
                 let progress = self.pending_handoffs.advance((target, partition), *stretch);
@@ -510,15 +509,6 @@ const STUCK: Duration = Duration::from_secs(15);
 /// Returns whether hints for `target` have waited for `GATHER`.
 fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
     hints.first(target).is_some_and(|(queued_at, _)| queued_at + GATHER <= now)
-}
-
-/// Returns whether a hint fits into a frame. A larger one would hold up all others for ever.
-fn can_be_sent(row: &HandoffRow) -> bool {
-    let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
-    if !fits {
-        tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too large to deliver");
-    }
-    fits
 }
 
 #[cfg(test)]

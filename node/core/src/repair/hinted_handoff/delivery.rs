@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
@@ -64,4 +65,13 @@ impl Delivery {
     pub(crate) fn is_done(&self) -> bool {
         self.waiting.is_empty() && self.open.is_empty()
     }
+}
+
+/// Returns whether a hint fits into a frame. A larger one would hold up all others for ever.
+pub(super) fn can_be_sent(row: &HandoffRow) -> bool {
+    let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
+    if !fits {
+        tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too large to deliver");
+    }
+    fits
 }

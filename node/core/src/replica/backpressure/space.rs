@@ -167,6 +167,14 @@ mod tests {
     }
 
     #[test]
+    fn removals_that_free_less_than_their_entry_for_tombstone_gc_are_limited() {
+        let key = RowKey::new(key().partition(), &Place { key: "k".repeat(500).into(), ..key().place() });
+        let live = delta(1, &Operation::Put { value: Value::json("1".repeat(100)) }, &Object::default());
+        let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
+        assert!((0..5_000).any(|_| space.admit(write_to(&key, DiskSpace::Scarce, 1), &live, &delete).is_err()));
+    }
+
+    #[test]
     fn removals_that_make_rows_larger_are_limited_for_each_principal() {
         let [counter, value] =
             [Operation::CounterAdd { by: 1 }, Operation::Put { value: Value::json("1".repeat(100)) }]

@@ -5,8 +5,6 @@
 //! Invariants: an entry only says where to look; the row and the horizon decide. A row that is not completely readable
 //! stays as it is. A rewritten row keeps its lsn, because no reader sees a difference, so the pass adds nothing to the feed.
 
-use std::collections::BTreeSet;
-
 use shoal_protocol::healing::Amount;
 use shoal_protocol::object::{Object, Purged};
 use shoal_protocol::time::Day;
@@ -15,15 +13,13 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::RowKey;
 use crate::maintenance::gc::{Pass, Passed};
-use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::maintenance::sweeping::Swept;
 use crate::rowset::IngestRow;
 use crate::rules::Rule;
 
-use super::dropping::remove_ended;
+use super::RowsWriter;
 use super::expiries::{self, Due, PURGE, day_prefix};
-use super::flush::write_chunk;
 use super::snapshot::Snapshot;
-use super::{DROPS, RowRules, RowsWriter, put_state};
 
 /// The findings in one chunk of rows.
 #[derive(Default)]
@@ -37,40 +33,18 @@ struct Findings {
 }
 
 impl RowsWriter {
-    /// Continues a pass: removes the rows of which nothing is left, and rewrites those that become smaller.
-    pub(super) fn purge(&mut self, work: &Sweep, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
+    /// Continues a pass: adds the rows of which nothing is left to `swept`, and returns those that become smaller, in row order.
+    pub(super) fn collect_purged(&mut self, pass: &Pass, swept: &mut Swept) -> Result<Vec<IngestRow>, StoreFailure> {
         let mut found = Findings::default();
         let next = self.examine(pass, &mut found)?;
-        let Findings { mut gone, mut smaller, stale, freed, .. } = found;
+        let Findings { gone, mut smaller, stale, freed, .. } = found;
         swept.passed = Some(Passed { pass: pass.clone(), next, freed });
+        swept.ended.extend(gone);
         self.remove_stale(&stale, swept)?;
-        if gone.is_empty() && smaller.is_empty() {
-            return Ok(());
-        }
 
-        gone.sort_unstable();
         smaller.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         smaller.dedup_by(|a, b| a.key == b.key);
-        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
-        swept.written.chunks += 1;
-        self.change_rows(|transaction, tables| {
-            // A chunk alone trains no dictionary.
-            let (digest_key, no_dictionary) = (&tables.objects.digest_key.clone(), &BTreeSet::new());
-            let rules = RowRules { lww: &work.lww, no_dictionary, digest_key, free_space: work.free_space };
-            let mut rest = &smaller[..];
-            while !rest.is_empty() {
-                let (done, written) = write_chunk(tables, rest, rules, bounds)?;
-                swept.written.add(&written);
-                rest = &rest[done..];
-            }
-            remove_ended(tables, &gone, bounds, &mut swept.written)?;
-            put_state(transaction, DROPS, drops)
-        })?;
-
-        swept.rewritten.extend(smaller.into_iter().map(|row| row.key));
-        swept.purged.extend(gone.iter().chain(&swept.rewritten).map(RowKey::partition));
-        swept.ended.extend(gone);
-        Ok(())
+        Ok(smaller)
     }
 
     /// Reads one chunk of due rows. Returns where the next one begins: its first entry, without the time.

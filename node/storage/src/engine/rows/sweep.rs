@@ -19,15 +19,15 @@ use crate::key::{Extent, RowKey, decode_partition, encode_partition, successor};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::row::{Row, SealedKind};
-use crate::rowset::CommittedChunk;
+use crate::rowset::{CommittedChunk, IngestRow};
 
 use super::dropping::{Removal, remove_ended, remove_rows};
-use super::flush::{Bounds, RowTables};
+use super::flush::{Bounds, RowTables, write_chunk};
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
 use super::strays::Search;
-use super::{DROPS, EXPIRIES, RowsWriter, expiries, put_state, recount};
+use super::{DROPS, EXPIRIES, RowRules, RowsWriter, expiries, put_state, recount};
 
 /// The findings of one pass over the row counts.
 #[derive(Default)]
@@ -100,11 +100,9 @@ impl RowsWriter {
         self.check_next_dictionary()?;
         if let Some(by) = work.expired_by {
             self.collect_expired(work, by, &mut swept)?;
-            self.remove_ended(&mut swept)?;
         }
-        if let Some(pass) = &work.pass {
-            self.purge(work, pass, &mut swept)?;
-        }
+        let smaller = work.pass.as_ref().map_or(Ok(Vec::new()), |pass| self.collect_purged(pass, &mut swept))?;
+        self.shrink(work, &smaller, &mut swept)?;
         if survey.row_stats.has_locks {
             self.collect_locks(&mut swept)?;
         }
@@ -138,17 +136,27 @@ impl RowsWriter {
         Ok(None)
     }
 
-    fn remove_ended(&mut self, swept: &mut Swept) -> Result<(), StoreFailure> {
-        if swept.ended.is_empty() {
+    /// Writes the rows that become `smaller`, and removes those that have ended. The store counts on a single commit.
+    fn shrink(&mut self, work: &Sweep, mut smaller: &[IngestRow], swept: &mut Swept) -> Result<(), StoreFailure> {
+        if swept.ended.is_empty() && smaller.is_empty() {
             return Ok(());
         }
-        let Swept { ended, purged, written, .. } = swept;
+        let Swept { ended, rewritten, purged, written, .. } = swept;
         ended.sort_unstable();
-        purged.extend(ended.iter().map(RowKey::partition));
+        rewritten.extend(smaller.iter().map(|row| row.key.clone()));
+        purged.extend(ended.iter().chain(&*rewritten).map(RowKey::partition));
         written.chunks += 1;
 
         let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
         self.change_rows(|transaction, tables| {
+            // A chunk alone trains no dictionary.
+            let (digest_key, no_dictionary) = (&tables.objects.digest_key.clone(), &Default::default());
+            let rules = RowRules { lww: &work.lww, no_dictionary, digest_key, free_space: work.free_space };
+            while !smaller.is_empty() {
+                let (done, chunk) = write_chunk(tables, smaller, rules, bounds)?;
+                written.add(&chunk);
+                smaller = &smaller[done..];
+            }
             remove_ended(tables, ended, bounds, written)?;
             put_state(transaction, DROPS, drops)
         })
