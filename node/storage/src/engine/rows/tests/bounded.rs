@@ -141,7 +141,6 @@ fn a_pass_the_feed_and_a_step_of_a_drop_read_a_small_part_of_the_rows() {
         assert!(world.writer.drop_rows(&work, &mut |_| ()).unwrap().1.is_some());
     });
     let read = [early, due, keys, watched, step];
-    println!("{read:?}");
     assert!(read.iter().all(|bytes| *bytes < ROWS_BYTES / 10), "{read:?}");
     assert!(world.pairs(FEED).len() > 1_500, "the feed goes in steps, too");
 }
@@ -196,7 +195,7 @@ fn the_feed_is_limited_by_the_bytes_of_its_partition() {
 fn a_drop_removes_a_feed_that_takes_more_steps_than_the_rows() {
     let mut world = with_due_rows();
     world.pass(7);
-    world.writer.bounds.bytes_max = 1;
+    world.writer.bounds.bytes_max = 2;
     world.step(Step::Drop(0, None, 0, 0));
     assert_eq!(world.pairs(FEED), []);
 }

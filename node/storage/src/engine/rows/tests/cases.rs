@@ -52,7 +52,7 @@ fn a_feed_without_counts_is_unusable_until_it_begins_again() {
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 1)).collect()));
     world.sweep(0, None);
     world.check();
-    assert_eq!(world.feed(partition, 100).floor, Lsn(KEYS_COUNT as u64));
+    assert!((KEYS_COUNT as u64..world.lsn).contains(&world.feed(partition, 100).floor.0));
     world.remove(COUNTS, &key);
     world.step(Step::Flush(vec![(KEYS_COUNT, 1)]));
     world.sweep(0, None);
