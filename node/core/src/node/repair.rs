@@ -82,6 +82,7 @@ impl Node {
         let mut effects = Vec::new();
         let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
         self.repairs.anti_entropy.count_requests(cx.now.instant, requests_count);
+        self.repairs.anti_entropy.note_replaced(self.cluster.replaced.keys().copied());
         self.repairs.anti_entropy.handle(cx.now.instant, input, &mut effects);
         cx.work.extend(effects.into_iter().map(Work::Repair));
     }

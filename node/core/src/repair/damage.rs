@@ -1,6 +1,6 @@
 //! The reaction to damage. Rows that cannot be read, and ranges that have lost rows, are restored from other replicas.
 
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_storage::{Quarantine, RowKey, VerifyReport, is_hint_partition};
 
@@ -9,6 +9,11 @@ use super::heal::HealStep;
 use super::{CALL_MAX, HeldData, Repair, RepairEffect};
 
 impl Repair {
+    /// Takes the nodes that have lost their stores, and are catching up. Call it before `handle`.
+    pub fn note_replaced(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        self.heals.replaced = nodes.collect();
+    }
+
     /// Handles the report on a step of the scrub. The store follows up the damage in it.
     pub(super) fn verified(&mut self, partition: Partition, report: VerifyReport, out: &mut Vec<RepairEffect>) {
         self.scrub.verified(self.now, partition, report);

@@ -2,7 +2,8 @@
 //!
 //! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because acks from
 //! before may stand for data that is gone. Then enough other holders are asked for the object, so that one of
-//! them has every acknowledged write. The merge of their responses replaces the row.
+//! them has every acknowledged write. The merge of their responses replaces the row. Keyspaces that merge do not wait for
+//! a holder that is catching up, because that holder waits for this row.
 //! Source: docs/design/repair.md#damaged-rows.
 //! Invariants: no row is restored before its loss is counted, or from too few replicas. A row without other
 //! holders stays unreadable.
@@ -28,6 +29,8 @@ pub(super) struct Heals {
     ranges: BTreeMap<Partition, RangeHeal>,
     keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     consistent: BTreeSet<KeyspaceId>,
+    /// The nodes that have lost their stores, and are catching up.
+    pub(super) replaced: BTreeSet<NodeId>,
     /// Rows found damaged, without those that this node no longer has to hold.
     damaged_count: u64,
     healed_count: u64,
@@ -62,6 +65,7 @@ impl<T> Sources<T> {
     pub(super) fn restart(&mut self) {
         self.responses.clear();
         self.requested.clear();
+        self.refused.clear();
     }
 
     pub(super) fn on_response(&mut self, from: NodeId, response: Option<T>) {
@@ -80,8 +84,10 @@ impl<T> Sources<T> {
         self.is_counted && self.not_before <= now
     }
 
-    fn are_enough(&self, holding: &Holding) -> bool {
-        holding.heal_count > 0 && self.responses.len() >= holding.heal_count
+    /// Returns whether enough holders have responded. The refusals of the `excused` ones count, too.
+    fn are_enough(&self, holding: &Holding, excused: Option<&BTreeSet<NodeId>>) -> bool {
+        let excused_count = excused.map_or(0, |excused| self.refused.intersection(excused).count());
+        !self.responses.is_empty() && self.responses.len() + excused_count >= holding.heal_count
     }
 
     /// Returns the next node to ask.
@@ -178,7 +184,8 @@ impl Heals {
         let open = self.jobs.iter_mut().filter(|(_, job)| !job.is_writing && job.sources.is_due(now));
         for (key, job) in open.take(OPEN_MAX) {
             let Some(holding) = held.get(&key.partition()) else { continue };
-            if job.sources.are_enough(holding) {
+            let excused = (!self.consistent.contains(&key.keyspace())).then_some(&self.replaced);
+            if job.sources.are_enough(holding, excused) {
                 let mut object = Object::default();
                 for response in job.sources.responses() {
                     object.merge_into(response);
@@ -215,7 +222,8 @@ impl Heals {
             while job.pending.is_empty() {
                 let scan = job.scan(partition, keyspaces).filter(|_| !Rule::QuarantineAwaitsPull.is_broken());
                 let Some(scan) = scan else { return self.release(partition, Vec::new()) };
-                if !job.sources.are_enough(holding) {
+                let excused = (!self.consistent.contains(&scan.keyspace)).then_some(&self.replaced);
+                if !job.sources.are_enough(holding, excused) {
                     let Some(to) = job.sources.next(now, holding, &is_alive) else { break };
                     return Some(HealStep::List { to, scan });
                 }

@@ -1,6 +1,6 @@
 //! Operations of a store for repair: change feed, digests, verification, and bulk loading.
 //!
-//! Sources: docs/design/storage.md#digests, docs/design/storage.md#change-feed.
+//! Sources: docs/design/storage.md#merkle-tree, docs/design/storage.md#change-feed.
 //! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller first flushes
 //! the memtables.
 
@@ -134,6 +134,10 @@ impl Store {
         } else if let RepairEvent::Verified { partition, report } = &event {
             self.check_ranges(*partition, report.suspects.clone(), out);
             self.report_damaged(report.damaged_rows.clone(), events);
+            if report.next.is_none() && report.rows > 0 {
+                // A sweep verifies row counts and dictionaries.
+                self.sweeper.rows_changed();
+            }
         } else if let RepairEvent::Quarantined { partition, .. } = &event {
             // The cache can hold a lost row as absent.
             self.cache.forget_extent(&Extent { partition: *partition, keyspace: None });

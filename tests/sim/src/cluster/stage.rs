@@ -23,6 +23,7 @@ use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Changes, Watch};
 
 use super::Sim;
+use super::disk::SimDisk;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::sweeps::place;
@@ -261,6 +262,11 @@ impl Stage {
     #[must_use]
     pub const fn now(&self) -> Instant {
         self.0.world.now
+    }
+
+    #[must_use]
+    pub fn disk(&self, node: usize) -> SimDisk {
+        self.0.world.disk(node)
     }
 
     pub fn act(&mut self, act: Act) {

@@ -50,7 +50,7 @@ impl Sequences {
 }
 
 /// Checks that no number is given out twice, and that this is due to the rule.
-fn needs(rule: Rule, expected: Option<i64>, history: impl Fn() -> Option<i64>) {
+pub(crate) fn needs(rule: Rule, expected: Option<i64>, history: impl Fn() -> Option<i64>) {
     assert_eq!(history(), expected);
     Rule::break_only(Some(rule));
     assert_eq!(history(), Some(1));

@@ -11,6 +11,7 @@ mod backups;
 mod clocks;
 mod conditional;
 mod crowds;
+mod damage;
 mod gc;
 mod histories;
 mod lost_votes;

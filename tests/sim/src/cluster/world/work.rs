@@ -38,6 +38,11 @@ impl Work {
 }
 
 impl World {
+    #[must_use]
+    pub fn disk(&self, node: usize) -> crate::cluster::disk::SimDisk {
+        self.hosts[node].disk.clone()
+    }
+
     /// Returns the work that a node's disk has done.
     #[must_use]
     pub fn disk_usage(&self, node: usize) -> DiskUsage {

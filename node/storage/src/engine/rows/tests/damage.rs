@@ -82,7 +82,7 @@ impl StorageBackend for SharedFile {
     }
 }
 
-const ROWS_COUNT: usize = 100;
+const ROWS_COUNT: usize = 150;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
@@ -97,7 +97,7 @@ fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World
 
     let pages = (0..bytes.len()).step_by(4096).filter(|page| bytes[*page] == page_kind);
     let names: Vec<_> =
-        pages.flat_map(|page| page..page + 4090).filter(|at| bytes[*at..].starts_with(b"\x01c\0\0")).collect();
+        pages.flat_map(|page| page..page + 4090).filter(|at| bytes[at + 1..].starts_with(b"c\0\0")).collect();
     assert!(!names.is_empty());
     // The bits are in the name, in the end of the collection, and in the keyspace.
     let flips = names.into_iter().flat_map(|at| [(at + 4, 1), (at + 4, 0x20), (at + 3, 4), (at, 0x40)]);
@@ -114,7 +114,7 @@ fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World
 
 #[test]
 fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
-    for (page_kind, stride) in [(LEAF, 11), (BRANCH, 1)] {
+    for (page_kind, stride) in [(LEAF, 23), (BRANCH, 1)] {
         let mut hidden_max = 0;
         for world in with_flipped_keys(page_kind, stride) {
             let hidden: Vec<_> =
@@ -131,7 +131,7 @@ fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
 
 #[test]
 fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
-    for (index, mut world) in with_flipped_keys(LEAF, 23).enumerate() {
+    for (index, mut world) in with_flipped_keys(LEAF, 61).enumerate() {
         if index % 2 == 0 {
             world.mend();
         }
