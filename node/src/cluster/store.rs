@@ -215,7 +215,7 @@ fn print_verdict(identity: &IdentityReport, found: &Verification, out: &mut Outp
     out.line(format_args!("store    {}", identity.place))?;
     out.line(format_args!("rows     {} ({} bytes), {damaged} damaged", rows.rows, rows.rows_bytes))?;
     let wrong = rows.ranges_wrong.len() + rows.counts_wrong.len();
-    out.line(format_args!("ranges   {} in {}, {wrong} wrong", rows.ranges, plural(rows.partitions, "partition")))?;
+    out.line(format_args!("trees    {}, {wrong} wrong", plural(rows.partitions, "partition")))?;
     let feed_wrong = rows.feed_missing;
     let entries = plural_as(rows.feed_entries, "entry", "entries");
     out.line(format_args!("feed     {entries}, {feed_wrong} damaged or missing"))?;

@@ -108,8 +108,6 @@ pub struct VerifyReport {
     pub census: Census,
     /// Rows that cannot be read, or that replaced an unreadable one.
     pub damaged_rows: Vec<RowKey>,
-    /// Number of the ranges of level 1 that have rows.
-    pub ranges: u64,
     /// The partition of each range that is unreadable, in quarantine, or does not match its rows or children.
     pub ranges_wrong: Vec<Partition>,
     /// Partitions with unreadable or wrong counts.

@@ -93,7 +93,6 @@ impl ScrubStep<'_> {
         if range.is_wrong || snapshot.quarantined(self.partition).any(|span| span.overlaps(&range.span)) {
             self.wrong_range(1, &position);
         }
-        self.report.ranges += u64::from(range.found.rows > 0);
         self.report.suspects.extend((range.is_wrong || !is_sound).then_some(position));
         Ok(range.span.to)
     }

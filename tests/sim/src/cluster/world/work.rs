@@ -1,7 +1,7 @@
 //! Counters of the nodes' work.
 
 use super::World;
-use crate::cluster::disk::DiskUsage;
+use crate::cluster::disk::{DiskUsage, SimDisk};
 
 /// Sums over all nodes, without gossip.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ impl Work {
 
 impl World {
     #[must_use]
-    pub fn disk(&self, node: usize) -> crate::cluster::disk::SimDisk {
+    pub fn disk(&self, node: usize) -> SimDisk {
         self.hosts[node].disk.clone()
     }
 
