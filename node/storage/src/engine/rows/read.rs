@@ -16,7 +16,7 @@ use crate::row::{Row, SealedKind};
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
 use super::snapshot::Snapshot;
-use super::strays::Search;
+use super::strays::{Search, out_of_order};
 
 impl Snapshot {
     /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for which other clients
@@ -30,7 +30,7 @@ impl Snapshot {
                 _ if self.quarantined(key.partition()).any(|span| span.contains(key.position())) => {
                     Some(RowRead::Unknown)
                 }
-                None | Some(None) if self.is_beside_stray(&key)? => Some(RowRead::Unknown),
+                None | Some(None) if self.is_beside_stray(&key, value.is_some())? => Some(RowRead::Unknown),
                 None => Some(RowRead::Absent),
                 Some(None) => Some(RowRead::Damaged { rest: None }),
                 Some(Some(row)) if bytes >= LOADED_BYTES_MAX && row.size.plain > SMALL_ROW_BYTES => None,
@@ -96,8 +96,14 @@ impl Snapshot {
         })
     }
 
-    fn is_beside_stray(&self, key: &RowKey) -> Result<bool, StoreFailure> {
-        Ok(Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |_, _| Ok(false))?.is_some())
+    fn is_beside_stray(&self, key: &RowKey, was_found: bool) -> Result<bool, StoreFailure> {
+        let mut is_there = false;
+        let stray = Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |next, _| {
+            is_there = next == key.as_bytes();
+            Ok(false)
+        })?;
+        // A search that ends one leaf too early has the key itself as its neighbor.
+        if stray.is_none() && is_there && !was_found { Err(out_of_order()) } else { Ok(stray.is_some()) }
     }
 
     fn read_row(&self, key: &RowKey, row: &Row<'_>) -> Result<RowRead, StoreFailure> {

@@ -13,7 +13,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::row::SealedKind;
 
-use super::strays::{Search, is_stray};
+use super::strays::{Search, is_stray, out_of_order};
 
 /// A table of bytes in a write transaction.
 pub(super) type Bytes<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
@@ -61,6 +61,9 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
             break;
         }
         let end = gap.peek_next().map_err(failed)?.map(|(key, _)| key.value().to_vec());
+        if end.as_deref().is_some_and(|end| end <= first.key()) {
+            return Err(out_of_order());
+        }
         while let Some(pair) = pairs.get(done)
             && !is_full(bytes)
             && end.as_deref().is_none_or(|end| pair.key() < end)

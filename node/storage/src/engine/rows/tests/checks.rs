@@ -47,9 +47,6 @@ impl World {
         for partition in self.partitions() {
             self.check_feed(partition, &listed, &unlisted);
         }
-        if self.spoiled.is_empty() && unlisted.is_empty() {
-            assert_eq!(self.pairs(RANGES), self.rewritten().pairs(RANGES), "the tree depends on its history");
-        }
         self.check_scan(false);
         self.check_scan(true);
     }

@@ -121,7 +121,8 @@ fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
                 (0..ROWS_COUNT).filter(|row| !matches!(world.read(*row), Ok(RowRead::Found(_)))).collect();
             hidden_max = hidden.len().max(hidden_max);
             for row in hidden {
-                assert!(matches!((world.read(row), page_kind), (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)));
+                let read = (world.read(row), page_kind);
+                assert!(matches!(read, (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)), "{read:?}");
                 assert!(!world.is_absent_in_scan(row, false) && !world.is_absent_in_scan(row, true));
             }
         }

@@ -14,7 +14,7 @@ impl World {
     }
 
     /// Returns a world that got the same rows at once.
-    pub(super) fn rewritten(&self) -> Self {
+    fn rewritten(&self) -> Self {
         let mut other = Self::shaped(self.writer.bounds.fanout);
         let pages =
             self.partitions().into_iter().map(|of| self.reader().list_rows(of, &KeySpan::ALL, usize::MAX).unwrap());
