@@ -171,16 +171,14 @@ impl RowsWriter {
         let newest = lap.as_ref().map(|lap| lap.newest);
         let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
 
-        let (mut stale, mut bytes, mut skipped_bytes) = (Vec::new(), 0, 0);
-        for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
+        let (mut stale, mut bytes) = (Vec::new(), 0);
+        for (searches_count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
             if at > by || at >= expiries::PURGE {
                 break;
             }
-            if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
-                || bytes + skipped_bytes / SKIP_FACTOR >= self.bounds.bytes_max
-            {
+            if searches_count >= self.bounds.rows_max || bytes >= self.bounds.bytes_max {
                 let newest = newest.unwrap_or(snapshot.at.replay_from.max(snapshot.at.ingested));
                 self.lap = Some(ExpiryLap { next: entry, by, newest });
                 has_more = true;
@@ -192,7 +190,6 @@ impl RowsWriter {
             let value = value.as_ref().map_or(&[][..], AccessGuard::value);
             let row = key.as_ref().and_then(|key| Row::decode(key.as_bytes(), value));
             if row.as_ref().zip(newest).is_some_and(|(row, newest)| row.lsn > newest) {
-                skipped_bytes += value.len();
                 continue;
             }
             let due = match key.as_ref().zip(row) {
@@ -212,7 +209,6 @@ impl RowsWriter {
             } else if let Some(object) = due.expired(&key, work, by) {
                 swept.expired.push((key, object.encode()));
             } else {
-                bytes += key.as_bytes().len();
                 has_postponed = true;
             }
         }
@@ -326,8 +322,6 @@ fn prefixes_of(
     Ok(prefixes)
 }
 
-/// A sweep skips this many times as many bytes as it handles. Guess: reading a row is that much quicker than rewriting it.
-const SKIP_FACTOR: usize = 16;
 /// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
 const FREED_KEYS_MIN: usize = 16;
 /// Most locks that one sweep lists. Guess: a few milliseconds of reading.

@@ -107,6 +107,16 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
 }
 
 #[test]
+fn rows_that_a_lap_leaves_out_count_against_the_chunk_of_a_sweep() {
+    let mut world = expiring();
+    let (dropped, lww, free_space) = Default::default();
+    let work = Sweep { dropped, expired_by: Some(WallTime(204)), lww, may_compact: false, pass: None, free_space };
+    world.writer.sweep(&work, &mut |_| ()).unwrap();
+    world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 204)).collect()));
+    assert!(world.writer.sweep(&work, &mut |_| ()).unwrap().expired.is_empty() && world.writer.lap.is_some());
+}
+
+#[test]
 fn a_row_of_an_expiring_keyspace_ends_and_leaves_only_its_feed_entries() {
     let mut world = World::new();
     world.writer.bounds.feed_bytes_min = 1 << 20;
