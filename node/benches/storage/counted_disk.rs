@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redb::StorageBackend;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellId;
-use shoal_storage::engine::{Disk, WalMode};
+use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 /// The real disk with counters.
 #[derive(Clone, Debug)]
@@ -121,6 +121,14 @@ impl Disk for CountedDisk {
 
     fn len(&self, name: &str) -> io::Result<u64> {
         self.disk.len(name)
+    }
+
+    fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
+        self.disk.allocated_bytes(name)
+    }
+
+    fn doubts(&self) -> FileDoubts {
+        self.disk.doubts()
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {

@@ -90,6 +90,7 @@ impl ShoalStore {
             compaction_bytes_min: 1 << 20,
             feed_bytes_min: 1 << 20,
             doubt: Doubt::Nothing,
+            file_bytes_max: u64::MAX,
         };
         let (sender, done) = unbounded_channel();
         let (threads, recovered) = StorageThreads::start(disk.clone(), options, sender, CommitTimes::default())?;

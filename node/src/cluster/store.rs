@@ -8,7 +8,7 @@ use shoal_server::StartError;
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_storage::CellPlace;
 use shoal_storage::engine::cells::{directory, directory_name};
-use shoal_storage::engine::inspect::{IdentityReport, Inspection, StoppedStore, Verification};
+use shoal_storage::engine::inspect::{FileSize, IdentityReport, Inspection, StoppedStore, Verification};
 use shoal_storage::engine::wal::{SegmentInfo, SegmentState};
 use shoal_storage::engine::{OpenError, WalMode};
 
@@ -79,7 +79,7 @@ fn inspect(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError
 }
 
 fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
-    let files = inspection.files.iter().map(|(name, bytes)| json!({ "name": path(identity, name), "bytes": bytes }));
+    let files = inspection.files.iter().map(|FileSize { name, bytes, allocated_bytes }| { json!({ "name": path(identity, name), "bytes": bytes, "allocated_bytes": allocated_bytes }) });
     json!({
         "incarnation": identity.leases.incarnation.to_string(),
         "files": files.collect::<Vec<_>>(),
@@ -111,13 +111,22 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
         inspection.rows_count,
         plural(inspection.partitions_count, "partition")
     ))?;
+    let records = plural(inspection.wal_records_count, "record");
+    let after = inspection.at.replay_from.0;
+    let mode = wal_mode(inspection.wal_mode);
     out.line(format_args!("wal          {records} after lsn {after}, written {mode}"))?;
-    let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
-    for (name, bytes) in &inspection.files {
+    let mut files = vec![["FILE", "BYTES", "ALLOCATED", "STATE", "LSNS"].map(str::to_owned).to_vec()];
+    for FileSize { name, bytes, allocated_bytes } in &inspection.files {
         let segment = inspection.segments.iter().find(|segment| segment.name == *name);
         let lsns = segment.and_then(|segment| segment.records).map(|(first, last)| format!("{}..{}", first.0, last.0));
         let state = segment.map_or("", |segment| state(segment.state));
-        files.push(vec![path(identity, name), bytes.to_string(), state.to_owned(), lsns.unwrap_or_default()]);
+        files.push(vec![
+            path(identity, name),
+            bytes.to_string(),
+            allocated_bytes.to_string(),
+            state.to_owned(),
+            lsns.unwrap_or_default(),
+        ]);
     }
     out.table(&files)
 }

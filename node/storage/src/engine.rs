@@ -1,6 +1,6 @@
 //! The storage engine: performs a store's effects on a write-ahead log (WAL) and on redb, with blocking calls.
 //!
-//! Shape: the files are `wal-*` (every change is synced here first), `rows.redb` (rows, digests, change feed)
+//! Shape: the files are `wal-*` (every change is synced here first), `rows*.redb` (rows, digests, change feed)
 //! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the WAL (group
 //! commit). A `Flush` joins a frozen memtable into the rows in sorted chunks. The work is divided into three
 //! I/O threads, which the host runs in separate threads.
@@ -11,6 +11,7 @@
 
 pub mod cells;
 mod disk;
+mod doubts;
 mod free_space;
 mod held;
 pub mod inspect;
@@ -19,7 +20,6 @@ mod meta;
 mod open;
 pub mod read_ahead;
 mod rows;
-mod rows_files;
 mod salvage;
 pub mod wal;
 
@@ -30,6 +30,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 
 pub use disk::{Disk, WalMode};
+pub use doubts::FileDoubts;
 pub use io_threads::{IoThread, ReadThread, Rest, RowsThread, WalThread};
 pub use open::{Doubt, FEED_BYTES_MIN, META_FILE, OpenError, OpenOptions, check_format};
 pub use salvage::salvage_file;

@@ -121,7 +121,7 @@ pub(crate) fn all_hints() -> RowRange {
 }
 
 /// Bit in a replication class's `n` that no keyspace has.
-const HINT: u8 = 0x80;
+pub(crate) const HINT: u8 = 0x80;
 
 #[cfg(test)]
 mod tests {

@@ -38,6 +38,16 @@ pub struct RowsAt {
 }
 
 impl RowsAt {
+    /// Returns the state that has the changes of both.
+    pub(crate) fn joined(self, other: Self) -> Self {
+        Self {
+            replay_from: self.replay_from.max(other.replay_from),
+            ingested: self.ingested.max(other.ingested),
+            pieces: self.pieces.max(other.pieces),
+            drops: self.drops.max(other.drops),
+        }
+    }
+
     /// Returns whether `other` has changes that this state lacks.
     pub(crate) fn is_behind(&self, other: &Self) -> bool {
         let [a, b] = [self, other].map(|at| [at.replay_from.0, at.ingested.0, at.pieces, at.drops]);

@@ -47,6 +47,7 @@ pub fn options() -> OpenOptions {
         compaction_bytes_min: 1 << 20,
         feed_bytes_min: 1 << 20,
         doubt: Doubt::Nothing,
+        file_bytes_max: u64::MAX,
     }
 }
 

@@ -139,7 +139,7 @@ impl<T: Copy> ReportView<'_, T> {
         ]
     }
 
-    fn row_metrics(&self) -> [(&'static str, u64); 6] {
+    fn row_metrics(&self) -> [(&'static str, u64); 8] {
         let (mut kept, mut dropped) = (RowCounts::default(), RowCounts::default());
         for (keyspace, counts) in &self.stores.keyspaces {
             let sum = if self.view.metadata.state().is_dropped(*keyspace) { &mut dropped } else { &mut kept };
@@ -151,6 +151,8 @@ impl<T: Copy> ReportView<'_, T> {
             ("expired_rows", kept.expired),
             ("dropped_rows", dropped.rows()),
             ("rows_bytes", kept.bytes + dropped.bytes),
+            ("rows_files", self.stores.files_count),
+            ("rows_files_bytes", self.stores.files_bytes),
             ("reclaimable_bytes", self.stores.reclaimable_bytes),
         ]
     }

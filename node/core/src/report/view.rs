@@ -125,7 +125,9 @@ pub(crate) struct StoreMetrics {
     pub(crate) repaired: Repaired,
     /// The rows of each keyspace, also of dropped ones that are not removed yet.
     pub(crate) keyspaces: BTreeMap<KeyspaceId, RowCounts>,
-    /// By how many bytes the rows have shrunk since their files were last compacted.
+    /// The number of rows files, the space that they take, and the free space inside them.
+    pub(crate) files_count: u64,
+    pub(crate) files_bytes: u64,
     pub(crate) reclaimable_bytes: u64,
     /// The rows that were purged since the process began, and the bytes that this has freed.
     pub(crate) purged: Amount,

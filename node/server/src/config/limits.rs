@@ -113,20 +113,27 @@ impl Default for LoadLimits {
 /// Limits of a node's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLimits {
-    /// Memory for pages of the rows file.
+    /// Memory for pages of the rows files.
     pub page_cache_bytes: usize,
     /// Length of one WAL file. It is rounded up to whole blocks.
     pub wal_segment_bytes: usize,
     /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is occupied by the
     /// ballast file.
     pub reserve_bytes: usize,
+    /// Space beyond which a rows file is split. Each commit writes a map of all pages of its file.
+    pub rows_file_bytes_max: usize,
 }
 
 impl Default for DiskLimits {
     /// Guesses. A WAL file contains some hundred thousand small writes, and the reserve is enough to finish a
     /// flush and a repair.
     fn default() -> Self {
-        Self { page_cache_bytes: 64 << 20, wal_segment_bytes: 32 << 20, reserve_bytes: 256 << 20 }
+        Self {
+            page_cache_bytes: 64 << 20,
+            wal_segment_bytes: 32 << 20,
+            reserve_bytes: 256 << 20,
+            rows_file_bytes_max: (1usize << 30).saturating_mul(32),
+        }
     }
 }
 
@@ -215,12 +222,14 @@ limits! {
     hinted_handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
     /// Size of one write-ahead log file.
     wal_segment_bytes: disk.wal_segment_bytes, "BYTES", 1 << 40;
-    /// Memory for pages of the rows file.
+    /// Memory for pages of the rows files.
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
     /// Free disk space below which clients' writes fail with `disk_full`.
     disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
     /// Size of a collection from which `shoal status` warns of it. By default a quarter of the disk, at most 32 GiB.
     collection_warning_bytes: node.collection_warning_bytes, "BYTES", usize::MAX;
+    /// Size beyond which a rows file is split between its partitions.
+    rows_file_bytes_max: disk.rows_file_bytes_max, "BYTES", usize::MAX;
     /// Largest size of a value, set element or field name.
     value_bytes_max: node.objects.value_bytes_max, "BYTES", CLIENT_FRAME_BYTES_MAX as usize / 2;
     /// Maximum siblings of a register.

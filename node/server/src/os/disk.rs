@@ -20,7 +20,7 @@ use redb::StorageBackend;
 use redb::backends::FileBackend;
 use shoal_storage::engine::cells::directory_name;
 use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
-use shoal_storage::engine::{Disk, META_FILE, OpenError, WalMode, check_format};
+use shoal_storage::engine::{Disk, FileDoubts, META_FILE, OpenError, WalMode, check_format};
 use shoal_storage::{CellId, StoreFailure};
 use tracing::info;
 
@@ -35,6 +35,7 @@ pub struct DirectoryDisk {
     wal_mode: WalMode,
     /// The locked file. Dropping the last clone releases the lock.
     lock: Arc<File>,
+    doubts: FileDoubts,
 }
 
 impl DirectoryDisk {
@@ -49,7 +50,7 @@ impl DirectoryDisk {
         own(&path).map_err(failed)?;
         let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { wal_mode: probe(&path), path, lock: Arc::new(lock) }),
+            Ok(()) => Ok(Self { wal_mode: probe(&path), path, lock: Arc::new(lock), doubts: FileDoubts::default() }),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
@@ -90,6 +91,17 @@ impl Disk for DirectoryDisk {
         Ok(fs::metadata(self.path.join(name))?.len())
     }
 
+    fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
+        #[cfg(unix)]
+        return Ok(512 * std::os::unix::fs::MetadataExt::blocks(&fs::metadata(self.path.join(name))?));
+        #[cfg(not(unix))]
+        self.len(name)
+    }
+
+    fn doubts(&self) -> FileDoubts {
+        self.doubts.clone()
+    }
+
     fn open(&self, name: &str) -> io::Result<PagedFile> {
         PagedFile::new(writable(&self.path.join(name))?)
     }
@@ -116,7 +128,7 @@ impl Disk for DirectoryDisk {
         let path = self.path.join(directory_name(cell));
         own(&path)?;
         self.sync_directory()?;
-        Ok(Self { wal_mode: probe(&path), path, lock: Arc::clone(&self.lock) })
+        Ok(Self { wal_mode: probe(&path), path, lock: Arc::clone(&self.lock), doubts: FileDoubts::default() })
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

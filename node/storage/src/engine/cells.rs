@@ -78,7 +78,8 @@ fn count_made<D: Disk>(home: &D, options: &OpenOptions) -> Result<Option<u8>, Op
 /// Without a home store, the other stores can only be left from an interrupted creation, and must be empty.
 fn check_none_in_use<D: Disk>(home: &D, options: &OpenOptions) -> Result<(), OpenError> {
     for place in CellPlace::all(CELLS_COUNT_MAX).skip(1) {
-        if exists(home, &format!("{}/{ROWS_FILE}", directory_name(place.cell)))? {
+        let has = |file: &str| exists(home, &format!("{}/{file}", directory_name(place.cell)));
+        if has(ROWS_FILE)? || has(META_FILE)? {
             check_unused(&directory(home, place.cell)?, options)?;
         }
     }

@@ -7,6 +7,7 @@ use std::io;
 
 use redb::StorageBackend;
 
+use super::FileDoubts;
 use crate::cell::CellId;
 
 /// The directory of one store.
@@ -34,6 +35,15 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed, or the file does not exist.
     fn len(&self, name: &str) -> io::Result<u64>;
 
+    /// Returns the space that a file takes. Parts that were never written take none.
+    ///
+    /// # Errors
+    /// The disk failed, or the file does not exist.
+    fn allocated_bytes(&self, name: &str) -> io::Result<u64>;
+
+    /// Returns where the engine notes the errors of this directory's files. They must outlast the engine.
+    fn doubts(&self) -> FileDoubts;
+
     /// Opens a file; creates an empty one if it does not exist.
     ///
     /// # Errors
@@ -56,7 +66,7 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Durable when this returns.
+    /// Removes a file. Durable when this returns. An open file stays readable.
     ///
     /// # Errors
     /// The disk failed.

@@ -5,6 +5,7 @@
 //! repaired, as the next start would do.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::id::{ClusterId, NodeId, Partition};
@@ -12,9 +13,9 @@ use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
 use super::meta::{Meta, MetaContent};
-use super::open::{META_FILE, OpenError, ROWS_FILE, WAL_FILES, damaged, exists, in_file, open_database};
-use super::rows::RowsWriter;
+use super::open::{Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_database};
 pub use super::rows::packed;
+use super::rows::{RowsFiles, Snapshots};
 use super::wal::{self, Damage, SegmentInfo};
 use crate::cell::CellPlace;
 use crate::hint::is_hint_partition;
@@ -26,7 +27,8 @@ use crate::rowset::VerifyReport;
 #[derive(Debug)]
 pub struct StoppedStore<'a, D: Disk> {
     disk: &'a D,
-    rows: RowsWriter,
+    rows: Snapshots,
+    at: RowsAt,
     /// Content of the meta file.
     pub identity: IdentityReport,
     /// Named blobs: the cluster metadata and other data of the node.
@@ -50,8 +52,8 @@ pub struct IdentityReport {
 /// Content of a store, in numbers.
 #[derive(Clone, Debug)]
 pub struct Inspection {
-    /// Names and lengths of all files.
-    pub files: Vec<(String, u64)>,
+    /// All files, by name.
+    pub files: Vec<FileSize>,
     /// How the WAL would be written on this system.
     pub wal_mode: WalMode,
     pub segments: Vec<SegmentInfo>,
@@ -71,6 +73,15 @@ pub struct Inspection {
     pub rows_count: u64,
     /// Hints: writes kept for other nodes.
     pub hints_count: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileSize {
+    pub name: String,
+    /// The length of the file.
+    pub bytes: u64,
+    /// The space that it takes on the disk.
+    pub allocated_bytes: u64,
 }
 
 /// Result of verifying a store.
@@ -105,23 +116,34 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     /// # Errors
     /// See `OpenError`. `Damaged` also if there is no store.
     pub fn open(disk: &'a D) -> Result<Self, OpenError> {
-        for file in [META_FILE, ROWS_FILE] {
-            if !exists(disk, file)? {
-                return Err(damaged(
-                    file,
-                    "the file is missing: this is not a data directory, or its creation was interrupted",
-                ));
-            }
+        if !exists(disk, META_FILE)? {
+            let reason = "the file is missing: this is not a data directory, or its creation was interrupted";
+            return Err(damaged(META_FILE, reason));
         }
         let meta = Meta::new(open_database(disk, META_FILE, CACHE_BYTES)?);
-        let MetaContent { identity, leases, blobs, .. } = in_file(META_FILE, || meta.read())?;
+        let MetaContent { identity, leases, files, blobs, .. } = in_file(META_FILE, || meta.read())?;
         if identity.format != super::open::FORMAT {
             return Err(OpenError::OtherFormat { found: identity.format });
         }
-        let rows = open_database(disk, ROWS_FILE, CACHE_BYTES)?;
-        let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, CACHE_BYTES))?;
         let super::meta::StoreIdentity { format, store_id, node, cluster, place } = identity;
-        Ok(Self { disk, rows, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
+        // Only the size of the cache matters, because no row is written.
+        let options = OpenOptions {
+            node,
+            cluster,
+            place,
+            incarnation: leases.incarnation,
+            cache_bytes: CACHE_BYTES,
+            wal: wal::WalOptions::default(),
+            reserve_bytes: 0,
+            compaction_bytes_min: 0,
+            file_bytes_max: 0,
+            fanout: crate::tree::Fanout::default(),
+            doubt: Doubt::Nothing,
+            feed_bytes_min: 0,
+        };
+        let files = RowsFiles::open(disk, &options, Arc::new(meta), store_id, files)?;
+        let (rows, at) = (files.reader().snapshots().map_err(OpenError::Disk)?, files.at());
+        Ok(Self { disk, rows, at, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
     }
 
     /// Counts the content.
@@ -132,23 +154,21 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         let names = self.disk.list().map_err(|error| OpenError::Disk(error.into()))?;
         let bytes = |name: String| {
             let bytes = self.disk.len(&name)?;
-            Ok((name, bytes))
+            Ok(FileSize { allocated_bytes: self.disk.allocated_bytes(&name)?, name, bytes })
         };
         let mut files = names.into_iter().map(bytes).collect::<std::io::Result<Vec<_>>>();
         if let Ok(files) = &mut files {
             files.sort();
         }
 
-        let snapshot = self.rows.reader().snapshot();
-        let (segments, replayed) = in_file(WAL_FILES, || {
-            wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |_| {})
-        })?;
+        let (segments, replayed) =
+            in_file(WAL_FILES, || wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |_| {}))?;
         let mut inspection = Inspection {
             files: files.map_err(|error| OpenError::Disk(error.into()))?,
             wal_mode: self.disk.wal_mode(),
             segments,
             wal_records_count: replayed.records_count,
-            at: snapshot.at,
+            at: self.at,
             plain_bytes: 0,
             stored_bytes: 0,
             pieces_count: 0,
@@ -158,8 +178,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             hints_count: 0,
         };
 
-        for partition in in_file(ROWS_FILE, || snapshot.partitions())? {
-            let root = in_file(ROWS_FILE, || snapshot.root(partition))?.range;
+        for (partition, file) in self.partitions()? {
+            let root = in_file(&file, || self.rows.of(partition).root(partition))?.range;
             if is_hint_partition(partition) {
                 inspection.hints_count += root.rows_count;
                 continue;
@@ -167,7 +187,9 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             inspection.partitions_count += u64::from(root.rows_count > 0);
             inspection.rows_count += root.rows_count;
         }
-        in_file(ROWS_FILE, || snapshot.inspect_objects(&mut inspection))?;
+        for (file, snapshot) in self.rows.iter() {
+            in_file(&file, || snapshot.inspect_objects(&mut inspection))?;
+        }
         Ok(inspection)
     }
 
@@ -176,19 +198,27 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
     /// # Errors
     /// A file is too damaged to be read to its end, or the disk failed.
     pub fn verify(&self, each: &mut dyn FnMut(Partition, usize)) -> Result<Verification, OpenError> {
-        let snapshot = self.rows.reader().snapshot();
         let mut found = Verification::default();
         let (_, replayed) = in_file(WAL_FILES, || {
-            wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |record| {
+            wal::inspect(self.disk, self.identity.store_id, self.at.replay_from, &mut |record| {
                 found.wal_records_wrong += u64::from(Object::decode(&record.delta).is_err());
             })
         })?;
         found.wal_records_count = replayed.records_count;
         found.wal_damage = replayed.damage;
-        let partitions = in_file(ROWS_FILE, || snapshot.partitions())?;
-        for partition in &partitions {
-            in_file(ROWS_FILE, || snapshot.verify(*partition, &mut found.rows))?;
+        let partitions = self.partitions()?;
+        for (partition, file) in &partitions {
+            in_file(file, || self.rows.of(*partition).verify(*partition, &mut found.rows))?;
             each(*partition, partitions.len());
+        }
+        Ok(found)
+    }
+
+    /// Returns the partitions, each with the name of its file.
+    fn partitions(&self) -> Result<Vec<(Partition, String)>, OpenError> {
+        let mut found = Vec::new();
+        for (file, snapshot) in self.rows.iter() {
+            found.extend(in_file(&file, || snapshot.partitions())?.into_iter().map(|one| (one, file.clone())));
         }
         Ok(found)
     }

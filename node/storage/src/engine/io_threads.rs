@@ -4,10 +4,12 @@
 //! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed` last and does
 //! nothing more; everything reported as done stays done.
 
+use std::sync::Arc;
+
 use super::free_space::FreeSpaceMonitor;
 use super::held::HeldSnapshots;
 use super::meta::Meta;
-use super::rows::{RowRules, RowsReader, RowsWriter};
+use super::rows::{FilesReader, RowRules, RowsFiles};
 use super::salvage::SalvageFiles;
 use super::wal::Wal;
 use super::{Disk, guarded};
@@ -71,7 +73,7 @@ pub struct WalThread<D: Disk>(Mortal<WalWork<D>>);
 pub(super) struct WalWork<D: Disk> {
     pub(super) disk: D,
     pub(super) wal: Wal<D::WalFile>,
-    pub(super) meta: Meta,
+    pub(super) meta: Arc<Meta>,
     /// The leases and the WAL's epoch, as the meta file has them.
     pub(super) leases: StoreLeases,
     pub(super) wal_epoch: u64,
@@ -194,7 +196,7 @@ impl<D: Disk> WalWork<D> {
 
 /// Flushes, ingests, drops, sweeps and mends rows.
 pub struct RowsThread {
-    rows: Mortal<(RowsWriter, HeldSnapshots)>,
+    rows: Mortal<(RowsFiles, HeldSnapshots)>,
     rest: Rest,
 }
 
@@ -202,7 +204,7 @@ pub struct RowsThread {
 pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsThread {
-    pub(super) fn new(rows: RowsWriter, held: HeldSnapshots) -> Self {
+    pub(super) fn new(rows: RowsFiles, held: HeldSnapshots) -> Self {
         Self { rows: Mortal(Some((rows, held))), rest: Box::new(|_| {}) }
     }
 
@@ -244,26 +246,28 @@ impl IoThread for RowsThread {
                         continue;
                     }
                     RowsEffect::Drop(work) => {
-                        let (written, from) = rows.drop_rows(&work, rest)?;
+                        let (written, from) = rows.write(work.extent.partition, |file| file.drop_rows(&work, rest))?;
                         StoreDone::Dropped { work: DropRows { from, ..work }, written }
                     }
                     RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
                     RowsEffect::Hold { cuts, reads } => {
-                        held.hold(cuts, &rows.reader().snapshot());
+                        held.hold(cuts, &rows.reader().snapshots()?);
                         StoreDone::Held { reads }
                     }
-                    RowsEffect::Mend(work) => StoreDone::Mended(Box::new(rows.mend(work)?)),
+                    RowsEffect::Mend(work) => {
+                        StoreDone::Mended(Box::new(rows.write(work.partition, |file| file.mend(work))?))
+                    }
                 });
             }
             done.extend(rows.new_quarantines());
-            Ok(())
+            rows.note_progress()
         })
     }
 }
 
 /// Ingests rows. Several loads become one transaction, because a transaction for each costs more than writing
 /// its rows.
-fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
+fn ingest(rows: &mut RowsFiles, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
     let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
     all.sort_by(|a, b| a.key.cmp(&b.key));
 
@@ -298,10 +302,10 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
 
 /// Reads rows, without waiting for the other I/O threads. Clones can work in parallel.
 #[derive(Clone, Debug)]
-pub struct ReadThread(Mortal<(RowsReader, HeldSnapshots)>);
+pub struct ReadThread(Mortal<(FilesReader, HeldSnapshots)>);
 
 impl ReadThread {
-    pub(super) fn new(rows: RowsReader, held: HeldSnapshots) -> Self {
+    pub(super) fn new(rows: FilesReader, held: HeldSnapshots) -> Self {
         Self(Mortal(Some((rows, held))))
     }
 }
@@ -311,7 +315,6 @@ impl IoThread for ReadThread {
 
     fn perform(&mut self, effects: Vec<ReadEffect>) -> Vec<StoreDone> {
         self.0.work(|(rows, held), done| {
-            let rows = rows.snapshot();
             let mut effects = effects.into_iter().peekable();
             while let Some(effect) = effects.next() {
                 done.push(match effect {
@@ -322,19 +325,23 @@ impl IoThread for ReadThread {
                         {
                             keys.extend(more);
                         }
-                        rows.load(keys)?
+                        rows.load(keys, done)?;
+                        continue;
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
-                    ReadEffect::Feed(request) => StoreDone::FeedRead { id: request.id, read: rows.feed(&request)? },
-                    ReadEffect::Tree(read) => StoreDone::Repair(held.read(read, &rows)?),
+                    ReadEffect::Feed(request) => StoreDone::FeedRead {
+                        id: request.id,
+                        read: rows.read(request.partition, |file| file.feed(&request))?,
+                    },
+                    ReadEffect::Tree(read) => StoreDone::Repair(held.read(read, rows)?),
                     ReadEffect::Scrub(step) => StoreDone::Repair(RepairEvent::Verified {
                         partition: step.partition,
-                        report: rows.scrub(*step)?,
+                        report: rows.read(step.partition, |file| file.scrub(*step))?,
                     }),
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
-                    ReadEffect::Weigh { key, bytes, rows_count } => {
-                        StoreDone::Weighed { weight: rows.flush_debt(&key, bytes)? * rows_count }
-                    }
+                    ReadEffect::Weigh { key, bytes, rows_count } => StoreDone::Weighed {
+                        weight: rows.read(key.partition(), |file| file.flush_debt(&key, bytes))? * rows_count,
+                    },
                 });
             }
             Ok(())

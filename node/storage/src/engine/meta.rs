@@ -3,7 +3,7 @@
 //! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
 //! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation
 //! (8), dots end (8), lsns end (8); `wal` = an epoch that the write-ahead log has reached (8); `blob/NAME` =
-//! bytes. Big-endian.
+//! bytes; `files` = the rows files (`FileList`). Big-endian.
 //! Invariant: commits have two phases. If the last commit here were lost, a dot could be minted twice, and a
 //! flipped bit was seen to roll back one-phase commits silently (docs/design/storage.md#checksums).
 
@@ -19,17 +19,19 @@ use crate::lease::StoreLeases;
 use crate::row::{SealedKind, seal, unseal};
 
 use super::failed;
+use super::rows::FileList;
 
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
 const IDENTITY: &str = "identity";
 const LEASES: &str = "leases";
 const WAL: &str = "wal";
+const FILES: &str = "files";
 const BLOB: &str = "blob/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoreIdentity {
     pub(super) format: u32,
-    /// Drawn when the store was created; `rows.redb` contains it, too.
+    /// Drawn when the store was created; each rows file contains it, too.
     pub(super) store_id: u64,
     pub(super) node: NodeId,
     pub(super) cluster: Option<ClusterId>,
@@ -44,6 +46,7 @@ pub(super) struct MetaContent {
     pub(super) leases: StoreLeases,
     /// The WAL had a segment of this epoch, so a WAL that ends earlier has lost files. 0 before the first record.
     pub(super) wal_epoch: u64,
+    pub(super) files: FileList,
     pub(super) blobs: BTreeMap<String, Bytes>,
 }
 
@@ -71,6 +74,10 @@ impl Meta {
         self.put(&[(LEASES, &encode_leases(leases)), (WAL, &wal_epoch.to_be_bytes())])
     }
 
+    pub(super) fn put_files(&self, files: &FileList) -> Result<(), StoreFailure> {
+        self.put(&[(FILES, &files.encode())])
+    }
+
     pub(super) fn put_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StoreFailure> {
         self.put(&[(&format!("{BLOB}{name}"), bytes)])
     }
@@ -82,6 +89,7 @@ impl Meta {
         let mut identity = None;
         let mut leases = None;
         let mut wal_epoch = 0;
+        let mut files = FileList::default();
         let mut blobs = BTreeMap::new();
         for item in table.iter().map_err(failed)? {
             let (name, value) = item.map_err(failed)?;
@@ -91,6 +99,7 @@ impl Meta {
                 IDENTITY => identity = decode_identity(body),
                 LEASES => leases = decode_leases(body),
                 WAL => [wal_epoch] = numbers(body).ok_or_else(|| damaged(WAL))?,
+                FILES => files = FileList::decode(body).ok_or_else(|| damaged(FILES))?,
                 other => {
                     let blob = other.strip_prefix(BLOB).ok_or_else(|| damaged(other))?;
                     blobs.insert(blob.into(), Bytes::copy_from_slice(body));
@@ -98,7 +107,7 @@ impl Meta {
             }
         }
         let (identity, leases) = (identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?);
-        Ok(MetaContent { identity, leases, wal_epoch, blobs })
+        Ok(MetaContent { identity, leases, wal_epoch, files, blobs })
     }
 
     fn put(&self, values: &[(&str, &[u8])]) -> Result<(), StoreFailure> {

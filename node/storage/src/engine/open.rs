@@ -8,6 +8,7 @@
 //! every byte, because the host calls `check_format` first.
 
 use std::io;
+use std::sync::Arc;
 
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend, StorageError};
@@ -22,12 +23,12 @@ use crate::rules::Rule;
 use crate::tree::Fanout;
 
 use super::disk::Disk;
+use super::doubts::WatchedFile;
 use super::free_space::FreeSpaceMonitor;
 use super::held::HeldSnapshots;
 use super::io_threads::{ReadThread, RowsThread, WalThread, WalWork};
 use super::meta::{Meta, MetaContent, StoreIdentity};
-use super::rows::{self, Marks, RowsWriter};
-use super::rows_files::DiskRowsFiles;
+use super::rows::{self, Marks, RowsFiles};
 use super::wal::{Damage, Damaged, Wal, WalOptions};
 use super::{Engine, guarded};
 
@@ -46,7 +47,7 @@ pub struct OpenOptions {
     pub place: CellPlace,
     /// A new random incarnation, used if the store is created now.
     pub incarnation: Actor,
-    /// Size of redb's page cache.
+    /// Size of redb's page caches, for all rows files and their copies together.
     pub cache_bytes: usize,
     pub wal: WalOptions,
     /// Free space in bytes below which client writes are refused.
@@ -57,7 +58,10 @@ pub struct OpenOptions {
     pub feed_bytes_min: u64,
     /// The shape of the Merkle trees. It must be the same on all nodes, and never change.
     pub fanout: Fanout,
-    /// How thoroughly to check the files first.
+    /// The space in bytes beyond which a rows file is split between its partitions.
+    pub file_bytes_max: u64,
+    /// How thoroughly to check the meta file first. Each rows file is checked as its own errors demand (`Disk::doubts`).
+    /// With `Pages`, all of them are checked if none has had an error.
     pub doubt: Doubt,
 }
 
@@ -70,7 +74,7 @@ pub enum Doubt {
     /// redb checks all pages first, which takes about 1 s per GB. Used after damage was found.
     Pages,
     /// The operating system may have lost writes: after a failed sync it can return data that never reaches
-    /// the disk, and treat it as written ("fsyncgate"). Every file is copied, synced, replaced by its copy,
+    /// the disk, and treat it as written ("fsyncgate"). The file is copied, synced, replaced by its copy,
     /// and then checked. Used after an I/O error.
     Disk,
 }
@@ -116,7 +120,7 @@ pub enum OpenError {
     /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up from the
     /// others.
     #[error("`{file}` is damaged: {reason}")]
-    Damaged { file: &'static str, reason: String },
+    Damaged { file: String, reason: String },
     /// The disk failed or is full. Repair it, or free some space, and start again.
     #[error("{0}")]
     Disk(StoreFailure),
@@ -154,28 +158,18 @@ impl<D: Disk> Engine<D> {
             clear_unfinished(disk, options)?;
             make(disk, options)?;
         }
-        if !exists(disk, ROWS_FILE)? {
-            return Err(damaged(ROWS_FILE, "the file is missing"));
-        }
         if options.doubt == Doubt::Disk {
             // The WAL rewrites its own last group when it is opened.
             rewrite(disk, META_FILE, COPY_FILE)?;
-            rewrite(disk, ROWS_FILE, COPY_FILE)?;
         }
 
-        let meta = Meta::new(open_file(disk, options, META_FILE)?);
-        let MetaContent { identity, leases, wal_epoch, blobs } = in_file(META_FILE, || meta.read())?;
+        let meta = Arc::new(Meta::new(open_file(disk, options, META_FILE)?));
+        let MetaContent { identity, leases, wal_epoch, files, blobs } = in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
 
-        let rows = open_file(disk, options, ROWS_FILE)?;
-        let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
-        let files = DiskRowsFiles { disk: disk.clone(), options: *options };
-        let rows = rows
-            .with_fanout(options.fanout)
-            .with_feed_bytes_min(options.feed_bytes_min)
-            .compacting(Box::new(files), options.compaction_bytes_min);
-        let at = rows.reader().at();
-        let marks = in_file(ROWS_FILE, || rows.marks())?;
+        let mut rows = RowsFiles::open(disk, options, Arc::clone(&meta), identity.store_id, files)?;
+        rows.resume(disk)?;
+        let (at, marks) = (rows.at(), rows.marks()?);
 
         let (wal, ReplayedWal { memtable, mut damaged_records }) =
             in_file(WAL_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
@@ -253,16 +247,18 @@ pub(super) fn clear_unfinished<D: Disk>(disk: &D, options: &OpenOptions) -> Resu
 
 /// Checks that the store here, if any, was never used.
 pub(super) fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+    let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
+    let mut is_used = names.iter().any(|name| rows::file_number(name) > Some(0));
     if exists(disk, ROWS_FILE)? {
         let rows = open_file(disk, options, ROWS_FILE)?;
-        let is_unused = in_file(ROWS_FILE, || rows::is_unused(&rows))?;
-        let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
-        if !is_unused || names.iter().any(|name| name.starts_with(WAL_FILES)) {
-            return Err(damaged(
-                META_FILE,
-                "the file is missing, but the rows or the write-ahead log beside it are in use",
-            ));
-        }
+        is_used |= !in_file(ROWS_FILE, || rows::is_unused(&rows))?;
+        is_used |= names.iter().any(|name| name.starts_with(WAL_FILES));
+    }
+    if is_used {
+        return Err(damaged(
+            META_FILE,
+            "the file is missing, but the rows or the write-ahead log beside it are in use",
+        ));
     }
     Ok(())
 }
@@ -275,7 +271,7 @@ pub(super) fn remove_if_there<D: Disk>(disk: &D, name: &str) -> Result<(), OpenE
 }
 
 /// Replaces a file by a synced copy of it.
-fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
+pub(super) fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
     let copy = || {
         let (from, to) = (disk.open(name)?, disk.open(new)?);
         let len = from.len()?;
@@ -284,7 +280,10 @@ fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
         for offset in (0..len).step_by(COPY_BYTES) {
             let rest = usize::try_from(len - offset).map_or(COPY_BYTES, |rest| rest.min(COPY_BYTES));
             from.read(offset, &mut buffer[..rest])?;
-            to.write(offset, &buffer[..rest])?;
+            // Up to half of a file was never written, and takes no space.
+            if buffer[..rest].iter().any(|byte| *byte != 0) {
+                to.write(offset, &buffer[..rest])?;
+            }
         }
         to.sync_data()
     };
@@ -294,7 +293,7 @@ fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
 fn create<D: Disk>(
     disk: &D,
     options: &OpenOptions,
-    file: &'static str,
+    file: &str,
     fill: impl FnOnce(Database) -> Result<(), StoreFailure>,
 ) -> Result<(), OpenError> {
     let new = if file == ROWS_FILE { ROWS_NEW_FILE } else { META_NEW_FILE };
@@ -378,20 +377,21 @@ pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
     disk.exists(name).map_err(|error| OpenError::Disk(error.into()))
 }
 
-pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &'static str) -> Result<Database, OpenError> {
+pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &str) -> Result<Database, OpenError> {
     let mut builder = Database::builder();
     builder.set_cache_size(options.cache_bytes).set_check_integrity_on_open(options.doubt > Doubt::Nothing);
     open_with(disk, name, &builder)
 }
 
-pub(super) fn open_database<D: Disk>(disk: &D, name: &'static str, cache_bytes: usize) -> Result<Database, OpenError> {
+pub(super) fn open_database<D: Disk>(disk: &D, name: &str, cache_bytes: usize) -> Result<Database, OpenError> {
     let mut builder = Database::builder();
     builder.set_cache_size(cache_bytes);
     open_with(disk, name, &builder)
 }
 
-fn open_with<D: Disk>(disk: &D, name: &'static str, builder: &redb::Builder) -> Result<Database, OpenError> {
-    let backend = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
+fn open_with<D: Disk>(disk: &D, name: &str, builder: &redb::Builder) -> Result<Database, OpenError> {
+    let file = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
+    let backend = WatchedFile { file, name: name.into(), doubts: disk.doubts() };
     let opened = in_file(name, || Ok(builder.create_with_backend(backend)))?;
     opened.map_err(|error| {
         if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) {
@@ -412,26 +412,26 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-pub(super) fn in_file<T>(file: &'static str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
+pub(super) fn in_file<T>(file: &str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
     guarded(work).map_err(|failure| match failure {
         StoreFailure::Damaged { reason } | StoreFailure::Panicked { reason } => damaged(file, &reason),
         StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
     })
 }
 
-pub(super) fn damaged(file: &'static str, reason: &str) -> OpenError {
-    OpenError::Damaged { file, reason: reason.into() }
+pub(super) fn damaged(file: &str, reason: &str) -> OpenError {
+    OpenError::Damaged { file: file.into(), reason: reason.into() }
 }
 
 const COPY_BYTES: usize = 1 << 20;
 /// The file that identifies a store and names its format.
 pub const META_FILE: &str = "meta.redb";
 const META_NEW_FILE: &str = "meta.redb.new";
-const COPY_FILE: &str = "copy.redb.new";
+pub(super) const COPY_FILE: &str = "copy.redb.new";
 pub(super) const ROWS_FILE: &str = "rows.redb";
 /// Common prefix of the WAL files' names.
 pub(super) const WAL_FILES: &str = "wal-";
-pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
+const ROWS_NEW_FILE: &str = "rows.redb.new";
 
 #[cfg(test)]
 mod tests {
@@ -457,6 +457,7 @@ mod tests {
             feed_bytes_min: 1 << 20,
             fanout: Fanout::default(),
             doubt: Doubt::Nothing,
+            file_bytes_max: u64::MAX,
         };
         let refused = check_identity(&meta, identity, &options);
         assert!(matches!(refused, Err(OpenError::OtherFormat { found }) if found == FORMAT + 1));

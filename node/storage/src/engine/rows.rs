@@ -1,4 +1,4 @@
-//! The rows file: rows, their Merkle trees, and the order of their changes.
+//! One rows file (`files` has all of a store): rows, their Merkle trees, and the order of their changes.
 //!
 //! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`, `feed`
 //! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `row_counts` (partition,
@@ -10,12 +10,12 @@
 //! computed again from the rows; damaged and missing rows are reported.
 //! Source: docs/design/storage.md#rows.
 
-mod compaction;
 mod copy;
 mod diff;
 mod dropping;
 mod expiries;
 mod feed;
+mod files;
 mod flush;
 mod gc;
 mod join;
@@ -35,12 +35,14 @@ mod strays;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition};
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::DigestKey;
 
@@ -52,15 +54,17 @@ use crate::row::{SealedKind, seal, unseal};
 use crate::tree::Fanout;
 
 use super::failed;
-use compaction::Compactor;
-pub(super) use compaction::RowsFiles;
+use copy::RowsCopy;
+use files::{ALL_PARTITIONS, Run};
+pub(super) use files::{FileList, FilesReader, RowsFiles, Snapshots, file_number};
 use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
 use objects::Codec;
 pub use objects::packed;
-pub(super) use snapshot::Snapshot;
+use snapshot::Snapshot;
+use transaction::{Transaction, Usage};
 
-/// Writes the rows file. There is only one.
+/// Writes one rows file.
 #[derive(Debug)]
 pub(super) struct RowsWriter {
     current: CurrentSnapshot,
@@ -69,8 +73,12 @@ pub(super) struct RowsWriter {
     /// The plain bytes of samples from which a dictionary is trained.
     training_bytes: usize,
     bounds: Bounds,
-    /// `None` if the file is only looked at.
-    compactor: Option<Compactor>,
+    /// The partitions of this file.
+    run: Run,
+    /// The progress that other files of the store have recorded.
+    store_at: RowsAt,
+    /// The unfinished copies of this file: one for a compaction, two for a split.
+    copies: RefCell<Vec<RowsCopy>>,
     /// The lap through the expiries that the next sweep continues.
     lap: Option<sweep::ExpiryLap>,
     /// The held lock at which the next sweep continues.
@@ -103,12 +111,12 @@ type CurrentSnapshot = Arc<Mutex<Arc<Snapshot>>>;
 
 /// Creates the tables in an empty file of the store `store_id`.
 pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailure> {
-    let transaction = write(database)?;
+    let transaction = Transaction::begin(database)?;
     RowTables::open(&transaction, &Codec::default())?;
     put_state(&transaction, STORE_ID, store_id)?;
     put_state(&transaction, REPLAY_FROM, 0)?;
     put_state(&transaction, INGESTED, 0)?;
-    transaction.commit().map_err(failed)
+    transaction.commit()
 }
 
 /// Returns whether no row was ever written.
@@ -137,7 +145,9 @@ impl RowsWriter {
             codec,
             training_bytes: objects::training_bytes(cache_bytes),
             bounds,
-            compactor: None,
+            run: ALL_PARTITIONS,
+            store_at: RowsAt::default(),
+            copies: RefCell::default(),
             lap: None,
             next_lock: None,
             reported: quarantine::Quarantines::new(),
@@ -161,36 +171,52 @@ impl RowsWriter {
         RowsReader { current: Arc::clone(&self.current) }
     }
 
-    /// Runs `work` in one transaction and shows the result to the readers. Changes of rows need `change_rows`.
-    fn commit<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
-        let transaction = write(&self.database)?;
+    /// Runs `work` in one transaction, shows the result to the readers, and repeats it in the copies.
+    /// Changes of rows need `change_rows`.
+    fn commit<T>(&self, work: impl FnOnce(&Transaction) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+        let mut transaction = Transaction::begin(&self.database)?;
+        transaction.changed = self.is_copied().then(RefCell::default);
         let done = work(&transaction)?;
-        transaction.commit().map_err(failed)?;
-        self.publish()?;
+        self.commit_with_copies(transaction)?;
         Ok(done)
     }
 
-    /// Commits a change of rows, and repeats it in the copy if a compaction is in progress.
+    /// Commits a change of rows, and updates the trees.
     fn change_rows<T>(
         &mut self,
-        work: impl FnOnce(&WriteTransaction, &mut RowTables<'_>) -> Result<T, StoreFailure>,
+        work: impl FnOnce(&Transaction, &mut RowTables<'_>) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
-        let changed = self.is_compacting().then(Vec::new);
         let at = self.reader().at();
         let newest = at.replay_from.max(at.ingested);
-        let (done, changed) = self.commit(|transaction| {
-            let mut tables = RowTables { changed, newest, ..RowTables::open(transaction, &self.codec)? };
+        self.commit(|transaction| {
+            let mut tables = RowTables { newest, ..RowTables::open(transaction, &self.codec)? };
             let done = work(transaction, &mut tables)?;
             tables.update_trees(self.bounds.fanout)?;
-            Ok((done, tables.changed))
-        })?;
-        self.repeat_in_copy(changed)?;
-        Ok(done)
+            Ok(done)
+        })
+    }
+
+    fn usage(&self) -> Usage {
+        self.reader().snapshot().usage
+    }
+
+    /// Returns whether a reader holds a snapshot.
+    fn is_read(&self) -> bool {
+        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::strong_count(&current) > 1 || Arc::strong_count(&self.database) > 2
+    }
+
+    /// Closes a file that has no readers.
+    fn close(self) -> Result<(), StoreFailure> {
+        drop(self.current);
+        Arc::into_inner(self.database).map_or(Ok(()), |database| database.close().map_err(failed))
     }
 
     /// Shows the last commit to the readers.
     fn publish(&self) -> Result<(), StoreFailure> {
-        let snapshot = Arc::new(Snapshot::take(&self.database, &self.codec)?);
+        let mut snapshot = Snapshot::take(&self.database, &self.codec)?;
+        snapshot.at = snapshot.at.joined(self.store_at);
+        let snapshot = Arc::new(snapshot);
         let before = std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), snapshot);
         // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
         // pages, which takes time.
@@ -212,16 +238,8 @@ impl RowsReader {
     }
 }
 
-/// Begins a transaction that lets the file be opened without a long repair after a crash
-/// (docs/decisions/0011).
-fn write(database: &Database) -> Result<WriteTransaction, StoreFailure> {
-    let mut transaction = database.begin_write().map_err(failed)?;
-    transaction.set_quick_repair(true);
-    Ok(transaction)
-}
-
-fn put_state(transaction: &WriteTransaction, name: &str, number: u64) -> Result<(), StoreFailure> {
-    let mut state = transaction.open_table(STATE).map_err(failed)?;
+fn put_state(transaction: &Transaction, name: &str, number: u64) -> Result<(), StoreFailure> {
+    let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
     let sealed = seal(SealedKind::State, name.as_bytes(), &[&number.to_be_bytes()]);
     state.insert(name, sealed.as_slice()).map_err(failed)?;
     Ok(())
@@ -267,6 +285,4 @@ const INGESTED: &str = "ingested";
 const PIECES: &str = "pieces";
 /// Number of times that rows were dropped; missing before the first.
 const DROPS: &str = "drops";
-/// About the most bytes that the rows in this file have had; missing while they are few.
-const PEAK_BYTES: &str = "peak_bytes";
 const STORE_ID: &str = "store_id";

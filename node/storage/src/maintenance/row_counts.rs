@@ -18,12 +18,26 @@ pub struct RowStats {
     pub has_locks: bool,
     /// Number of stored row counts, which a sweep has to read.
     pub entries_count: usize,
-    /// By how many bytes the rows have shrunk since their peak in this file. A compaction gives that space back.
+    /// Number of rows files.
+    pub files_count: u64,
+    /// The space that they take on the disk.
+    pub files_bytes: u64,
+    /// An estimate of the free space inside them, which a compaction gives back.
     pub reclaimable_bytes: u64,
     pub compaction: Compaction,
 }
 
-/// Whether the rows are copied into a smaller file (docs/design/storage.md#compaction), by ascending priority.
+impl RowStats {
+    /// Adds the content of another file.
+    pub(crate) fn add(&mut self, other: &Self) {
+        other.keyspaces.iter().for_each(|(keyspace, counts)| self.keyspaces.entry(*keyspace).or_default().add(counts));
+        self.next_expiry = self.next_expiry.into_iter().chain(other.next_expiry).min();
+        self.has_locks |= other.has_locks;
+        self.entries_count += other.entries_count;
+    }
+}
+
+/// Whether a rows file is copied into smaller ones (docs/design/storage.md#compaction), by ascending priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compaction {
     /// Too little would be gained, or the disk has no free space for the copy.

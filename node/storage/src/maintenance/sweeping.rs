@@ -35,7 +35,7 @@ pub struct Sweep {
     pub expired_by: Option<WallTime>,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
-    /// Whether a compaction may begin or go on. If not, one that is in progress is given up.
+    /// Whether a compaction may begin or go on. If not, one that is in progress pauses.
     pub may_compact: bool,
     /// The next part of a pass that purges.
     pub pass: Option<Pass>,
@@ -191,6 +191,8 @@ impl Store {
             return;
         }
 
+        // A copy would take along the rows that are being dropped.
+        let is_scheduled = is_scheduled && self.dropping().next().is_none();
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
         let is_expiry_due = sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);

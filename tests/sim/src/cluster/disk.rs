@@ -23,7 +23,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_storage::CellId;
 use shoal_storage::engine::cells::directory_name;
-use shoal_storage::engine::{Disk, WalMode};
+use shoal_storage::engine::{Disk, FileDoubts, WalMode};
 
 pub use self::file::SimFile;
 pub use self::wal_file::SimWalFile;
@@ -79,8 +79,10 @@ struct State {
     /// The present name of each open file, by its number.
     open: BTreeMap<u64, String>,
     opened_count: u64,
-    /// Files that are still open after a rename has replaced them, under names that no other file has.
+    /// Files that are still open after they were removed or replaced, under names that no other file has.
     unlinked: BTreeMap<String, Content>,
+    /// By directory. A crash ends them, because it empties the page cache.
+    doubts: BTreeMap<String, FileDoubts>,
     operations: u64,
     usage: DiskUsage,
     reads: u64,
@@ -249,7 +251,7 @@ impl State {
         self.faults.crash_at == Some(self.operations)
     }
 
-    /// Returns the content of an open file; an error if the file was removed.
+    /// Returns the content of an open file.
     fn opened(&mut self, number: u64) -> io::Result<&mut Content> {
         let name = &self.open[&number];
         let content = self.files.get_mut(name).or_else(|| self.unlinked.get_mut(name));
@@ -266,15 +268,21 @@ impl State {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let content = self.files.remove(from).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        if let Some(replaced) = self.files.insert(to.to_owned(), content)
-            && self.open.values().any(|name| name == to)
-        {
-            let hidden = format!("unlinked {}", self.operations);
-            self.follow(to, &hidden);
-            self.unlinked.insert(hidden, replaced);
-        }
+        self.unlink(to);
+        self.files.insert(to.to_owned(), content);
         self.follow(from, to);
         Ok(())
+    }
+
+    /// Removes a name, if it exists. An open file keeps its content.
+    fn unlink(&mut self, name: &str) {
+        if let Some(content) = self.files.remove(name)
+            && self.open.values().any(|open| open == name)
+        {
+            let hidden = format!("unlinked {}", self.operations);
+            self.follow(name, &hidden);
+            self.unlinked.insert(hidden, content);
+        }
     }
 
     /// Returns the content of the file with this name.
@@ -351,6 +359,17 @@ impl Disk for SimDisk {
         Ok(state.file(&self.full(name))?.seen.len() as u64)
     }
 
+    /// Counts a block as never written if it begins with zeros.
+    fn allocated_bytes(&self, name: &str) -> io::Result<u64> {
+        let mut state = self.state();
+        let blocks = state.file(&self.full(name))?.seen.chunks(4096);
+        Ok(blocks.filter(|block| !block.starts_with(&[0; 16])).map(|block| block.len() as u64).sum())
+    }
+
+    fn doubts(&self) -> FileDoubts {
+        self.state().doubts.entry(self.prefix.clone()).or_default().clone()
+    }
+
     fn exists(&self, name: &str) -> io::Result<bool> {
         let state = self.state();
         state.alive()?;
@@ -415,7 +434,8 @@ impl Disk for SimDisk {
         let mut state = self.operate()?;
         let crashes = state.crashes_now();
         if !crashes || state.operations.is_multiple_of(2) {
-            state.files.remove(&self.full(name)).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+            state.file(&self.full(name))?;
+            state.unlink(&self.full(name));
         }
         state.dead = crashes;
         state.alive()

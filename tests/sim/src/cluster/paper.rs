@@ -221,6 +221,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig)
         nodes,
         newcomers,
         stores: 1,
+        file_bytes_max: u64::MAX,
         workers: 1,
         network: NetworkProfile { delay_us: (500, 500), ..NetworkProfile::CALM },
         storage: StorageProfile {

@@ -27,6 +27,8 @@ pub struct Scenario {
     pub leavers: Vec<usize>,
     /// Stores of each node.
     pub stores: u8,
+    /// The size beyond which a rows file is split.
+    pub file_bytes_max: u64,
     /// Workers of each node.
     pub workers: u8,
     /// Clients.
@@ -210,6 +212,7 @@ impl Scenario {
             tombstone_gc: GcConfig::default(),
             stores: dice.pick(&[1, 1, 1, 2, 3]),
             workers: 1,
+            file_bytes_max: if seed % 5 == 2 { 4 << 10 } else { u64::MAX },
             faults,
         }
     }

@@ -76,6 +76,6 @@ function progressRow({ name, report: { progress, failing, rate } }) {
 
 function tombstoneGc({ name, tombstone_gc: gc, metrics }) {
   const kept = `A deleted key leaves a tombstone for some days. ${name} keeps ${number(metrics.tombstones)}, and has purged ${number(metrics.gc_purged_rows)} since its start.`;
-  const free = metrics.reclaimable_bytes > 0 && `${bytes(metrics.reclaimable_bytes)} have become free inside the files. A file shrinks when half of it is free.`;
+  const free = metrics.reclaimable_bytes > 0 && `${bytes(metrics.reclaimable_bytes)} have become free inside the files. A file shrinks when a quarter of it is free.`;
   return [make('p', {}, kept, ' ', free), remark(sentence(`purged so far: ${gc.summary}`))];
 }

@@ -214,6 +214,7 @@ fn open_storage(
         compaction_bytes_min: COMPACTION_BYTES_MIN,
         feed_bytes_min: FEED_BYTES_MIN,
         doubt: Doubt::Nothing,
+        file_bytes_max: limits.rows_file_bytes_max as u64,
     };
 
     let incarnation = || Actor::incarnation(entropy.next_u64());

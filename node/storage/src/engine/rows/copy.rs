@@ -1,39 +1,55 @@
-//! The copy that a compaction makes of the rows file.
+//! The copy that a compaction makes of a run of partitions in a rows file.
 //!
-//! Shape: rows are copied in key order, which is partition by partition, as they are stored: a damaged row stays
-//! damaged. Each gets its expiries. Ranges, feed, row counts, counts and state
-//! are small, and are copied at the end. They are not computed again, so the scrub still notices a row that the old
-//! file had lost.
-//! Invariant: after each commit of the old file, the copy has the same rows below `next`.
+//! Shape: table after table is copied in key order, behind a cursor. Nothing is computed again, so a damaged row stays
+//! damaged and a lost one is still missed. Each commit of the source is repeated in the copy, for the keys that the
+//! cursor has passed. The source stores these keys in that commit, and the copy stores its cursor in each of its own.
+//! Source: docs/design/storage.md#compaction.
+//! Invariants: below its cursor, a copy equals the source's last commit, or after a crash the one before. A copy that
+//! meets a stray row is given up, because the key that the stray hides would be absent in it.
 
 use std::borrow::Cow;
 
-use redb::{Database, ReadableDatabase, ReadableTable};
+use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::key::RowKey;
-use crate::row::{Row, RowSize};
+use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
 
-use super::expiries::Due;
-use super::flush::{Bounds, RowTables};
-use super::objects::Codec;
-use super::row_counts::RowFacts;
-use super::snapshot::Snapshot;
-use super::sorted::{Bytes, KeyValue, write_sorted};
-use super::{COUNTS, FEED, PEAK_BYTES, QUARANTINE, RANGES, ROW_COUNTS, STATE, expiries, put_state, write};
+use super::files::{Run, ordinal, prefix};
+use super::objects::{Codec, DICTIONARIES, Objects, ROW_PIECES, ReadPairs};
+use super::snapshot::ReadBytes;
+use super::sorted::{KeyValue, write_sorted};
+use super::strays::Search;
+use super::transaction::{Transaction, USAGE, Usage, split_numbers};
+use super::{COUNTS, EXPIRIES, FEED, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter, STATE, state_number};
 
 #[derive(Debug)]
 pub(super) struct RowsCopy {
     database: Database,
-    codec: Codec,
-    /// The least key that was not copied yet.
-    next: Vec<u8>,
+    /// The number of the file that is copied.
+    pub(super) source: u64,
+    pub(super) run: Run,
+    /// The least entry that was not copied yet.
+    next: TableKey,
+    /// The commit of the source that the copy equals.
+    followed: u64,
+}
+
+/// A key in one of `TABLES`. They sort in the order in which they are copied.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TableKey {
+    pub(super) table: u8,
+    pub(super) key: Vec<u8>,
+}
+
+enum CopiedChunk {
+    Written(WriteVolume),
+    /// The source has a stray beside this row key.
+    Stray(Vec<u8>),
 }
 
 /// A key with its value, as a table stores them.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct StoredPair {
     key: Vec<u8>,
     value: Vec<u8>,
@@ -47,96 +63,365 @@ impl KeyValue for StoredPair {
 
 impl RowsCopy {
     /// Begins a copy in an empty file.
-    pub(super) fn new(database: Database) -> Self {
-        Self { database, codec: Codec::default(), next: Vec::new() }
+    pub(super) fn begin(database: Database, source: u64, run: Run) -> Result<Self, StoreFailure> {
+        let copy = Self { database, source, run, next: FIRST, followed: 0 };
+        let transaction = Transaction::begin(&copy.database)?;
+        TABLES.iter().try_for_each(|(table, _)| transaction.open_table(*table).map(drop)).map_err(failed)?;
+        copy.commit(transaction)?;
+        Ok(copy)
     }
 
-    /// Copies the next chunk. Returns what was written, and whether it was the last chunk.
-    pub(super) fn take_chunk(&mut self, from: &Snapshot, bounds: Bounds) -> Result<(WriteVolume, bool), StoreFailure> {
-        let (mut rows, mut bytes, mut plain_bytes, mut next) = (Vec::new(), 0, 0, None);
-        for row in from.rows.range(self.next.as_slice()..).map_err(failed)? {
-            let (key, value) = row.map_err(failed)?;
-            if rows.len() >= bounds.rows_max || plain_bytes >= bounds.bytes_max {
-                next = Some(key.value().to_vec());
+    /// Opens an interrupted copy. It must `catch_up` before its source changes.
+    pub(super) fn open(database: Database) -> Result<Self, StoreFailure> {
+        let note = read_note(&database, CURSOR)?;
+        let ([source, start, end, followed], rest) = split_numbers(&note).ok_or_else(unusable)?;
+        let (next, _) = TableKey::decode(rest).ok_or_else(unusable)?;
+        Ok(Self { database, source, run: start..end, next, followed })
+    }
+
+    /// Repeats the last commit of the source, if a crash has kept it from the copy.
+    pub(super) fn catch_up(&mut self, from: &RowsWriter) -> Result<(), StoreFailure> {
+        if self.next == FIRST || self.followed == from.usage().commits {
+            return Ok(());
+        }
+        let note = read_note(&from.database, CHANGED)?;
+        let ([commit], mut rest) = split_numbers(&note).ok_or_else(unusable)?;
+        if commit != from.usage().commits || commit != self.followed + 1 {
+            return Err(unusable());
+        }
+        let mut changed = Vec::new();
+        while let Some((key, after)) = TableKey::decode(rest) {
+            changed.push(key);
+            rest = after;
+        }
+        if self.follow(from, &changed)? { Ok(()) } else { Err(unusable()) }
+    }
+
+    fn is_complete(&self) -> bool {
+        usize::from(self.next.table) >= TABLES.len()
+    }
+
+    /// Copies the next entries, about `bytes_max` of them.
+    fn take_chunk(&mut self, from: &RowsWriter, bytes_max: usize) -> Result<CopiedChunk, StoreFailure> {
+        let transaction = Transaction::begin(&self.database)?;
+        let (mut written, mut left) = (WriteVolume { chunks: 1, ..WriteVolume::default() }, bytes_max);
+        while left > 0 && !self.is_complete() {
+            let (table, start) = (self.next.table, self.next.key.clone().max(prefix(self.run.start)));
+            let source = from.table(table)?;
+            let pairs = self.advance(&source, &mut left)?;
+            if table == ROWS_TABLE
+                && let Some(key) = stray(&source, &start, |key| self.has_passed(table, key))?
+            {
+                return Ok(CopiedChunk::Stray(key));
+            }
+            put(&transaction, from, table, &pairs)?;
+            written.rows += if table == ROWS_TABLE { pairs.len() as u64 } else { 0 };
+            written.rows_bytes += pairs.iter().map(|pair| pair.bytes(table) as u64).sum::<u64>();
+        }
+        self.followed = from.usage().commits;
+        self.commit(transaction)?;
+        Ok(CopiedChunk::Written(written))
+    }
+
+    /// Reads sorted entries of the run until `left` bytes are spent or their table ends, and moves the cursor.
+    fn advance(&mut self, source: &ReadBytes, left: &mut usize) -> Result<Vec<StoredPair>, StoreFailure> {
+        let table = self.next.table;
+        let is_contiguous = TABLES[usize::from(table)].1 == Some(0);
+        let least = if is_contiguous { prefix(self.run.start) } else { Vec::new() };
+        let start = std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() }).key.max(least);
+
+        let (mut pairs, mut last) = (Vec::new(), start.clone());
+        let mut entries = source.range(start.as_slice()..).map_err(failed)?.peekable();
+        while let Some(entry) = entries.next() {
+            let (key, value) = entry.map_err(failed)?;
+            let key = key.value();
+            // A damaged key can be out of order. As a cursor it would skip entries, or return to earlier ones.
+            let following = entries.peek().and_then(|entry| entry.as_ref().ok());
+            let is_in_order = *start < *key && *last < *key && following.is_none_or(|(next, _)| key < next.value());
+            if is_in_order && is_contiguous && ordinal(key) >= self.run.end {
                 break;
             }
-            let size = RowSize::of(Row::decode(key.value(), value.value()).as_ref(), value.value());
-            bytes += key.value().len() + size.stored;
-            plain_bytes += key.value().len() + size.plain;
-            rows.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
-        }
-        self.replace(from, &[], &rows)?;
-
-        let is_last = next.is_none();
-        self.next = next.unwrap_or_default();
-        let written =
-            WriteVolume { chunks: 1, rows: rows.len() as u64, rows_bytes: bytes as u64, ..WriteVolume::default() };
-        Ok((written, is_last))
-    }
-
-    /// Copies those of the changed rows again that were copied before.
-    pub(super) fn follow(&mut self, from: &Snapshot, mut changed: Vec<RowKey>) -> Result<(), StoreFailure> {
-        changed.retain(|key| key.as_bytes() < self.next.as_slice());
-        changed.sort_unstable();
-        changed.dedup();
-
-        let mut rows = Vec::new();
-        for key in changed.iter().map(RowKey::as_bytes) {
-            let value = from.rows.get(key).map_err(failed)?;
-            rows.extend(value.map(|value| StoredPair { key: key.to_vec(), value: value.value().to_vec() }));
-        }
-        if changed.is_empty() { Ok(()) } else { self.replace(from, &changed, &rows) }
-    }
-
-    /// Copies the tables that describe the rows. Returns the complete and durable file, whose rows have `bytes`.
-    pub(super) fn finish(self, from: &Database, bytes: u64) -> Result<Database, StoreFailure> {
-        let (from, transaction) = (from.begin_read().map_err(failed)?, write(&self.database)?);
-        for table in [RANGES, QUARANTINE, ROW_COUNTS, COUNTS, FEED] {
-            let mut pairs = Vec::new();
-            for pair in from.open_table(table).map_err(failed)?.iter().map_err(failed)? {
-                let (key, value) = pair.map_err(failed)?;
-                pairs.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
+            if is_in_order && *left == 0 {
+                self.next = TableKey { table, key: key.to_vec() };
+                break;
             }
-            insert(&mut transaction.open_table(table).map_err(failed)?, &pairs)?;
+            key.clone_into(&mut last);
+            let pair = StoredPair { key: key.to_vec(), value: value.value().to_vec() };
+            *left = left.saturating_sub(pair.bytes(table) + PAIR_BYTES);
+            pairs.push(pair);
         }
 
-        let mut state = transaction.open_table(STATE).map_err(failed)?;
-        for pair in from.open_table(STATE).map_err(failed)?.iter().map_err(failed)? {
-            let (name, sealed) = pair.map_err(failed)?;
-            state.insert(name.value(), sealed.value()).map_err(failed)?;
+        pairs.retain(|pair| start <= pair.key && self.has_passed(table, &pair.key));
+        pairs.sort_by(|a, b| a.key.cmp(&b.key));
+        pairs.dedup_by(|a, b| a.key == b.key);
+        Ok(pairs)
+    }
+
+    /// Copies those of the sorted keys again that the cursor has passed. Returns false if the copy must be given up.
+    fn follow(&mut self, from: &RowsWriter, changed: &[TableKey]) -> Result<bool, StoreFailure> {
+        if self.next == FIRST {
+            return Ok(true);
         }
-        drop(state);
-        put_state(&transaction, PEAK_BYTES, bytes)?;
-        transaction.commit().map_err(failed)?;
+        let transaction = Transaction::begin(&self.database)?;
+        for keys in changed.chunk_by(|a, b| a.table == b.table) {
+            let (table, mut pairs) = (keys[0].table, Vec::new());
+            let source = from.table(table)?;
+            let own_rows = transaction.open_table(ROWS).map_err(failed)?;
+            for TableKey { key, .. } in keys.iter().filter(|changed| self.has_passed(table, &changed.key)) {
+                let is_key = |found: &[u8]| found == key;
+                if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&own_rows, key, is_key)?).is_some() {
+                    return Ok(false);
+                }
+                let value = source.get(key.as_slice()).map_err(failed)?;
+                pairs.push((key.clone(), value.map(|value| value.value().to_vec())));
+            }
+            drop(own_rows);
+            remove(&transaction, table, pairs.iter().filter(|pair| pair.1.is_none()).map(|pair| &pair.0[..]))?;
+            let kept = pairs.into_iter().filter_map(|(key, value)| Some(StoredPair { key, value: value? }));
+            put(&transaction, from, table, &kept.collect::<Vec<_>>())?;
+        }
+        self.followed = from.usage().commits;
+        self.commit(transaction).map(|()| true)
+    }
+
+    /// Gives a complete copy the state of its source, and returns it as the file `number`. It takes `file_bytes` on the disk.
+    pub(super) fn finish(self, from: &RowsWriter, number: u64, file_bytes: u64) -> Result<Database, StoreFailure> {
+        let mut transaction = Transaction::begin(&self.database)?;
+        merge_state(&transaction, from)?;
+        let (commits, bytes) = (from.usage().commits, transaction.usage.bytes);
+        transaction.usage = Usage {
+            number,
+            commits,
+            bytes,
+            peak_bytes: bytes,
+            overhead_bytes: file_bytes.saturating_sub(bytes),
+            absorbed: None,
+        };
+        transaction.commit()?;
         Ok(self.database)
     }
 
-    /// Removes the rows `old` and adds the sorted rows `new`, each with its expiries.
-    fn replace(&mut self, from: &Snapshot, old: &[RowKey], new: &[StoredPair]) -> Result<(), StoreFailure> {
-        let transaction = write(&self.database)?;
-        let mut tables = RowTables::open(&transaction, &self.codec)?;
-        for key in old {
-            let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
-            let expiry = RowFacts::of_stored(&tables.objects, key, value.value())?.due;
-            expiries::reschedule(&mut tables.expiries, key, expiry, Due::default())?;
-            tables.objects.remove(key.as_bytes(), value.value())?;
-        }
+    fn has_passed(&self, table: u8, key: &[u8]) -> bool {
+        let is_in_run = |offset: usize| self.run.contains(&ordinal(key.get(offset..).unwrap_or_default()));
+        (table, key) < (self.next.table, &self.next.key[..]) && TABLES[usize::from(table)].1.is_none_or(is_in_run)
+    }
 
-        let mut due = Vec::new();
-        for (key, value) in new.iter().filter_map(|row| Some((RowKey::decode(&row.key)?, &row.value))) {
-            tables.objects.copy(&from.objects, key.as_bytes(), value)?;
-            let expiry = RowFacts::of_stored(&from.objects, &key, value)?.due;
-            due.extend(expiry.entries(&key).into_iter().flatten().map(|key| StoredPair { key, value: Vec::new() }));
-        }
-        due.sort_unstable();
-
-        insert(&mut tables.rows, new)?;
-        insert(&mut tables.expiries, &due)?;
-        drop(tables);
-        transaction.commit().map_err(failed)
+    fn commit(&self, transaction: Transaction) -> Result<(), StoreFailure> {
+        let numbers = [self.source, self.run.start, self.run.end, self.followed];
+        put_note(&transaction, CURSOR, &numbers, std::slice::from_ref(&self.next))?;
+        transaction.commit()
     }
 }
 
-fn insert(table: &mut Bytes<'_>, sorted: &[StoredPair]) -> Result<(), StoreFailure> {
-    write_sorted(table, sorted, |_| false, |pair, _| Ok(Some(Cow::Borrowed(&pair.value[..])))).map(drop)
+impl RowsWriter {
+    pub(super) fn is_copied(&self) -> bool {
+        !self.copies.borrow().is_empty()
+    }
+
+    /// Copies the next chunk into the first unfinished copy, or gives up. Also returns whether all copies are complete.
+    pub(super) fn copy_chunk(&mut self) -> Result<(WriteVolume, bool), StoreFailure> {
+        let mut copies = self.copies.take();
+        let unfinished = copies.iter_mut().find(|copy| !copy.is_complete());
+        let written = match unfinished.map(|copy| copy.take_chunk(self, self.bounds.bytes_max)).transpose()? {
+            None => WriteVolume::default(),
+            Some(CopiedChunk::Written(written)) => written,
+            Some(CopiedChunk::Stray(key)) => {
+                self.change_rows(|_, tables| tables.remove_strays(&key, None, 1))?;
+                return Ok((WriteVolume::default(), false));
+            }
+        };
+        let is_complete = copies.iter().all(RowsCopy::is_complete);
+        self.copies.replace(copies);
+        Ok((written, is_complete))
+    }
+
+    /// Commits a transaction together with the keys that the copies must repeat, and repeats them.
+    pub(super) fn commit_with_copies(&self, mut transaction: Transaction) -> Result<(), StoreFailure> {
+        let mut copies = self.copies.take();
+        copies.retain(|_| !transaction.has_unknown_change.get());
+        let mut changed = transaction.changed.take().unwrap_or_default().into_inner();
+        changed.retain(|changed| copies.iter().any(|copy| copy.has_passed(changed.table, &changed.key)));
+        changed.sort_unstable();
+        changed.dedup();
+        if copies.is_empty() {
+            transaction.raw.delete_table(NOTES).map_err(failed)?;
+        } else {
+            put_note(&transaction, CHANGED, &[transaction.usage.commits + 1], &changed)?;
+        }
+        transaction.commit()?;
+        self.publish()?;
+
+        for copy in &mut copies {
+            if !copy.follow(self, &changed)? {
+                return Ok(());
+            }
+        }
+        self.copies.replace(copies);
+        Ok(())
+    }
+
+    /// Returns whether the file has no rows, and so few other entries that one commit can take them.
+    pub(super) fn is_empty(&self) -> Result<bool, StoreFailure> {
+        if !self.reader().snapshot().rows.is_empty().map_err(failed)? {
+            return Ok(false);
+        }
+        let count = |table| self.table(table)?.len().map_err(failed);
+        Ok(describing_tables().map(count).sum::<Result<u64, _>>()? <= ABSORBED_COUNT_MAX)
+    }
+
+    /// Takes what is left in the empty file `number`, such as the floors of feeds and the marks of dropped rows.
+    pub(super) fn absorb(&self, from: &Self, number: u64) -> Result<(), StoreFailure> {
+        let mut transaction = Transaction::begin(&self.database)?;
+        for table in describing_tables() {
+            let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
+            for entry in from.table(table)?.iter().map_err(failed)? {
+                let (key, value) = entry.map_err(failed)?;
+                target.insert(key.value(), value.value()).map_err(failed)?;
+            }
+        }
+        merge_state(&transaction, from)?;
+        transaction.usage.absorbed = Some(number);
+        transaction.commit()?;
+        self.publish()
+    }
+
+    fn table(&self, table: u8) -> Result<ReadBytes, StoreFailure> {
+        self.database.begin_read().map_err(failed)?.open_table(TABLES[usize::from(table)].0).map_err(failed)
+    }
 }
+
+/// Returns a key beside a stray, if there is one among or next to the rows from `start` on that `goes_on` accepts.
+fn stray(
+    rows: &impl ReadPairs,
+    start: &[u8],
+    goes_on: impl Fn(&[u8]) -> bool,
+) -> Result<Option<Vec<u8>>, StoreFailure> {
+    Search::ascending(SealedKind::Row, start).run(rows, |key, _| Ok(goes_on(key)))
+}
+
+/// Writes sorted entries. Rows bring their pieces and dictionaries.
+fn put(transaction: &Transaction, from: &RowsWriter, table: u8, pairs: &[StoredPair]) -> Result<(), StoreFailure> {
+    let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
+    let mut objects =
+        (table == ROWS_TABLE).then(|| Objects::for_writing(transaction, &Codec::default())).transpose()?;
+    let source = from.reader().snapshot();
+    let written = write_sorted(
+        &mut target,
+        pairs,
+        |_| false,
+        |pair, old| {
+            if let Some(objects) = &mut objects {
+                old.map_or(Ok(()), |old| objects.remove(&pair.key, old))?;
+                objects.copy(&source.objects, &pair.key, &pair.value)?;
+            }
+            Ok(Some(Cow::Borrowed(&pair.value[..])))
+        },
+    );
+    written.map(drop)
+}
+
+fn remove<'a>(transaction: &Transaction, table: u8, keys: impl Iterator<Item = &'a [u8]>) -> Result<(), StoreFailure> {
+    let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
+    let mut objects =
+        (table == ROWS_TABLE).then(|| Objects::for_writing(transaction, &Codec::default())).transpose()?;
+    for key in keys {
+        if let Some((old, objects)) = target.remove(key).map_err(failed)?.zip(objects.as_mut()) {
+            objects.remove(key, old.value())?;
+        }
+    }
+    Ok(())
+}
+
+/// Raises each number in the table `state` to that of another file. These numbers never fall.
+fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Result<(), StoreFailure> {
+    let source = from.database.begin_read().map_err(failed)?.open_table(STATE).map_err(failed)?;
+    let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
+    for entry in source.iter().map_err(failed)? {
+        let (name, sealed) = entry.map_err(failed)?;
+        let (name, sealed) = (name.value(), sealed.value());
+        if name == USAGE {
+            continue;
+        }
+        let own = state.get(name).map_err(failed)?.map(|own| state_number(name, Some(own.value()))).transpose()?;
+        if own < Some(state_number(name, Some(sealed))?) {
+            state.insert(name, sealed).map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+fn put_note(transaction: &Transaction, name: &str, numbers: &[u64], keys: &[TableKey]) -> Result<(), StoreFailure> {
+    let mut body: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
+    for TableKey { table, key } in keys {
+        body.extend_from_slice(&(key.len() as u64).to_be_bytes());
+        body.push(*table);
+        body.extend_from_slice(key);
+    }
+    let sealed = seal(SealedKind::State, name.as_bytes(), &[&body]);
+    transaction.raw.open_table(NOTES).map_err(failed)?.insert(name, sealed.as_slice()).map(drop).map_err(failed)
+}
+
+fn read_note(database: &Database, name: &str) -> Result<Vec<u8>, StoreFailure> {
+    let notes = database.begin_read().map_err(failed)?.open_table(NOTES).map_err(failed)?;
+    let sealed = notes.get(name).map_err(failed)?.ok_or_else(unusable)?;
+    unseal(SealedKind::State, name.as_bytes(), sealed.value()).map(<[u8]>::to_vec).ok_or_else(unusable)
+}
+
+pub(super) fn unusable() -> StoreFailure {
+    StoreFailure::Damaged { reason: "the copy does not match its source".into() }
+}
+
+impl TableKey {
+    /// Returns the key at the beginning of `bytes`, and the rest.
+    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let ([len], rest) = split_numbers(bytes)?;
+        let (&table, rest) = rest.split_first()?;
+        let (key, rest) = rest.split_at_checked(len.try_into().ok()?)?;
+        Some((Self { table, key: key.to_vec() }, rest))
+    }
+}
+
+impl StoredPair {
+    /// Returns the size of an entry of `table`; that of a row includes its pieces.
+    fn bytes(&self, table: u8) -> usize {
+        let row = if table == ROWS_TABLE { Row::decode(&self.key, &self.value) } else { None };
+        self.key.len() + RowSize::of(row.as_ref(), &self.value).stored
+    }
+}
+
+/// Returns the index of a table in `TABLES`; `None` for the pieces, which are copied with their rows.
+pub(super) fn followed_table(table: Pairs) -> Option<u8> {
+    let index = (0..).zip(TABLES).find(|(_, (known, _))| known.name() == table.name()).map(|(index, _)| index);
+    assert!(index.is_some() || table.name() == ROW_PIECES.name(), "a copy would leave out `{}`", table.name());
+    index
+}
+
+fn describing_tables() -> impl Iterator<Item = u8> {
+    (0..).take(TABLES.len()).filter(|table| *table > ROWS_TABLE)
+}
+
+/// The tables, each with the offset of the partition in its keys. The cursor begins after the dictionaries, so a copy
+/// gets only those that its rows need or that change meanwhile.
+pub(super) const TABLES: [(Pairs, Option<usize>); 8] = [
+    (DICTIONARIES, None),
+    (ROWS, Some(0)),
+    (RANGES, Some(0)),
+    (EXPIRIES, Some(8)),
+    (FEED, Some(0)),
+    (ROW_COUNTS, Some(0)),
+    (COUNTS, Some(0)),
+    (QUARANTINE, Some(0)),
+];
+const ROWS_TABLE: u8 = 1;
+const FIRST: TableKey = TableKey { table: ROWS_TABLE, key: Vec::new() };
+
+/// Name -> numbers and keys. The table exists only while a file is copied.
+const NOTES: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("copy");
+/// In a copy: its source, its run, the commit that it equals, and its cursor.
+const CURSOR: &str = "cursor";
+/// In a source: its last commit, and the keys which that has changed.
+const CHANGED: &str = "changed";
+/// Memory of a `StoredPair` besides its bytes.
+const PAIR_BYTES: usize = 64;
+/// Most entries that move out of a file without rows: about one chunk.
+const ABSORBED_COUNT_MAX: u64 = 8_000;

@@ -23,7 +23,7 @@ use super::marks::mark_dropped;
 use super::objects::Objects;
 use super::ranges::{RangeRow, Summary, Totals, TreeChange};
 use super::row_counts::{self, FactsChange, RowFacts};
-use super::sorted::Bytes;
+use super::transaction::Bytes;
 use super::{DROPS, RowsWriter, feed, partition_counts, put_state};
 
 /// The rows that one chunk may remove.

@@ -18,7 +18,7 @@ use crate::rules::Rule;
 
 use super::objects::ReadPairs;
 use super::row_counts::RowFacts;
-use super::sorted::Bytes;
+use super::transaction::Bytes;
 
 /// When a row is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -23,8 +23,9 @@ use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
 use super::partition_counts::{self, PartitionCounts};
 use super::snapshot::Snapshot;
-use super::sorted::{self, KeyValue, write_sorted};
+use super::sorted::{KeyValue, write_sorted};
 use super::strays::{Search, is_stray, remove_beside};
+use super::transaction;
 use super::with_range;
 
 /// An entry to be added to the feed.
@@ -48,7 +49,7 @@ impl KeyValue for FeedEntry {
 
 /// Adds entries to the feed, counts them, and returns the number of bytes written.
 pub(super) fn append(
-    feed: &mut sorted::Bytes<'_>,
+    feed: &mut transaction::Bytes<'_>,
     counts: &mut PartitionCounts,
     mut entries: Vec<FeedEntry>,
 ) -> Result<u64, StoreFailure> {
@@ -80,7 +81,7 @@ pub(super) fn lists(feed: &impl ReadPairs, row: &RowKey, lsn: Lsn) -> Result<boo
 
 /// Raises the floor above all entries, and at least to `through`. `trim` removes them later.
 pub(super) fn reset(
-    feed: &sorted::Bytes<'_>,
+    feed: &transaction::Bytes<'_>,
     counts: &mut PartitionCounts,
     partition: Partition,
     through: Lsn,

@@ -10,7 +10,6 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 
-use redb::WriteTransaction;
 use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{DiskSpace, Flush, StoreFailure};
@@ -20,13 +19,15 @@ use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use crate::tree::Fanout;
 
 use super::feed::{self, FeedEntry, Trim};
+use super::files::ordinal;
 use super::join::{FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::objects::{Codec, Objects};
 use super::partition_counts::{self, PartitionCounts};
 use super::ranges::{SplitCost, TreeChange, TreeWork};
 use super::row_counts::{self, FactsChange};
-use super::sorted::{Bytes, write_sorted};
+use super::sorted::write_sorted;
+use super::transaction::{Bytes, Transaction};
 use super::{
     COUNTS, EXPIRIES, FEED, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules, RowsWriter,
     put_state,
@@ -120,7 +121,8 @@ impl RowsWriter {
         Ok(self.write(rows, rules, &marks, throttle)?.0)
     }
 
-    /// Returns the volume, and the rows that are left after a pause.
+    /// Writes those of the rows that belong to this file, and the marks with the last of all rows. Returns the volume,
+    /// and the rows that are left after a pause.
     fn write<'a, T: JoinSource>(
         &mut self,
         mut rest: &'a [T],
@@ -130,8 +132,10 @@ impl RowsWriter {
     ) -> Result<(WriteVolume, &'a [T]), StoreFailure> {
         self.keep_digest_key(rules.digest_key)?;
         let mut written = WriteVolume::default();
+        rest = &rest[rest.partition_point(|row| ordinal(row.key()) < self.run.start)..];
         loop {
-            let rows = &rest[..rest.len().min(self.bounds.rows_max)];
+            let own_count = rest.partition_point(|row| ordinal(row.key()) < self.run.end);
+            let rows = &rest[..own_count.min(self.bounds.rows_max)];
             let bounds = self.bounds;
             let (done, chunk, pauses) = self.change_rows(|transaction, tables| {
                 let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
@@ -151,8 +155,8 @@ impl RowsWriter {
 
             written.add(&WriteVolume { chunks: 1, ..chunk });
             throttle(CommittedChunk::of(&chunk, written.chunks == 1));
-            if rest.is_empty() || pauses {
-                return Ok((written, rest));
+            if done == own_count || pauses {
+                return Ok((written, if pauses { rest } else { &[] }));
             }
         }
     }
@@ -171,12 +175,10 @@ pub(super) struct RowTables<'txn> {
     pub(super) tree: TreeWork,
     /// The highest lsn of the flushes and ingests that have ended.
     pub(super) newest: Lsn,
-    /// The rows that were written or removed, if a compaction must know them. A repair of the tables sets it to `None`.
-    pub(super) changed: Option<Vec<RowKey>>,
 }
 
 impl<'txn> RowTables<'txn> {
-    pub(super) fn open(transaction: &'txn WriteTransaction, codec: &Codec) -> Result<Self, StoreFailure> {
+    pub(super) fn open(transaction: &'txn Transaction, codec: &Codec) -> Result<Self, StoreFailure> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             objects: Objects::for_writing(transaction, codec)?,
@@ -188,7 +190,6 @@ impl<'txn> RowTables<'txn> {
             counts: transaction.open_table(COUNTS).map_err(failed)?,
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
-            changed: None,
         })
     }
 }

@@ -19,7 +19,8 @@ use super::RowRules;
 use super::objects::{NewRow, Objects};
 use super::ranges::Totals;
 use super::row_counts::RowFacts;
-use super::sorted::{Bytes, KeyValue};
+use super::sorted::KeyValue;
+use super::transaction::Bytes;
 
 /// Something to be joined into a row.
 pub(super) trait JoinSource: KeyValue {

@@ -9,17 +9,18 @@
 
 use std::collections::BTreeMap;
 
-use redb::{ReadableDatabase, ReadableTable, WriteTransaction};
+use redb::{ReadableDatabase, ReadableTable};
 use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{Extent, RowKey, encode_partition};
 
+use super::transaction::Transaction;
 use super::{RowsWriter, STATE, put_state, state_number};
 
 /// All marks of a store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::engine) struct Marks(BTreeMap<String, Lsn>);
 
 impl Marks {
@@ -34,6 +35,14 @@ impl Marks {
     /// Returns whether a record that contained the whole state of its row still does.
     pub(in crate::engine) fn is_whole(&self, key: &RowKey, lsn: Lsn) -> bool {
         !self.covers(|| ingested(key.partition()), lsn)
+    }
+
+    /// Adds the marks of another file.
+    pub(super) fn joined(mut self, other: Self) -> Self {
+        for (name, lsn) in other.0 {
+            self.0.entry(name).and_modify(|known| *known = lsn.max(*known)).or_insert(lsn);
+        }
+        self
     }
 
     fn covers(&self, name: impl FnOnce() -> String, lsn: Lsn) -> bool {
@@ -51,10 +60,10 @@ impl RowsWriter {
 }
 
 /// Adds a mark that an extent was dropped through an lsn.
-pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, through: Lsn) -> Result<(), StoreFailure> {
+pub(super) fn mark_dropped(transaction: &Transaction, extent: &Extent, through: Lsn) -> Result<(), StoreFailure> {
     let name = dropped(extent);
     let before = {
-        let state = transaction.open_table(STATE).map_err(failed)?;
+        let state = transaction.raw.open_table(STATE).map_err(failed)?;
         let sealed = state.get(name.as_str()).map_err(failed)?;
         sealed.map(|sealed| state_number(&name, Some(sealed.value()))).transpose()?
     };
@@ -62,8 +71,8 @@ pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, thro
 }
 
 /// Removes the marks that are not needed for a WAL that begins after `replay_from`.
-pub(super) fn forget_marks(transaction: &WriteTransaction, replay_from: Lsn) -> Result<(), StoreFailure> {
-    let mut state = transaction.open_table(STATE).map_err(failed)?;
+pub(super) fn forget_marks(transaction: &Transaction, replay_from: Lsn) -> Result<(), StoreFailure> {
+    let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
     for (name, _) in marks(&state)?.into_iter().filter(|(_, through)| *through <= replay_from) {
         state.remove(name.as_str()).map_err(failed)?;
     }

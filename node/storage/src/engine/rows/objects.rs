@@ -14,7 +14,7 @@ mod training;
 
 use std::borrow::Cow;
 
-use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, DigestKey};
 use shoal_protocol::time::WallTime;
@@ -27,7 +27,7 @@ use crate::key::RowKey;
 use crate::row::{HEAD_BYTES_MAX, LONG_HEAD_BYTES, Packed, Row, RowSize};
 
 use super::snapshot::{ReadBytes, Snapshot};
-use super::sorted::Bytes;
+use super::transaction::{Bytes, Transaction};
 use super::{Pairs, RowsWriter, STATE, put_state, row_counts, state_number};
 pub(super) use codec::Codec;
 use dictionaries::DictionaryName;
@@ -111,12 +111,12 @@ impl Objects<ReadBytes> {
 }
 
 impl<'txn> Objects<Bytes<'txn>> {
-    pub(super) fn for_writing(transaction: &'txn WriteTransaction, codec: &Codec) -> Result<Self, StoreFailure> {
+    pub(super) fn for_writing(transaction: &'txn Transaction, codec: &Codec) -> Result<Self, StoreFailure> {
         Ok(Self {
             pieces: transaction.open_table(ROW_PIECES).map_err(failed)?,
             dictionaries: transaction.open_table(DICTIONARIES).map_err(failed)?,
             codec: codec.clone(),
-            digest_key: read_digest_key(&transaction.open_table(STATE).map_err(failed)?)?,
+            digest_key: read_digest_key(&transaction.raw.open_table(STATE).map_err(failed)?)?,
         })
     }
 
@@ -200,7 +200,7 @@ pub fn packed(object: &[u8]) -> Vec<u8> {
         .unwrap_or_else(|| object.to_vec())
 }
 
-pub(super) fn put_digest_key(transaction: &WriteTransaction, key: &DigestKey) -> Result<(), StoreFailure> {
+pub(super) fn put_digest_key(transaction: &Transaction, key: &DigestKey) -> Result<(), StoreFailure> {
     let mut parts = DIGEST_KEY_PARTS.into_iter().zip(key.0.as_chunks().0);
     parts.try_for_each(|(name, part)| put_state(transaction, name, u64::from_be_bytes(*part)))
 }

@@ -20,7 +20,7 @@ use crate::tree::{KeySpan, Quarantine};
 
 use super::objects::ReadPairs;
 use super::snapshot::Snapshot;
-use super::sorted;
+use super::transaction;
 
 pub(super) type Quarantines = BTreeMap<Partition, Quarantine>;
 
@@ -37,7 +37,7 @@ pub(super) fn read(table: &impl ReadPairs) -> Result<Quarantines, StoreFailure> 
 }
 
 pub(super) fn add(
-    table: &mut sorted::Bytes<'_>,
+    table: &mut transaction::Bytes<'_>,
     partition: Partition,
     mut span: KeySpan,
     has_lost_rows: bool,
@@ -59,7 +59,7 @@ pub(super) fn add(
 
 /// Writes a quarantine, or removes it if it has no spans.
 pub(super) fn put(
-    table: &mut sorted::Bytes<'_>,
+    table: &mut transaction::Bytes<'_>,
     partition: Partition,
     quarantine: &Quarantine,
 ) -> Result<(), StoreFailure> {

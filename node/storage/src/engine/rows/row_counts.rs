@@ -22,7 +22,7 @@ use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use super::expiries::Due;
 use super::flush::RowTables;
 use super::objects::{Objects, ReadPairs};
-use super::sorted::Bytes;
+use super::transaction::Bytes;
 use super::{expiries, recount, with_range};
 
 /// The row counts of one partition.
@@ -80,7 +80,6 @@ pub(super) fn update<'a>(
     let cursor = recount::cursor(&tables.row_counts, partition)?;
     let (mut sums, mut bytes) = (BTreeMap::<_, [RowCounts; 2]>::new(), 0);
     for FactsChange { key, before, after } in changes {
-        tables.changed.iter_mut().for_each(|changed| changed.push(key.clone()));
         // The rows that a recount has passed are in its interim counts, too.
         let is_passed = cursor.as_deref().is_some_and(|cursor| key.position() < cursor);
         for zeros_count in 0..=usize::from(is_passed) {

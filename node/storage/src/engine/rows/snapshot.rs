@@ -14,9 +14,10 @@ use crate::progress::RowsAt;
 
 use super::objects::{Codec, Objects};
 use super::quarantine::{self, Quarantines};
+use super::transaction::Usage;
 use super::{
-    COUNTS, DROPS, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS,
-    STATE, STORE_ID, state_number,
+    COUNTS, DROPS, EXPIRIES, FEED, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
+    STORE_ID, state_number,
 };
 
 /// The rows file as of one commit.
@@ -30,8 +31,7 @@ pub(crate) struct Snapshot {
     pub(super) row_counts: ReadBytes,
     pub(super) expiries: ReadBytes,
     pub(super) store_id: u64,
-    /// See `PEAK_BYTES`; 0 if it is missing.
-    pub(super) peak_bytes: u64,
+    pub(super) usage: Usage,
     pub(crate) at: RowsAt,
     /// Keeps the file open. It stands last, because the tables must be dropped before the file is closed.
     _database: Arc<Database>,
@@ -60,7 +60,7 @@ impl Snapshot {
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
             store_id: number(STORE_ID)?,
-            peak_bytes: count(PEAK_BYTES)?,
+            usage: Usage::read(&state)?,
             _database: Arc::clone(database),
             at: RowsAt {
                 replay_from: Lsn(number(REPLAY_FROM)?),

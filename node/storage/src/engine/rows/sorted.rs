@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use redb::{ReadableTable, Table};
+use redb::ReadableTable;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
@@ -15,8 +15,7 @@ use crate::row::SealedKind;
 
 use super::strays::{Search, is_stray, out_of_order};
 
-/// A table of bytes in a write transaction.
-pub(super) type Bytes<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
+use super::transaction::Bytes;
 
 /// A value to be written under its key.
 pub(super) trait KeyValue {
@@ -45,14 +44,14 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
         if let Some(new) = replaced {
             if let Some(new) = new {
                 bytes += new.len();
-                table.insert(first.key(), &*new).map_err(failed)?;
+                table.insert(first.key(), &new).map_err(failed)?;
             }
             done += 1;
             continue;
         }
 
         // The key is new. Insert it, and the following keys that fit before the next stored one.
-        let mut gap = table.lower_bound_mut(Bound::Included(first.key())).map_err(failed)?;
+        let (mut gap, changes) = table.gap(Bound::Included(first.key())).map_err(failed)?;
         let search = Search::ascending(SealedKind::Row, first.key());
         if T::IS_ROW
             && !(search.is_intact(gap.peek_prev().map_err(failed)?.as_ref(), false)?
@@ -70,6 +69,7 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
         {
             if let Some(new) = value(pair, None)? {
                 bytes += new.len();
+                changes.note(pair.key(), None, Some(&new));
                 gap.insert_before(pair.key(), &*new).map_err(failed)?;
             }
             done += 1;

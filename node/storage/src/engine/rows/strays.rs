@@ -16,7 +16,7 @@ use crate::row::{SealedKind, has_key, unseal};
 use crate::rules::Rule;
 
 use super::objects::ReadPairs;
-use super::sorted::Bytes;
+use super::transaction::Bytes;
 
 type StoredEntry<'a> = (AccessGuard<'a, &'static [u8]>, AccessGuard<'a, &'static [u8]>);
 
@@ -116,7 +116,7 @@ pub(super) fn remove_beside(
     let intact =
         |(key, value): StoredEntry<'_>| (!is_stray(kind, key.value(), value.value())).then(|| key.value().to_vec());
     for start in [Included(key), Excluded(key)] {
-        let mut cursor = table.lower_bound_mut(start).map_err(failed)?;
+        let (mut cursor, changes) = table.gap(start).map_err(failed)?;
         while cursor.peek_prev().map_err(failed)?.map(intact) == Some(None) {
             cursor.prev().map_err(failed)?;
         }
@@ -128,6 +128,7 @@ pub(super) fn remove_beside(
         let after = cursor.peek_next().map_err(failed)?.and_then(intact);
 
         if is_found {
+            changes.note_unknown();
             let stray = cursor.remove_prev().map_err(failed)?.map(|(key, _)| key.value().escape_ascii().to_string());
             tracing::error!(?kind, key = stray, "a damaged entry was removed from the rows file");
             cursor.close().map_err(failed)?;

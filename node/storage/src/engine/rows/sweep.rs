@@ -1,6 +1,6 @@
 //! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of the rows of dropped
 //! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
-//! in a chunk, lists a chunk of the held locks, and copies a chunk into a smaller file.
+//! in a chunk, and lists a chunk of the held locks.
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep that reports unfinished work has made progress.
@@ -113,8 +113,12 @@ impl RowsWriter {
         }
 
         swept.row_stats = survey.row_stats;
-        self.compact(work.may_compact, &mut swept, throttle)?;
         Ok(swept)
+    }
+
+    /// Counts the rows as a sweep does, and changes nothing.
+    pub(super) fn row_stats(&self, work: &Sweep) -> Result<RowStats, StoreFailure> {
+        Ok(self.reader().snapshot().survey(work)?.row_stats)
     }
 
     /// Returns a partition that is being counted again, or whose row counts do not add up to its counts.

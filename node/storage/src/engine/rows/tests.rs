@@ -30,7 +30,6 @@ use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, 
 use shoal_protocol::time::{Hlc, WallTime};
 
 use self::cases::flipped;
-use self::compactions::InMemory;
 use super::*;
 use crate::effect::{FeedContent, FeedId, FeedRequest, Flush, ScanId, ScanRequest, StoreDone};
 use crate::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
@@ -145,7 +144,7 @@ impl World {
     fn new() -> Self {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
         begin(&database, 1).unwrap();
-        let mut writer = RowsWriter::open(database, 1, 0).unwrap().compacting(Box::new(InMemory), 0);
+        let mut writer = RowsWriter::open(database, 1, 0).unwrap();
         writer.bounds = BOUNDS;
         let model = BTreeMap::new();
         let damaged = BTreeSet::new();
@@ -204,8 +203,6 @@ impl World {
             Step::Compact => _ = self.compact(),
             Step::FreeSpace(free_space) => self.free_space = free_space,
             Step::SpoilRow(row, bit) => {
-                // The model cannot tell whether the copy has the row from before the damage.
-                self.writer.repeat_in_copy(None).unwrap();
                 if !self.damaged.contains(&row_key(row)) && self.spoil(ROWS, row_key(row).as_bytes(), bit) {
                     self.damaged.insert(row_key(row));
                 }

@@ -202,6 +202,7 @@ impl World {
             // Histories with small memtables have short feeds, too.
             feed_bytes_min: (host.config.limits.storage.bytes / 4) as u64,
             doubt: host.doubt[usize::from(place.cell.0)],
+            file_bytes_max: self.profile.file_bytes_max,
         }
     }
 
@@ -248,7 +249,7 @@ impl World {
         let bytes = shoal_storage::engine::inspect::packed(&object.encode());
         let disk = self.hosts[node].disk.clone();
         let mut found = false;
-        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.ends_with("rows.redb")) {
+        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
             let file = disk.bytes(&name);
             let places = file
                 .windows(bytes.len())
@@ -439,4 +440,4 @@ const STORAGE_MAX: Duration = Duration::from_secs(3);
 /// Length below which an object's bytes could also occur elsewhere in a file.
 const ROT_BYTES_MIN: usize = 24;
 /// So little that histories compact their files.
-const COMPACTION_BYTES_MIN: u64 = 256;
+const COMPACTION_BYTES_MIN: u64 = 1 << 10;

@@ -67,7 +67,7 @@ fn missing_and_swapped_stores_are_refused() {
         swapped.put(&file(1, name), disk.bytes(&file(2, name)));
     }
     let refused = open_all(&missing, None, 10).unwrap_err();
-    assert!(matches!(refused, OpenError::Damaged { file: "meta.redb", .. }), "{refused}");
+    assert!(matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"), "{refused}");
     let refused = open_all(&swapped, None, 10).unwrap_err();
     let found = CellPlace { cell: CellId(2), count: 3 };
     assert!(matches!(refused, OpenError::OtherCells { found: is, .. } if is == found), "{refused}");
@@ -91,7 +91,7 @@ fn a_lost_home_store_does_not_let_the_other_stores_be_overwritten() {
     }
     for count in [None, Some(1), Some(2), Some(3)] {
         let refused = open_all(&disk, count, 10).unwrap_err();
-        assert!(matches!(refused, OpenError::Damaged { file: "meta.redb", .. }), "{refused}");
+        assert!(matches!(refused, OpenError::Damaged { ref file, .. } if file == "meta.redb"), "{refused}");
     }
 }
 

@@ -200,13 +200,13 @@ fn files_of_different_stores_are_refused() {
     workload(&disk, 7, 20);
     let (no_rows, no_meta, mixed) = (disk.copy(), disk.copy(), disk.copy());
     no_rows.remove("rows.redb").unwrap();
-    assert!(matches!(Rig::open(&no_rows).err(), Some(OpenError::Damaged { file: "rows.redb", .. })));
+    assert!(matches!(Rig::open(&no_rows).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb"));
     no_meta.remove("meta.redb").unwrap();
-    assert!(matches!(Rig::open(&no_meta).err(), Some(OpenError::Damaged { file: "meta.redb", .. })));
+    assert!(matches!(Rig::open(&no_meta).err(), Some(OpenError::Damaged { ref file, .. }) if file == "meta.redb"));
     let other = SimDisk::default();
     drop(Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(78), ..options() }).unwrap());
     mixed.put("rows.redb", other.bytes("rows.redb"));
-    assert!(matches!(Rig::open(&mixed).err(), Some(OpenError::Damaged { file: "rows.redb", .. })));
+    assert!(matches!(Rig::open(&mixed).err(), Some(OpenError::Damaged { ref file, .. }) if file == "rows.redb"));
     // The refused file was not changed, so its own store still opens.
     other.put("rows.redb", mixed.bytes("rows.redb"));
     drop(Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(79), ..options() }).unwrap());

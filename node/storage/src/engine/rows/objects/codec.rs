@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn only_the_most_recently_used_dictionaries_stay_in_memory() {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-        let transaction = database.begin_write().unwrap();
+        let transaction = crate::engine::rows::Transaction::begin(&database).unwrap();
         let mut table = transaction.open_table(super::super::DICTIONARIES).unwrap();
         let cache = Prepared::<u8, 2>::default();
         for number in [1, 2, 3, 2, 4] {

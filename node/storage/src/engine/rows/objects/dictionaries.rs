@@ -13,7 +13,7 @@ use zstd::zstd_safe::get_dict_id_from_frame;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::engine::rows::sorted::Bytes;
+use crate::engine::rows::transaction::Bytes;
 use crate::engine::rows::{RowsWriter, with_range};
 use crate::row::{SealedKind, seal, unseal};
 

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
-use crate::engine::rows::sorted::Bytes;
+use crate::engine::rows::transaction::Bytes;
 use crate::key::PARTITION_BYTES;
 use crate::row::Packed;
 

@@ -9,7 +9,6 @@ use shoal_protocol::time::Day;
 use super::documents::Documents;
 use super::*;
 use crate::maintenance::gc::Pass;
-use crate::maintenance::row_counts::Compaction;
 
 /// A file that counts the bytes that are read from it.
 #[derive(Clone, Debug, Default)]
@@ -150,7 +149,7 @@ fn a_pass_and_a_compaction_leave_the_feed_as_it_is_and_restart_only_the_watches_
     let mut world = with_due_rows();
     let before = world.pairs(FEED);
     assert_eq!([6, 7, 8].map(|horizon| world.pass(horizon)), [(0, 0), (4, 4), (0, 0)]);
-    while world.compact() == Compaction::Running {}
+    while world.compact() {}
     world.check();
     assert_eq!((world.pairs(FEED), world.pairs(EXPIRIES)), (before, Vec::new()));
 

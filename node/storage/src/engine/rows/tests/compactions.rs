@@ -1,80 +1,45 @@
-//! Compactions: as a step of random histories, and in single cases.
+//! Copies of a file: as a step of random histories, and in single cases.
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-
+use super::super::copy::TABLES;
 use super::*;
-use crate::maintenance::row_counts::Compaction;
-use crate::maintenance::sweeping::Swept;
-
-/// Files without a disk.
-#[derive(Debug)]
-pub(super) struct InMemory;
-
-impl RowsFiles for InMemory {
-    fn has_free_space(&self, _: u64) -> bool {
-        true
-    }
-
-    fn create_copy(&self) -> Result<Database, StoreFailure> {
-        Ok(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap())
-    }
-
-    fn install_copy(&self) -> Result<(), StoreFailure> {
-        Ok(())
-    }
-
-    fn remove_copy(&self) -> Result<(), StoreFailure> {
-        Ok(())
-    }
-}
-
-/// Files on a disk that the first chunk of a copy fills.
-#[derive(Debug)]
-struct Cramped {
-    free_bytes: u64,
-    has_copy: AtomicBool,
-}
-
-impl RowsFiles for Cramped {
-    fn has_free_space(&self, bytes: u64) -> bool {
-        !self.has_copy.load(Relaxed) && bytes <= self.free_bytes
-    }
-
-    fn create_copy(&self) -> Result<Database, StoreFailure> {
-        self.has_copy.store(true, Relaxed);
-        InMemory.create_copy()
-    }
-
-    fn install_copy(&self) -> Result<(), StoreFailure> {
-        unreachable!("the copy does not fit")
-    }
-
-    fn remove_copy(&self) -> Result<(), StoreFailure> {
-        self.has_copy.store(false, Relaxed);
-        Ok(())
-    }
-}
 
 impl World {
-    /// Copies one chunk, as if the rows had shrunk to nothing.
-    pub(super) fn compact(&mut self) -> Compaction {
-        let mut swept = Swept::default();
-        self.writer.compact(true, &mut swept, &mut |_| ()).unwrap();
-        swept.row_stats.compaction
+    /// Copies one chunk, and replaces the file after the last one. Returns whether the copy goes on.
+    pub(super) fn compact(&mut self) -> bool {
+        if !self.writer.is_copied() {
+            let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+            self.writer.copies.get_mut().push(RowsCopy::begin(database, 0, ALL_PARTITIONS).unwrap());
+        }
+        let (_, is_complete) = self.writer.copy_chunk().unwrap();
+        if is_complete {
+            let copy = self.writer.copies.take().remove(0);
+            self.writer.database = Arc::new(copy.finish(&self.writer, 0, 0).unwrap());
+            self.writer.codec = Codec::default();
+            self.writer.publish().unwrap();
+        }
+        !is_complete
+    }
+
+    fn tables(&self) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
+        TABLES[1..].iter().map(|(table, _)| self.pairs(*table)).collect()
     }
 }
 
 #[test]
-fn a_copy_has_the_changes_made_while_it_was_written_and_one_feed_entry_for_each_row() {
+fn a_copy_has_the_changes_made_while_it_was_written() {
     let mut world = World::flushed();
-    let (before, file) = (world.writer.reader().snapshot(), Arc::as_ptr(&world.writer.database));
-    let mut operation = 0;
-    while world.compact() == Compaction::Running {
+    let (before, mut tables) = (world.reader(), Vec::new());
+    let (mut operation, mut bytes) = (0, 0);
+    while world.compact() {
         operation += 1;
-        world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, operation)).collect()));
+        world.step(Step::Flush(vec![(usize::from(operation) % KEYS_COUNT, operation)]));
+        if operation == 3 {
+            world.step(Step::Drop(0, Some(true), 0, 0));
+        }
+        (tables, bytes) = (world.tables(), world.writer.usage().bytes);
     }
-    assert!(operation > 1 && Arc::as_ptr(&world.writer.database) != file);
+    assert!(operation > 3);
+    assert_eq!((world.tables(), world.writer.usage().bytes), (tables, bytes));
     world.check();
     assert_eq!(before.rows.iter().unwrap().count(), KEYS_COUNT, "a reader can go on with the old file");
 }
@@ -83,33 +48,16 @@ fn a_copy_has_the_changes_made_while_it_was_written_and_one_feed_entry_for_each_
 fn a_row_that_the_old_file_has_lost_is_still_missed_after_a_compaction() {
     let mut world = World::flushed();
     world.remove(ROWS, row_key(5).as_bytes());
-    while world.compact() == Compaction::Running {}
-    assert_eq!(world.verified().ranges_wrong.len(), 1);
+    while world.compact() {}
+    assert!(world.verified().first_damage.is_some());
 }
 
 #[test]
-fn a_compaction_is_wanted_when_the_rows_have_shrunk_to_half() {
-    let mut world = World::new();
-    world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 199)).collect()));
-    assert_eq!(world.sweep(0, None).compaction, Compaction::Needless);
-    let row_stats = world.sweep(0, Some(LWW));
-    assert!(row_stats.compaction == Compaction::Needless && row_stats.reclaimable_bytes > 0);
-    assert_eq!(world.sweep(0, Some(keyspace(false))).compaction, Compaction::Wanted);
-}
-
-#[test]
-fn a_copy_that_runs_out_of_free_space_ends_and_does_not_begin_again() {
-    let mut world = World::new();
-    world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 199)).collect()));
-    world.sweep(0, None);
-    let row_stats = world.sweep(0, Some(keyspace(false)));
-    let files = Cramped { free_bytes: 3 * row_stats.keyspaces[&LWW].bytes, has_copy: AtomicBool::new(false) };
-    let mut writer = world.writer.compacting(Box::new(files), 0);
-
-    let states = [(); 3].map(|()| {
-        let mut swept = Swept { row_stats: row_stats.clone(), ..Swept::default() };
-        writer.compact(true, &mut swept, &mut |_| ()).unwrap();
-        swept.row_stats.compaction
-    });
-    assert_eq!(states, [Compaction::Running, Compaction::Needless, Compaction::Needless]);
+fn a_row_with_a_damaged_key_is_not_absent_after_a_compaction() {
+    let mut world = World::flushed();
+    let (key, value) = world.pairs(ROWS).into_iter().find(|(key, _)| key == row_key(5).as_bytes()).unwrap();
+    world.remove(ROWS, &key);
+    world.put(ROWS, &[&key[..], b"x"].concat(), &value);
+    while world.compact() {}
+    assert!(world.reader().quarantined(partition(1)).any(|span| span.contains(row_key(5).position())));
 }

@@ -5,7 +5,6 @@ use redb::ReadableTableMetadata;
 use super::documents::Documents;
 use super::*;
 use crate::engine::rows::objects::{DICTIONARIES, ROW_PIECES};
-use crate::maintenance::row_counts::Compaction;
 
 const SHOP: KeyspaceId = KeyspaceId(1);
 
@@ -78,14 +77,14 @@ impl Shop {
     }
 
     fn compact(&mut self) {
-        while self.world.compact() == Compaction::Running {}
+        while self.world.compact() {}
     }
 
     /// Returns the pages of all tables, compared with the keys and values.
     fn space(&self) -> f64 {
         // Later commits free the pages that the last flush has replaced.
         let pages =
-            [(); 4].map(|()| self.world.writer.commit(|all| Ok(all.stats().unwrap().allocated_pages())).unwrap());
+            [(); 4].map(|()| self.world.writer.commit(|all| Ok(all.raw.stats().unwrap().allocated_pages())).unwrap());
         (pages[3] * 4096) as f64 / self.user_bytes as f64
     }
 }

@@ -212,7 +212,7 @@ fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
     let right = world.pairs(RANGES);
     world
         .writer
-        .commit(|transaction| transaction.open_table(RANGES).unwrap().retain(|_, _| false).map_err(failed))
+        .commit(|transaction| transaction.raw.open_table(RANGES).unwrap().retain(|_, _| false).map_err(failed))
         .unwrap();
     assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash, None);
 

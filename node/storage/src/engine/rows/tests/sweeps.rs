@@ -7,12 +7,11 @@ impl World {
     pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> RowStats {
         let by = WallTime(by);
         let lww = Arc::clone(&self.lww);
-        let may_compact = self.writer.is_compacting();
         let work = Sweep {
             dropped: Arc::new(dropped.into_iter().collect()),
             expired_by: Some(by),
             lww,
-            may_compact,
+            may_compact: false,
             pass: None,
             free_space: DiskSpace::Enough,
         };

@@ -1,0 +1,149 @@
+//! Finds the snapshot of a partition among the rows files of a store.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+
+use shoal_protocol::healing::Amount;
+use shoal_protocol::id::Partition;
+
+use crate::effect::{ScanRequest, StoreDone, StoreFailure};
+use crate::engine::rows::RowsReader;
+use crate::engine::rows::snapshot::Snapshot;
+use crate::engine::{Doubt, FileDoubts, guarded};
+use crate::key::{RowKey, encode_partition};
+use crate::rowset::ScannedRows;
+
+use super::list::file_name;
+use super::{RowsFile, ordinal};
+
+/// Reads the rows files as of their last commits. It keeps them open: drop it before opening them again.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct FilesReader {
+    shown: Arc<RwLock<ShownFiles>>,
+    doubts: FileDoubts,
+}
+
+/// The files in the order of their runs; none if the writer has failed while one was closed.
+#[derive(Debug, Default)]
+pub(super) struct ShownFiles(Vec<ShownFile<RowsReader>>);
+
+/// A snapshot of each file. It stays readable when files are replaced, and keeps their space until it is dropped.
+#[derive(Clone, Debug)]
+pub(in crate::engine) struct Snapshots(Arc<[ShownFile<Arc<Snapshot>>]>);
+
+#[derive(Debug)]
+struct ShownFile<T> {
+    number: u64,
+    /// The end of its run.
+    end: u64,
+    rows: T,
+}
+
+impl FilesReader {
+    pub(super) fn new(doubts: FileDoubts) -> Self {
+        Self { shown: Arc::default(), doubts }
+    }
+
+    /// Runs `work` on the last commit of the file that holds `partition`.
+    pub(in crate::engine) fn read<T>(
+        &self,
+        partition: Partition,
+        work: impl FnOnce(&Arc<Snapshot>) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        let file = self.file(ordinal(&encode_partition(partition)))?;
+        self.blaming(file.number, || work(&file.rows))
+    }
+
+    /// Reads rows, with one completion for each of their files.
+    pub(in crate::engine) fn load(&self, mut keys: Vec<RowKey>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        while let Some(least) = keys.iter().map(|key| ordinal(key.as_bytes())).min() {
+            let file = self.file(least)?;
+            let later = keys.extract_if(.., |key| ordinal(key.as_bytes()) >= file.end).collect();
+            let own = std::mem::replace(&mut keys, later);
+            done.push(self.blaming(file.number, || file.rows.load(own))?);
+        }
+        Ok(())
+    }
+
+    /// Reads a page of the rows of one partition, or of hints.
+    pub(in crate::engine) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
+        let file = self.file(match &request.range.from {
+            Bound::Included(from) | Bound::Excluded(from) => ordinal(from),
+            Bound::Unbounded => 0,
+        })?;
+        self.blaming(file.number, || file.rows.scan(request))
+    }
+
+    /// Returns the partitions of all files with their sizes.
+    pub(in crate::engine) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, StoreFailure> {
+        let mut sizes = BTreeMap::new();
+        for file in self.snapshots()?.0.iter() {
+            sizes.extend(self.blaming(file.number, || file.rows.sizes())?);
+        }
+        Ok(sizes)
+    }
+
+    fn file(&self, ordinal: u64) -> Result<ShownFile<Arc<Snapshot>>, StoreFailure> {
+        let shown = self.shown.read().unwrap_or_else(PoisonError::into_inner);
+        shown.0.get(shown.0.partition_point(|file| file.end <= ordinal)).map(ShownFile::snapshot).ok_or_else(closed)
+    }
+
+    /// Returns the last commit of every file.
+    pub(in crate::engine) fn snapshots(&self) -> Result<Snapshots, StoreFailure> {
+        let shown = self.shown.read().unwrap_or_else(PoisonError::into_inner);
+        let files = shown.0.iter().map(ShownFile::snapshot);
+        if shown.0.is_empty() { Err(closed()) } else { Ok(Snapshots(files.collect())) }
+    }
+
+    /// Runs `work` on a file. If it meets damage, the pages of that file are checked at the next opening.
+    pub(super) fn blaming<T>(
+        &self,
+        number: u64,
+        work: impl FnOnce() -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        guarded(work).inspect_err(|failure| {
+            if failure.doubt() == Doubt::Pages {
+                self.doubts.raise(&file_name(number), Doubt::Pages);
+            }
+        })
+    }
+
+    /// Keeps readers from taking snapshots.
+    pub(super) fn lock(&self) -> RwLockWriteGuard<'_, ShownFiles> {
+        self.shown.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ShownFile<RowsReader> {
+    fn snapshot(&self) -> ShownFile<Arc<Snapshot>> {
+        ShownFile { number: self.number, end: self.end, rows: self.rows.snapshot() }
+    }
+}
+
+impl ShownFiles {
+    pub(super) fn show(&mut self, files: &[RowsFile]) {
+        let shown =
+            |file: &RowsFile| ShownFile { number: file.number, end: file.writer.run.end, rows: file.writer.reader() };
+        self.0 = files.iter().map(shown).collect();
+    }
+
+    pub(super) fn hide(&mut self) {
+        self.0.clear();
+    }
+}
+
+impl Snapshots {
+    pub(in crate::engine) fn of(&self, partition: Partition) -> &Arc<Snapshot> {
+        &self.0[self.0.partition_point(|file| file.end <= ordinal(&encode_partition(partition)))].rows
+    }
+
+    /// Returns each snapshot with the name of its file.
+    pub(in crate::engine) fn iter(&self) -> impl Iterator<Item = (String, &Arc<Snapshot>)> {
+        self.0.iter().map(|file| (file_name(file.number), &file.rows))
+    }
+}
+
+fn closed() -> StoreFailure {
+    StoreFailure::Io { reason: "a rows file could not be opened again".into() }
+}
