@@ -51,8 +51,11 @@ impl<'a> Search<'a> {
     ) -> Result<Option<Vec<u8>>, StoreFailure> {
         let cursor = if self.reverse { table.upper_bound(self.start) } else { table.lower_bound(self.start) };
         let mut cursor = cursor.map_err(failed)?;
-        let behind = if self.reverse { cursor.peek_next() } else { cursor.peek_prev() };
-        let mut suspect = (!self.is_intact(behind.map_err(failed)?.as_ref(), false)?).then(|| self.key());
+        let (prev, next) = (cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?);
+        let (behind, ahead) = if self.reverse { (next, prev) } else { (prev, next) };
+        // A stray that has become equal to the start ends the search anywhere, so the order says nothing then.
+        let is_stray_ahead = ahead.is_some_and(|(key, value)| is_stray(self.kind, key.value(), value.value()));
+        let mut suspect = (is_stray_ahead || !self.is_intact(behind.as_ref(), false)?).then(|| self.key());
 
         let mut last: Option<AccessGuard<'_, &'static [u8]>> = None;
         while let Some((key, value)) = if self.reverse { cursor.prev() } else { cursor.next() }.map_err(failed)? {

@@ -122,7 +122,7 @@ fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
             hidden_max = hidden.len().max(hidden_max);
             for row in hidden {
                 let read = (world.read(row), page_kind);
-                assert!(matches!(read, (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)), "{read:?}");
+                assert!(matches!(read, (Ok(RowRead::Unknown), LEAF) | (Err(_), BRANCH)), "{row}: {read:?}");
                 assert!(!world.is_absent_in_scan(row, false) && !world.is_absent_in_scan(row, true));
             }
         }
