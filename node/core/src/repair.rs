@@ -17,9 +17,12 @@ mod damage;
 mod heal;
 mod hinted_handoff;
 mod input;
+mod monitor;
+mod progress;
 mod range_heal;
 mod rate_limit;
 mod scrub;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,19 +40,19 @@ use self::anti_entropy::schedule::Schedule;
 use self::anti_entropy::yielding::Yielding;
 use self::calls::{CallPurpose, RepairCall, RepairCalls};
 use self::heal::Heals;
+use self::monitor::Monitor;
 use self::rate_limit::RateLimit;
 use self::scrub::Scrub;
 
 pub use self::anti_entropy::schedule::Clean;
 pub use self::anti_entropy::serve::{RowServer, ServeEffect, Shown};
-pub use self::anti_entropy::step::{ExchangeSide, WalkFailure, WalkProgress};
 pub use self::heal::Holding;
 pub use self::hinted_handoff::Handoff;
 pub use self::hinted_handoff::effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffLimits, HandoffMetrics, HandoffRow, HintsPage, JobId,
 };
 pub(crate) use self::hinted_handoff::notices::{HandoffNotice, Notices};
-pub use self::input::{HeldData, NoSource, PullProgress, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
+pub use self::input::{HeldData, NoSource, RepairConfig, RepairEffect, RepairInput, RepairMetrics};
 pub use self::rate_limit::Moved;
 
 /// Plans and performs anti-entropy exchanges, the scrub, and the restoring of damaged rows.
@@ -71,7 +74,7 @@ pub struct Repair {
     heals: Heals,
     rng: ChaCha8Rng,
     metrics: RepairMetrics,
-    pulls: PullProgress,
+    monitor: Monitor,
     now: Instant,
 }
 
@@ -103,14 +106,14 @@ impl Repair {
             heals: Heals::default(),
             rng,
             metrics: RepairMetrics::default(),
-            pulls: PullProgress::default(),
+            monitor: Monitor::new(me),
             now: Instant(0),
         }
     }
 
     /// Handles one input, and appends the work that follows from it to `out`.
     pub fn handle(&mut self, now: Instant, input: RepairInput, out: &mut Vec<RepairEffect>) {
-        (self.now, self.states.now) = (now, now);
+        self.now = now;
         match input {
             RepairInput::Tick => {}
             RepairInput::Held(held) => self.hold(held),
@@ -120,7 +123,8 @@ impl Repair {
             }
             RepairInput::PeerDown(node) => self.lose(node, out),
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
-            RepairInput::Wanted { pulls } => self.want(&pulls),
+            RepairInput::Wanted { pulls } => self.schedule.want(now, self.exchanges_count, &pulls),
+            RepairInput::Rate(rate) => self.set_rate(rate),
             RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
             RepairInput::AntiEntropy(wanted) => {
                 wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
@@ -160,7 +164,7 @@ impl Repair {
         let calls = self.calls.next_deadline().filter(|at| *at < NEVER);
         let exchange = self.has_capacity().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
         let others = [calls, exchange.flatten(), self.scrub.next_at(), self.heals.next_at(self.now)];
-        others.into_iter().chain([self.blocked_until]).flatten().min()
+        others.into_iter().chain([self.blocked_until, self.monitor.check_at]).flatten().min()
     }
 
     /// Returns statistics since the process started.
@@ -170,11 +174,10 @@ impl Repair {
         RepairMetrics { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.metrics }
     }
 
-    /// Returns the progress of the wanted pulls.
+    /// Returns how much anti-entropy and transfers may move in a second.
     #[must_use]
-    pub fn pulls(&self) -> PullProgress {
-        let (wanted_count, done_count) = self.schedule.pulls();
-        PullProgress { wanted_count, done_count, ..self.pulls }
+    pub const fn rate(&self) -> Moved {
+        self.budget.rate()
     }
 
     /// Returns the partitions that this node holds.
@@ -200,19 +203,16 @@ impl Repair {
         self.clean().map(|(_, _, clean)| age(clean)).max().unwrap_or_default()
     }
 
-    fn want(&mut self, pulls: &BTreeSet<(Partition, NodeId)>) {
-        self.schedule.want(self.now, self.exchanges_count, pulls);
-        if pulls.is_empty() {
-            // The totals stay readable until new pulls are wanted.
-            self.pulls.since = None;
-        } else if self.pulls.since.is_none() {
-            self.pulls = PullProgress { since: Some(self.now), ..PullProgress::default() };
-        }
+    fn set_rate(&mut self, rate: Moved) {
+        self.budget.set_rate(self.now, rate);
+        self.yielding.set_rate(usize::try_from(rate.bytes).unwrap_or(usize::MAX));
+        self.monitor.meter.forget_speed();
     }
 
     fn lose(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
         self.alive.remove(&node);
         self.yielding.lose(node);
+        self.monitor.stalls.retain(|(_, peer)| peer != node);
         self.schedule.peer_unreachable(node);
         self.give_up_exchanges(|peer| peer == node, out);
         self.calls.take(|call| call.to == node).iter().for_each(|call| self.on_no_response(call));
@@ -235,6 +235,7 @@ impl Repair {
         let Some(call) = self.calls.finish(request_id) else { return };
         match call.purpose {
             CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => self.step_ended(&call, Some(response), out),
+            CallPurpose::Sizes => self.monitor.on_sizes(call.to, response),
             CallPurpose::Fetch(key) => {
                 let mut found = None;
                 if let PeerResponse::State { object, .. } = response {
@@ -267,7 +268,7 @@ impl Repair {
             CallPurpose::Fetch(key) => self.heals.on_response(call.to, key, None),
             CallPurpose::List(scan) => self.heals.listed(call.to, scan, None),
             CallPurpose::Heal(key) => self.heals.written(key, false),
-            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } => {}
+            CallPurpose::Exchange { .. } | CallPurpose::Ingest { .. } | CallPurpose::Sizes => {}
         }
     }
 
@@ -275,6 +276,7 @@ impl Repair {
     fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
         self.advance_exchanges(out);
+        self.check_progress(out);
         while let Some(step) = self.heals.next(now, &self.held, |node| self.alive.contains(&node)) {
             self.heal(step, out);
         }

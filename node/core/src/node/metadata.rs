@@ -199,6 +199,7 @@ impl Node {
         }
 
         self.hold(now, out);
+        self.follow_repair_rate(now, out);
         self.notify_leases(now, leases::Input::MetadataChanged, out);
         self.run_rebalancing(now, rebalancing::Input::Changed, out);
         self.run_gc(now, gc::Input::Changed, out);

@@ -25,7 +25,9 @@ use super::work::{StepContext, Work};
 use super::{Effect, Node, NodeConfig, Requester, SCRUB_BLOB};
 use crate::cluster::rebalancing;
 use crate::gc;
-use crate::repair::{Handoff, HeldData, Holding, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown};
+use crate::repair::{
+    Handoff, HeldData, Holding, Moved, Repair, RepairEffect, RepairInput, RowServer, ServeEffect, Shown,
+};
 use crate::replica::{DotFloor, IncomingRequest};
 
 /// The parts of the repair module, and their pending work in the cells.
@@ -85,6 +87,17 @@ impl Node {
         self.repairs.anti_entropy.note_replaced(self.cluster.replaced.keys().copied());
         self.repairs.anti_entropy.handle(cx.now.instant, input, &mut effects);
         cx.work.extend(effects.into_iter().map(Work::Repair));
+    }
+
+    /// Tells repair its rate limit, if that has changed. The cluster's override comes before this node's settings.
+    pub(super) fn follow_repair_rate(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let (set, own) = (self.cluster.metadata.state().repair_rate(), self.config.limits.repair);
+        let bytes = set.bytes_per_s.unwrap_or(own.bytes_per_s as u64);
+        let rate = Moved { bytes, objects: set.objects_per_s.unwrap_or(own.objects_per_s as u64) };
+        if rate != self.repairs.anti_entropy.rate() {
+            tracing::info!(bytes_per_s = rate.bytes, objects_per_s = rate.objects, "repair has a new rate limit");
+            self.repair(now, RepairInput::Rate(rate), out);
+        }
     }
 
     /// Tells repair what this node holds, if that has changed.
@@ -263,6 +276,7 @@ impl Node {
                 self.notify_gc(cx, gc::Input::Equal { partition, with, is_complete });
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with });
             }
+            RepairEffect::LogStalls => self.log_stalls(cx.now.instant),
             RepairEffect::NoSource(refusal) => self.notify_gc(cx, gc::Input::NoSource(refusal)),
             RepairEffect::NotPulled { partition, from } => {
                 self.notify_rebalancing(cx, rebalancing::Input::NotPulled { partition, from })

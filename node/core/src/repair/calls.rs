@@ -38,6 +38,8 @@ pub(super) enum CallPurpose {
     List(PeerScan),
     /// The restored object, which is being written in place of a damaged row.
     Heal(RowKey),
+    /// The sizes of a node's partitions, for the progress.
+    Sizes,
 }
 
 impl CallPurpose {
@@ -55,6 +57,10 @@ pub(super) struct ExchangeId {
 }
 
 impl RepairCalls {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &RepairCall> {
+        self.open.values()
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(at, _)| *at)
     }

@@ -58,6 +58,8 @@ pub enum RepairInput {
     Tick,
     /// The partitions that this node holds, or their other holders, have changed.
     Held(HeldData),
+    /// From now on, anti-entropy and transfers may move this much in a second.
+    Rate(Moved),
     /// A peer can be reached now.
     PeerUp(NodeId),
     /// A peer can no longer be reached.
@@ -145,22 +147,14 @@ pub enum RepairEffect {
         is_complete: bool,
     },
     NoSource(NoSource),
+    /// Write the stalled repairs to the log, or that none is left.
+    LogStalls,
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
     /// growing delays.
     NotPulled {
         partition: Partition,
         from: NodeId,
     },
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PullProgress {
-    pub wanted_count: usize,
-    pub done_count: usize,
-    /// Amount of data that the pulls have moved so far.
-    pub moved: Moved,
-    /// When the current series of pulls began: since then at least one has been wanted.
-    pub since: Option<Instant>,
 }
 
 /// Statistics since the process started.

@@ -40,6 +40,16 @@ impl RateLimit {
         Self { rates, levels: rates.map(full), filled_at: Instant(0) }
     }
 
+    pub(super) const fn rate(&self) -> Moved {
+        Moved { bytes: self.rates[0], objects: self.rates[1] }
+    }
+
+    /// Changes the rates. A level below zero rises at the new rate.
+    pub(super) fn set_rate(&mut self, now: Instant, rate: Moved) {
+        self.ready_at(now);
+        self.rates = [rate.bytes.max(1), rate.objects.max(1)];
+    }
+
     /// Returns when something may be requested; `now` if that is possible at once.
     pub(super) fn ready_at(&mut self, now: Instant) -> Instant {
         let passed = i128::try_from(now.since(self.filled_at).as_micros()).unwrap_or(i128::MAX / (1 << 64));

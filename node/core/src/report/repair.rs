@@ -13,7 +13,7 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     /// Returns one warning for each peer and cause.
-    pub(super) fn stall_warnings(&self, now: Instant) -> impl Iterator<Item = String> {
+    pub(crate) fn stall_warnings(&self, now: Instant) -> impl Iterator<Item = String> {
         self.failing_repairs(now).into_iter().filter(|failing| failing.is_stalled).filter_map(|failing| {
             let (first, others) = failing.partitions.split_first()?;
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
@@ -28,21 +28,5 @@ impl<T: Copy> ReportView<'_, T> {
                 failing.cause
             ))
         })
-    }
-}
-
-impl crate::repair::Repair {
-    pub(super) fn progress(&self) -> shoal_protocol::healing::RepairProgress {
-        let pulls = self.pulls();
-        let (left, done) = ((pulls.wanted_count - pulls.done_count) as u64, pulls.done_count as u64);
-        shoal_protocol::healing::RepairProgress { left, done, bytes_done: pulls.moved.bytes, ..Default::default() }
-    }
-
-    fn failing(&self, _: Instant, _: impl Fn(shoal_protocol::id::NodeId) -> String) -> Vec<FailingRepair> {
-        Vec::new()
-    }
-
-    pub(super) fn rate(&self) -> crate::repair::Moved {
-        Default::default()
     }
 }

@@ -10,12 +10,12 @@ use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
-    Operate, QuorumMode,
+    Operate, QuorumMode, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, RoleChange};
 use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::healing::GcReport;
+use shoal_protocol::healing::{GcReport, RateOverride};
 use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
@@ -240,6 +240,21 @@ impl Stage {
     /// The node's response.
     pub fn accept_data_loss(&mut self) -> Result<(), RequestError> {
         self.0.accept_data_loss()
+    }
+
+    /// Overrides the rate limit of repair through a node.
+    ///
+    /// # Errors
+    /// The node's response to the last of several attempts.
+    pub fn set_repair_rate(&mut self, node: usize, rate: RateOverride) -> Result<(), RequestError> {
+        self.response_to(node, &ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate))).map(drop)
+    }
+
+    /// Asks a node for its status, as an operator does.
+    pub fn status(&mut self, node: usize) -> Status {
+        let response = self.response_to(node, &ClientRequest::Cluster(ClusterRequest::Status));
+        let Ok(ClientResponse::Status(status)) = response else { panic!("{response:?} instead of a status") };
+        *status
     }
 
     /// Returns the warnings of a running node, as one text.

@@ -15,6 +15,7 @@ mod damage;
 mod gc;
 mod histories;
 mod lost_votes;
+mod operating;
 mod oracle;
 mod replay;
 mod storage;

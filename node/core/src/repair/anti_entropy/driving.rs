@@ -6,16 +6,15 @@ use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::repair::{CutId, PageContent, RepairRequest, RepairResponse};
 
 use super::exchange::Exchange;
-use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, WalkFailure, WalkProgress};
+use super::step::{ExchangeAction, ExchangeSide, PartitionVerdict, StepEnd, Tag, WalkFailure};
 use crate::repair::calls::{CallPurpose, ExchangeId, RepairCall};
 use crate::repair::{CALL_MAX, Moved, NEVER, NoSource, Repair, RepairEffect};
 
 impl Repair {
     /// Returns the running walks, each with its peer.
-    pub fn walks(&self) -> impl Iterator<Item = (Partition, NodeId, WalkProgress)> {
+    pub fn walks(&self) -> impl Iterator<Item = (Partition, NodeId)> {
         let exchanges = self.exchanges.iter();
-        exchanges
-            .flat_map(|(peer, exchange)| exchange.walks().map(|(partition, progress)| (partition, *peer, progress)))
+        exchanges.flat_map(|(peer, exchange)| exchange.walks().map(|partition| (partition, *peer)))
     }
 
     /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
@@ -55,7 +54,7 @@ impl Repair {
         let (with, side, tag) = match call.purpose {
             CallPurpose::Exchange { with, side, tag } => (with, side, tag),
             CallPurpose::Ingest { with, tag } => (with, ExchangeSide::Here, tag),
-            CallPurpose::Fetch(_) | CallPurpose::List(_) | CallPurpose::Heal(_) => return,
+            CallPurpose::Fetch(_) | CallPurpose::List(_) | CallPurpose::Heal(_) | CallPurpose::Sizes => return,
         };
         // Objects are merged many at a time, so their durations say little.
         if response.is_some() && (matches!(tag, Tag::Page(_)) || matches!(call.purpose, CallPurpose::Ingest { .. })) {
@@ -76,14 +75,22 @@ impl Repair {
             Some(PeerResponse::Refused(refusal)) => Err(WalkFailure::Refused(side, refusal)),
             other => other.ok_or(WalkFailure::NoResponse(side)),
         };
+        if let (Tag::Page(page), ExchangeSide::There, Ok(_)) = (tag, side, &result)
+            && let Some(position) = exchange.rows_position(page)
+        {
+            self.monitor.stalls.reached(self.now, (page.partition, with.peer), position);
+        }
+        let applied_count = u64::from(matches!(result, Ok(PeerResponse::Applied(_))));
         let traffic = exchange.on_end(StepEnd { side, tag, result }, &self.states);
 
         self.budget.spend(traffic.moved);
         self.metrics.ingested.add(traffic.ingested);
         self.metrics.redundant.add(traffic.redundant);
-        if tag.page().is_some_and(|page| self.schedule.is_wanted(page.partition, with.peer)) {
-            self.pulls.moved.add(traffic.moved);
+        self.monitor.meter.moved_bytes += traffic.moved.bytes;
+        if let (Some(page), count @ 1..) = (tag.page(), applied_count + traffic.ingested.objects) {
+            self.monitor.stalls.merged(self.now, (page.partition, with.peer), count);
         }
+        self.observe_verdicts(with.peer, tag, call.began);
         self.settle(with.peer, out);
     }
 
@@ -101,13 +108,13 @@ impl Repair {
     }
 
     fn advance_exchange(&mut self, peer: NodeId, out: &mut Vec<RepairEffect>) {
-        self.states.busy = self.walks().filter(|(_, with, _)| *with != peer).map(|(partition, ..)| partition).collect();
+        self.states.busy = self.walks().filter(|(_, with)| *with != peer).map(|(partition, ..)| partition).collect();
         self.states.stride = self.yielding.stride(self.now, peer);
         self.states.stride.bytes_max = self.states.stride.bytes_max.min(self.states.page_bytes_max);
 
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
         let (with, steps) = (ExchangeId { peer, number: exchange.number }, exchange.advance(&self.states));
-        let walked: Vec<Partition> = exchange.walks().map(|(partition, _)| partition).collect();
+        let walked: Vec<Partition> = exchange.walks().collect();
         self.exchanges.iter_mut().filter(|(other, _)| **other != peer).for_each(|(_, other)| other.outdate(&walked));
         steps.into_iter().for_each(|step| self.act(with, step, out));
     }

@@ -8,16 +8,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::repair::{CutId, CutRoots, ROOTS_MAX, RepairRequest, RepairResponse, Root};
-use shoal_protocol::time::{Day, Instant};
+use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
 use super::objects::Merging;
-use super::step::{
-    ExchangeAction, ExchangeSide, ObjectTraffic, PartitionVerdict, StepEnd, Tag, WalkFailure, WalkProgress,
-};
+use super::step::{ExchangeAction, ExchangeSide, ObjectTraffic, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure};
 use super::walk::{SharedCut, Walk};
 use super::yielding::Stride;
 
@@ -32,7 +31,7 @@ pub(crate) struct Exchange {
     walks: BTreeMap<Partition, Walk>,
     pages_count: u64,
     /// New verdicts, each with whether the peer was complete.
-    pub(super) verdicts: Vec<(Partition, PartitionVerdict, bool)>,
+    pub(crate) verdicts: Vec<(Partition, PartitionVerdict, bool)>,
     /// Cuts that are no longer needed.
     pub(super) released: Vec<(ExchangeSide, CutId)>,
 }
@@ -64,7 +63,6 @@ enum ExchangeStage {
 /// What exchanges need to know of this node.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionStates {
-    pub(crate) now: Instant,
     /// The keyspaces of each replication class.
     pub(crate) keyspaces: BTreeMap<ReplicationClass, BTreeSet<KeyspaceId>>,
     /// Partitions that are being walked with another peer.
@@ -125,7 +123,7 @@ impl Exchange {
             }
             let takes_over = self.plan.behind.contains(&partition);
             let merging = Merging { horizon: states.horizon, takes_over, is_transfer: roots[0].rows == 0 };
-            self.walks.insert(partition, Walk::new(states.now, partition, cut, roots, merging));
+            self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }
 
@@ -172,8 +170,32 @@ impl Exchange {
         self.outdated.extend(partitions);
     }
 
-    pub(super) fn walks(&self) -> impl Iterator<Item = (Partition, WalkProgress)> {
-        self.walks.iter().map(|(partition, walk)| (*partition, walk.progress))
+    pub(super) fn walks(&self) -> impl Iterator<Item = Partition> {
+        self.walks.keys().copied()
+    }
+
+    pub(super) fn rows_position(&self, page: PageId) -> Option<&Bytes> {
+        self.walks.get(&page.partition)?.rows_position(page.number)
+    }
+
+    /// Returns the partitions without a verdict. Some can be listed twice.
+    pub(crate) fn unfinished(&self) -> Vec<Partition> {
+        let mut all: Vec<_> = self.walks().chain(self.plan.todo.iter().copied()).collect();
+        match &self.stage {
+            ExchangeStage::Idle => {}
+            ExchangeStage::Cutting { partitions, .. } => all.extend(partitions.iter().flatten()),
+            ExchangeStage::Walking { differing, .. } => all.extend(differing.iter().map(|(partition, _)| partition)),
+        }
+        all
+    }
+
+    pub(crate) const fn has_cut(&self) -> bool {
+        matches!(self.stage, ExchangeStage::Walking { .. })
+    }
+
+    /// Returns whether the exchange has got beyond its first roots.
+    pub(crate) const fn has_walked(&self) -> bool {
+        self.pages_count > 0
     }
 
     pub(super) fn is_over(&self) -> bool {

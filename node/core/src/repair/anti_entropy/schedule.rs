@@ -143,9 +143,9 @@ impl Schedule {
         }
     }
 
-    /// Returns how many pulls are wanted, and how many of them are done.
-    pub(crate) fn pulls(&self) -> (usize, usize) {
-        (self.wanted.len(), self.wanted.values().filter(|pull| pull.is_done).count())
+    /// Returns the wanted pulls that are not done.
+    pub(crate) fn open_pulls(&self) -> impl Iterator<Item = (Partition, NodeId)> {
+        self.wanted.iter().filter(|(_, pull)| !pull.is_done).map(|(source, _)| *source)
     }
 
     pub(crate) fn is_wanted(&self, partition: Partition, node: NodeId) -> bool {
@@ -297,6 +297,7 @@ const SOON_US_MAX: u64 = 1_000_000;
 mod tests {
     use shoal_protocol::id::ReplicationClass;
 
+    use super::super::step::WalkFailure;
     use super::*;
 
     const A: NodeId = NodeId(1);
@@ -407,11 +408,11 @@ mod tests {
             !schedule.record_verdict(later, ExchangeId { peer: A, number: 10 }, partition(2), PartitionVerdict::Clean),
             "it was done"
         );
-        assert_eq!(schedule.pulls(), (1, 1));
+        assert_eq!(schedule.open_pulls().count(), 0);
 
         schedule.want(later, 10, &BTreeSet::new());
         schedule.want(later, 10, &pulls);
-        assert_eq!(schedule.pulls(), (1, 0));
+        assert_eq!(schedule.open_pulls().count(), 1);
     }
 
     #[test]
@@ -426,7 +427,7 @@ mod tests {
                 now,
                 ExchangeId { peer: A, number },
                 partition(1),
-                PartitionVerdict::Failed(crate::repair::WalkFailure::Interrupted),
+                PartitionVerdict::Failed(WalkFailure::Interrupted),
             );
             let next = schedule.next_at(NOBODY).unwrap();
             waits.push(next.since(now));

@@ -4,14 +4,13 @@ use bytes::Bytes;
 use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::repair::RepairRequest;
-use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
 use crate::repair::rate_limit::Moved;
 
 /// The node that is asked. Arrays with an element for each side have this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExchangeSide {
+pub(crate) enum ExchangeSide {
     /// This node.
     Here,
     /// The peer.
@@ -63,7 +62,7 @@ pub(crate) struct ObjectTraffic {
 
 /// Why a walk has not made two replicas equal. What it has merged stays merged, and it is tried again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WalkFailure {
+pub(crate) enum WalkFailure {
     /// The peer was lost, or this node has changed in a way that voids what was compared.
     Interrupted,
     NoResponse(ExchangeSide),
@@ -102,17 +101,6 @@ pub(crate) struct Omissions {
     /// For each side, why it may lack something of the other.
     pub(crate) lacks: [Option<WalkFailure>; 2],
     pub(crate) has_too_large: bool,
-}
-
-/// How far a running walk has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WalkProgress {
-    /// The objects that were sent or received, in plain bytes.
-    pub moved: Moved,
-    /// By how many plain bytes the peer's replica was larger when the walk began.
-    pub expected_bytes: u64,
-    /// When the walk began, or last got a page or an ack.
-    pub advanced_at: Instant,
 }
 
 impl ExchangeSide {

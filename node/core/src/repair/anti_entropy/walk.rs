@@ -17,16 +17,13 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::repair::{
     CutId, KeySpan, PageContent, PageRequest, RepairRequest, RepairResponse, Root, SPAN_BYTES, TreePage,
 };
-use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
 use super::exchange::PartitionStates;
 use super::objects::{Merging, Objects};
 use super::page::{OpenSpan, RowsContext, WalkPage};
 use super::step::ExchangeSide::{Here, There};
-use super::step::{
-    ExchangeAction, ObjectTraffic, Omissions, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure, WalkProgress,
-};
+use super::step::{ExchangeAction, ObjectTraffic, Omissions, PageId, PartitionVerdict, StepEnd, Tag, WalkFailure};
 use super::yielding::Stride;
 
 #[derive(Debug)]
@@ -45,7 +42,6 @@ pub(super) struct Walk {
     omissions: Omissions,
     /// Whether the peer was complete in all its responses.
     pub(super) is_complete_there: bool,
-    pub(super) progress: WalkProgress,
 }
 
 /// The cuts of both sides, which all walks of an exchange share.
@@ -57,12 +53,10 @@ pub(super) struct SharedCut {
 }
 
 impl Walk {
-    /// Begins a walk below two roots that differ.
-    pub(super) fn new(now: Instant, partition: Partition, cut: &SharedCut, roots: [Root; 2], merging: Merging) -> Self {
-        let [here, there] = roots;
+    /// Begins a walk below the peer's root.
+    pub(super) fn new(partition: Partition, cut: &SharedCut, there: Root, merging: Merging) -> Self {
         let all =
             OpenSpan { span: KeySpan::ALL, size: Amount { keys: there.rows, bytes: there.bytes }, timeouts_count: 0 };
-        let expected_bytes = there.bytes.saturating_sub(here.bytes);
         Self {
             partition,
             first_cuts: cut.ids,
@@ -73,7 +67,6 @@ impl Walk {
             merges: BTreeMap::new(),
             omissions: Omissions::default(),
             is_complete_there: there.is_complete,
-            progress: WalkProgress { expected_bytes, advanced_at: now, ..WalkProgress::default() },
         }
     }
 
@@ -82,6 +75,11 @@ impl Walk {
         self.is_complete_there &= there.is_complete;
         let outgrown = std::mem::take(&mut self.outgrown);
         self.reopen(1, outgrown);
+    }
+
+    /// Returns where a page in flight begins, if it compares rows.
+    pub(super) fn rows_position(&self, number: u64) -> Option<&Bytes> {
+        Some(&self.pages.get(&number).filter(|page| page.level == 0)?.spans.first()?.span.from)
     }
 
     pub(super) fn pages_count(&self) -> usize {
@@ -133,15 +131,11 @@ impl Walk {
         traffic: &mut ObjectTraffic,
     ) -> Option<PartitionVerdict> {
         let number = end.tag.page()?.number;
-        if end.result.is_ok() && (end.side == There || matches!(end.tag, Tag::Object(..))) {
-            self.progress.advanced_at = states.now;
-        }
         if let Tag::Object(_, case) = end.tag {
             self.merges.get_mut(&number)?.on_end(case, end, &mut self.omissions, traffic);
         } else if let Err(failure) = self.on_page(end, cut, states, traffic) {
             return Some(PartitionVerdict::Failed(failure));
         }
-        self.progress.moved.add(traffic.moved);
         self.merges.retain(|_, objects| !objects.is_done());
 
         if self.omissions.is_full(Here) {

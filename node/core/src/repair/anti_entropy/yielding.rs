@@ -47,9 +47,16 @@ pub(crate) struct Yielding {
 impl Yielding {
     /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
     pub(crate) fn new(bytes_per_s: usize) -> Self {
-        let window_bytes_max = u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         let (span, trips, paused_until, windows, flush_waits) = Default::default();
-        Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows, flush_waits }
+        let mut yielding =
+            Self { span, has_clients: false, trips, paused_until, window_bytes_max: 0, windows, flush_waits };
+        yielding.set_rate(bytes_per_s);
+        yielding
+    }
+
+    pub(crate) fn set_rate(&mut self, bytes_per_s: usize) {
+        self.window_bytes_max =
+            u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     }
 
     /// Notes that a call was served or given up.
@@ -87,7 +94,7 @@ impl Yielding {
 
     fn window_bytes(&self, now: Instant, node: NodeId) -> u32 {
         let known = self.windows.get(&node).filter(|(_, at)| now.since(*at) < WINDOW_MEMORY);
-        known.map_or(WINDOW_BYTES_FIRST.min(self.window_bytes_max), |(bytes, _)| *bytes)
+        known.map_or(WINDOW_BYTES_FIRST, |(bytes, _)| *bytes).min(self.window_bytes_max)
     }
 
     /// Takes the number of requests that this node has served for clients since it started.

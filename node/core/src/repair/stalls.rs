@@ -1,0 +1,194 @@
+//! Finds repairs that make no progress.
+//!
+//! Shape: a failure of a partition with a peer begins a `Setback`. A verdict without a failure ends it, and progress restarts
+//! its clock. Each attempt walks from the start and finds a few recent writes, so a response alone is no progress.
+//! Source: docs/design/repair.md#stalled-repair.
+//! Invariant: only a failure makes a repair stalled, never the passing of time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::healing::FailingRepair;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::time::Instant;
+
+/// A partition, and the peer with which it is compared.
+pub(super) type ReplicaPair = (Partition, NodeId);
+
+#[derive(Debug, Default)]
+pub(super) struct Stalls {
+    setbacks: BTreeMap<ReplicaPair, Setback>,
+    /// When any walk last merged an object.
+    merged_at: Instant,
+}
+
+/// A step of an exchange that has failed, or is overdue.
+#[derive(Clone, Debug)]
+pub(super) struct FailedStep {
+    pub(super) began: Instant,
+    pub(super) at: Instant,
+    /// The node at fault.
+    pub(super) node: NodeId,
+    /// The words that follow its name.
+    pub(super) fault: String,
+    pub(super) kind: FailedStepKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailedStepKind {
+    /// A request for roots, with which all partitions of the exchange fail.
+    Cut,
+    Walk,
+    /// A walk has left out an object. It is tried again only in the next period.
+    Omission,
+}
+
+#[derive(Debug, Default)]
+struct Setback {
+    /// The start of the first failed step, or the last progress since.
+    since: Instant,
+    /// `None` after progress.
+    last: Option<FailedStep>,
+    /// The greatest position at which a page of rows has begun.
+    furthest: Bytes,
+    /// Objects merged since the last failure.
+    merged_count: u64,
+}
+
+impl Stalls {
+    pub(super) fn failed(&mut self, pair: ReplicaPair, step: &FailedStep) {
+        let setback = self.setbacks.entry(pair).or_insert_with(|| Setback { since: step.began, ..Setback::default() });
+        (setback.last, setback.merged_count) = (Some(step.clone()), 0);
+    }
+
+    /// Notes a step that still has no response. A slow step alone is no failure.
+    pub(super) fn overdue(&mut self, pair: ReplicaPair, step: &FailedStep) {
+        if step.at.since(step.began) >= STALL_AFTER || self.setbacks.get(&pair).is_some_and(|one| one.last.is_some()) {
+            self.failed(pair, step);
+        }
+    }
+
+    pub(super) fn succeeded(&mut self, pair: ReplicaPair) {
+        self.setbacks.remove(&pair);
+    }
+
+    /// Notes that both sides have told their roots.
+    pub(super) fn cut(&mut self, peer: NodeId) {
+        let is_of_cut = |setback: &Setback| setback.last.as_ref().is_some_and(|last| last.kind == FailedStepKind::Cut);
+        self.setbacks.retain(|(_, with), setback| *with != peer || !is_of_cut(setback));
+    }
+
+    /// Notes that the peer has sent the rows from a position on.
+    pub(super) fn reached(&mut self, now: Instant, pair: ReplicaPair, position: &[u8]) {
+        if let Some(setback) = self.setbacks.get_mut(&pair).filter(|setback| *setback.furthest < *position) {
+            (setback.since, setback.last, setback.furthest) = (now, None, Bytes::copy_from_slice(position));
+        }
+    }
+
+    pub(super) fn merged(&mut self, now: Instant, pair: ReplicaPair, count: u64) {
+        self.merged_at = now;
+        let Some(setback) = self.setbacks.get_mut(&pair) else { return };
+        setback.merged_count += count;
+        if setback.merged_count >= PROGRESS_COUNT_MIN {
+            (setback.since, setback.last) = (now, None);
+        }
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(ReplicaPair) -> bool) {
+        self.setbacks.retain(|pair, _| is_kept(*pair));
+    }
+
+    pub(super) fn pairs(&self) -> impl Iterator<Item = ReplicaPair> {
+        self.setbacks.keys().copied()
+    }
+
+    /// Returns the failures, grouped by peer and cause.
+    pub(super) fn report(&self, now: Instant, name_of: impl Fn(NodeId) -> String) -> Vec<FailingRepair> {
+        let mut groups = BTreeMap::new();
+        for (&(partition, peer), Setback { since, last, .. }) in &self.setbacks {
+            let Some(last) = last.as_ref().filter(|last| !self.waits_its_turn(last)) else { continue };
+            let is_stalled = last.at.since(*since) >= STALL_AFTER;
+            let group = groups.entry((peer, last.node, &last.fault, is_stalled)).or_insert_with(|| {
+                let cause = format!("{} {}", name_of(last.node), last.fault);
+                FailingRepair { peer, partitions: Vec::new(), cause, for_s: 0, is_stalled }
+            });
+            group.partitions.push(partition);
+            group.for_s = group.for_s.max(now.since(*since).as_secs());
+        }
+        groups.into_values().collect()
+    }
+
+    /// Returns whether walks that advance have delayed the next attempt. The cause may be long gone.
+    fn waits_its_turn(&self, last: &FailedStep) -> bool {
+        last.kind != FailedStepKind::Omission && self.merged_at > last.at + RETRIED_WITHIN
+    }
+}
+
+/// Longer than a peer puts off a returning node for hinted handoff.
+const STALL_AFTER: Duration = Duration::from_secs(90);
+/// Longer than the delay before an attempt and all its timeouts.
+const RETRIED_WITHIN: Duration = Duration::from_mins(2);
+/// An attempt that merges this many objects makes progress, wherever they are. Guess: more than are in flight at a cut.
+const PROGRESS_COUNT_MIN: u64 = 1_000;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::ReplicationClass;
+
+    use super::FailedStepKind::{Cut, Walk};
+    use super::*;
+
+    const PAIR: ReplicaPair = (Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 }, NodeId(2));
+
+    fn step(minute: u8, kind: FailedStepKind) -> FailedStep {
+        let at = Instant(u64::from(minute) * 60_000_000);
+        FailedStep { began: at, at, node: PAIR.1, fault: "fails".into(), kind }
+    }
+
+    /// Lets an attempt fail every minute.
+    fn after_attempts(kind: FailedStepKind, attempt: impl Fn(&mut Stalls, Instant, u8)) -> Stalls {
+        let mut stalls = Stalls::default();
+        for minute in 0..5 {
+            attempt(&mut stalls, step(minute, kind).at, minute);
+            stalls.failed(PAIR, &step(minute, kind));
+        }
+        stalls
+    }
+
+    fn is_stalled(stalls: &Stalls) -> bool {
+        stalls.report(step(200, Walk).at, |_| String::new()).iter().any(|failing| failing.is_stalled)
+    }
+
+    #[test]
+    fn attempts_that_fail_at_the_same_place_are_stalled_although_each_finds_recent_writes() {
+        assert!(is_stalled(&after_attempts(Walk, |stalls, now, _| {
+            stalls.cut(PAIR.1);
+            stalls.reached(now, PAIR, b"k");
+            stalls.merged(now, PAIR, 600);
+        })));
+    }
+
+    #[test]
+    fn attempts_that_get_further_are_not_stalled() {
+        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, minute| stalls.reached(now, PAIR, &[minute]))));
+        assert!(!is_stalled(&after_attempts(Walk, |stalls, now, _| stalls.merged(now, PAIR, PROGRESS_COUNT_MIN))));
+    }
+
+    #[test]
+    fn a_partition_that_waits_its_turn_is_not_stalled() {
+        assert!(!is_stalled(&after_attempts(Cut, |stalls, _, _| stalls.cut(PAIR.1))));
+        let mut stalls = after_attempts(Walk, |_, _, _| ());
+        stalls.merged(step(7, Walk).at, (Partition { index: 8, ..PAIR.0 }, PAIR.1), 1);
+        assert!(!is_stalled(&stalls));
+    }
+
+    #[test]
+    fn a_step_that_never_ends_stalls_and_a_slow_one_does_not() {
+        let mut stalls = Stalls::default();
+        stalls.overdue(PAIR, &FailedStep { began: Instant(0), ..step(1, Walk) });
+        assert_eq!(stalls.pairs().count(), 0);
+        stalls.overdue(PAIR, &FailedStep { began: Instant(0), ..step(2, Walk) });
+        assert!(is_stalled(&stalls));
+    }
+}

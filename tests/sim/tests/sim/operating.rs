@@ -1,0 +1,55 @@
+//! What an operator sees of long and of failing repairs, and the rate limit of a running cluster.
+
+use shoal_protocol::healing::RateOverride;
+use shoal_sim::cluster::faults::Act::{Boot, Crash, Hear, Hush, Wipe};
+use shoal_sim::cluster::faults::Talk;
+use shoal_sim::cluster::stage::{Stage, USUAL};
+
+#[test]
+fn a_slow_rebuild_shows_its_progress_without_a_warning_and_follows_a_new_rate() {
+    let mut stage = Stage::new(3);
+    let app = stage.create_as("app", USUAL);
+    stage.write(app, 0..300, None);
+    let slow = RateOverride { bytes_per_s: Some(1 << 20), objects_per_s: Some(1) };
+    let refused = stage.set_repair_rate(0, RateOverride { bytes_per_s: Some(0), ..slow });
+    assert_eq!(refused.unwrap_err().code(), "bad_request");
+    stage.set_repair_rate(0, slow).unwrap();
+
+    [Crash(0), Crash(1), Wipe(2), Boot(0), Boot(1), Boot(2)].into_iter().for_each(|act| stage.act(act));
+    stage.pause(30);
+    assert_eq!(stage.sum("repair_rate_limit_bytes"), 3 << 20, "the rate outlasts restarts and a lost disk");
+    let early = stage.status(0).members.iter().find(|member| member.catching_up).unwrap().progress;
+    stage.pause(100);
+    let status = stage.status(2);
+    let late = status.members[0].progress;
+    assert_eq!(status.warnings, [""; 0]);
+
+    let [before, after] = [early, late].map(|progress| progress.bytes_done + progress.bytes_left);
+    assert!(before.abs_diff(after) < after / 10 && late.bytes_left < early.bytes_left, "{early:?} {late:?}");
+    assert!(late.is_transfer && (120..240).contains(&late.seconds_left.unwrap()), "{late:?}");
+
+    stage.set_repair_rate(1, RateOverride::default()).unwrap();
+    stage.pause(10);
+    assert_eq!([stage.sum("repair_left_partitions"), stage.sum("live_rows")], [0, 900]);
+}
+
+#[test]
+fn every_node_warns_of_a_stalled_repair_unless_the_peer_is_down() {
+    let mut stage = Stage::new(3);
+    stage.create_as("app", USUAL);
+    stage.act(Hush(2, Talk::Repair));
+    stage.pause(60);
+    assert_eq!(stage.warnings(0), "");
+    stage.pause(70);
+    let warnings = stage.status(1).warnings.join("\n");
+    let parts = ["node-0 has made no progress with node-2", "in partition 0 (", "node-2 does not respond in time"];
+    assert!(parts.iter().all(|part| warnings.contains(part)), "{warnings}");
+    assert_eq!(stage.sum("repair_stalled_partitions"), 4 * 256);
+
+    stage.act(Crash(1));
+    stage.pause(30);
+    assert_eq!(stage.sum("repair_stalled_partitions"), 2 * 256);
+    stage.act(Hear(2));
+    stage.pause(240);
+    assert_eq!(stage.status(0).warnings, [""; 0]);
+}
