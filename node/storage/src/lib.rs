@@ -77,11 +77,10 @@ pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_parti
 pub use key::{Extent, RowKey, RowRange};
 pub use lease::{DOTS_BLOCK, StoreLeases};
 pub use lww::LwwKeyspaces;
-pub use maintenance::census::{Census, SizedCollection};
 pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
 pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
-pub use maintenance::row_counts::{Compaction, RowCounts, RowStats};
+pub use maintenance::row_counts::{Compaction, RowCounts, RowStats, SizedCollection};
 pub use maintenance::scrubbing::{Mend, MendTask, Mended, ScrubRequest};
 pub use maintenance::sweeping::{LockLease, Sweep, Swept};
 pub use memory::Memory;

@@ -1,6 +1,5 @@
 //! Background work on the rows: expiry, tombstone garbage collection, row counts, and what repair needs.
 
-pub(crate) mod census;
 pub(crate) mod cuts;
 pub(crate) mod dropping;
 pub(crate) mod gc;

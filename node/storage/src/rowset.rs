@@ -9,7 +9,6 @@ use shoal_protocol::object::Digest;
 
 use crate::effect::ScanId;
 use crate::key::RowKey;
-use crate::maintenance::census::Census;
 use crate::progress::RowsAt;
 
 /// One row, as read.
@@ -104,8 +103,6 @@ pub struct VerifyReport {
     pub rows: u64,
     /// Bytes of their keys and values.
     pub rows_bytes: u64,
-    /// Statistics of the rows.
-    pub census: Census,
     /// Rows that cannot be read, or that replaced an unreadable one.
     pub damaged_rows: Vec<RowKey>,
     /// The partition of each range that is unreadable, in quarantine, or does not match its rows or children.

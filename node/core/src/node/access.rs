@@ -163,6 +163,7 @@ mod tests {
     use shoal_protocol::id::{KeyspaceId, NodeId};
     use shoal_protocol::object::Operation;
     use shoal_protocol::watch::Watch;
+    use shoal_storage::{RowStats, SizedCollection, StoreDone, Swept};
 
     use super::super::rig::{CLASS, Rig, spec};
     use super::*;
@@ -322,6 +323,27 @@ mod tests {
             let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
             assert_eq!(allowed(&mut rig, grant, &place), open, "{grant}");
         }
+    }
+
+    #[test]
+    fn only_a_reader_of_all_keyspaces_learns_the_name_of_a_large_collection() {
+        let mut rig = Rig::start(1);
+        let keyspace = rig.keyspace();
+        let sized =
+            |name: &'static str, bytes| SizedCollection { keyspace, collection: name.into(), rows_count: 1, bytes };
+        let row_stats =
+            RowStats { largest: vec![sized("bob", 31 << 30), sized("ada\n`", 33 << 30)], ..RowStats::default() };
+        rig.stored(0, StoreDone::Swept(Box::new(Swept { row_stats, ..Swept::default() })));
+
+        let [reader, other] = ["read:*", "admin:other"].map(|grant| {
+            let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+            let response = rig.request_as(principal, ClientRequest::Cluster(ClusterRequest::Status));
+            let Ok(ClientResponse::Status(status)) = response else { panic!("{response:?}") };
+            assert_eq!(status.warnings.len(), 1);
+            status
+        });
+        assert!(reader.warnings[0].starts_with(r"collection `app/ada\n\u{60}` is larger than 32 GiB"), "{reader:?}");
+        assert!(!format!("{other:?}").contains("app/"));
     }
 
     #[test]

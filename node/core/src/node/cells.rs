@@ -204,6 +204,7 @@ impl Cells {
             memory: Memory::default(),
             repaired: Repaired::default(),
             keyspaces: BTreeMap::new(),
+            largest: self.replicas().flat_map(|cell| cell.store().row_stats().largest.iter().cloned()).collect(),
             purged: Amount::default(),
             salvaged_count: self.replicas().map(|cell| cell.salvage.rows_count).sum(),
             salvage_bytes: self.replicas().map(|cell| cell.store().salvage_bytes()).sum(),

@@ -5,14 +5,13 @@
 //! Source: docs/design/repair.md#scrub.
 //! Invariant: at most one step is running.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::codec;
 use shoal_protocol::id::Partition;
 use shoal_protocol::time::Instant;
-use shoal_storage::{Census, ScrubRequest, VerifyReport};
+use shoal_storage::{ScrubRequest, VerifyReport};
 
 use super::Repair;
 
@@ -32,8 +31,6 @@ pub(super) struct Scrub {
     /// The partition that is being verified, and when to stop waiting for the result.
     open: Option<(Partition, Instant)>,
     verified_count: u64,
-    /// The contents of each partition when it was last verified.
-    censuses: BTreeMap<Partition, Census>,
 }
 
 impl Scrub {
@@ -47,7 +44,6 @@ impl Scrub {
             stored_at: None,
             open: None,
             verified_count: 0,
-            censuses: BTreeMap::new(),
         }
     }
 
@@ -93,12 +89,11 @@ impl Scrub {
         if self.open.take_if(|(open, _)| *open == partition).is_none() {
             return;
         }
-        let VerifyReport { next, census, steps_count, .. } = report;
+        let VerifyReport { next, steps_count, .. } = report;
         if let Some(from) = next {
             let pause = (self.share / 2 / steps_count.max(1)).min(PAUSE_MAX);
-            self.rest = Some((ScrubRequest { partition, from, census }, now + pause));
+            self.rest = Some((ScrubRequest { partition, from }, now + pause));
         } else {
-            self.censuses.insert(partition, census);
             self.verified_count += 1;
         }
     }
@@ -129,18 +124,6 @@ impl Repair {
     /// bytes are ignored.
     pub fn resume_scrub(&mut self, stored: &[u8]) {
         self.scrub.resume(stored);
-    }
-
-    /// Returns the contents of the partitions held here. Those that were not verified since the process started
-    /// are missing.
-    pub fn censuses(&self) -> impl Iterator<Item = &Census> {
-        let held = self.scrub.censuses.iter().filter(|(partition, _)| self.held.contains_key(partition));
-        held.map(|(_, census)| census)
-    }
-
-    /// Returns the number of partitions held here that `censuses` lacks.
-    pub fn unverified_count(&self) -> usize {
-        self.held.len() - self.censuses().count()
     }
 }
 

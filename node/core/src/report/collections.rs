@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use shoal_protocol::address::KeyspaceName;
-use shoal_storage::{Census, SizedCollection};
+use shoal_storage::SizedCollection;
 
 use super::{Audience, ReportView};
 
@@ -13,7 +13,7 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns the largest collections in descending order, with the names of their keyspaces.
     pub(super) fn largest_collections(&self) -> impl Iterator<Item = (&KeyspaceName, &SizedCollection)> {
         // Each collection is in one partition, so none is listed twice.
-        let mut largest: Vec<_> = self.repair.censuses().filter_map(Census::largest).collect();
+        let mut largest: Vec<_> = self.stores.largest.iter().collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
         let named =
             largest.into_iter().filter_map(|one| Some((&self.view.metadata.keyspace_by_id(one.keyspace)?.name, one)));

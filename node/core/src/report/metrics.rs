@@ -23,10 +23,8 @@ pub struct NodeMetrics {
     pub requests: CoordinatorMetrics,
     /// The collections that clients asked for most in the recent past, with the names of their keyspaces.
     pub hottest: Vec<(KeyspaceName, HotCollection)>,
-    /// The largest collections on this node, as far as the scrub has found them since the start.
+    /// The largest collections on this node, with estimated sizes.
     pub largest: Vec<(KeyspaceName, SizedCollection)>,
-    /// The partitions on this node whose collections `largest` cannot have yet.
-    pub unverified_partitions_count: usize,
     /// The rows on this node of each keyspace that has any, in the order of the names.
     pub keyspaces: BTreeMap<KeyspaceName, RowCounts>,
 }
@@ -42,7 +40,6 @@ impl<T: Copy> ReportView<'_, T> {
             requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
             hottest: hottest.collect(),
             largest: self.largest_collections().map(|(keyspace, one)| (keyspace.clone(), one.clone())).collect(),
-            unverified_partitions_count: self.repair.unverified_count(),
             keyspaces: self.stores.keyspaces.iter().filter_map(|(id, counts)| Some((name(*id)?, *counts))).collect(),
         }
     }

@@ -7,7 +7,7 @@ use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
 use shoal_protocol::member::{Presence, StoreLease};
 use shoal_protocol::peer::StoreGeneration;
-use shoal_storage::{DiskSpace, Memory, RowCounts, WriteVolume};
+use shoal_storage::{DiskSpace, Memory, RowCounts, SizedCollection, WriteVolume};
 
 use crate::admission::Budget;
 use crate::cluster::metadata::ClusterMetadata;
@@ -125,6 +125,8 @@ pub(crate) struct StoreMetrics {
     pub(crate) repaired: Repaired,
     /// The rows of each keyspace, also of dropped ones that are not removed yet.
     pub(crate) keyspaces: BTreeMap<KeyspaceId, RowCounts>,
+    /// The largest collections of each store.
+    pub(crate) largest: Vec<SizedCollection>,
     /// The number of rows files, the space that they take, and the free space inside them.
     pub(crate) files_count: u64,
     pub(crate) files_bytes: u64,

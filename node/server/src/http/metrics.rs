@@ -103,7 +103,7 @@ impl NodeCollector {
         for (rank, (_, hot)) in (1u64..).zip(&self.0.hottest) {
             metric.encode_family(&[("rank", rank)])?.encode_gauge(&hot.share)?;
         }
-        let help = "Bytes of the largest collection on this node, the second, and so on, at the last scrub";
+        let help = "Bytes of the largest collection on this node, the second, and so on";
         let mut metric = encoder.encode_descriptor("largest_collection_bytes", help, None, MetricType::Gauge)?;
         for (rank, (_, one)) in (1u64..).zip(&self.0.largest) {
             metric.encode_family(&[("rank", rank)])?.encode_gauge(&one.bytes)?;

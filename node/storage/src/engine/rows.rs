@@ -10,6 +10,7 @@
 //! computed again from the rows; damaged and missing rows are reported.
 //! Source: docs/design/storage.md#rows.
 
+mod census;
 mod copy;
 mod diff;
 mod dropping;
@@ -83,6 +84,7 @@ pub(super) struct RowsWriter {
     lap: Option<sweep::ExpiryLap>,
     /// The held lock at which the next sweep continues.
     next_lock: Option<Vec<u8>>,
+    census: census::Census,
     /// The quarantines that the store was told of.
     reported: quarantine::Quarantines,
 }
@@ -150,6 +152,7 @@ impl RowsWriter {
             copies: RefCell::default(),
             lap: None,
             next_lock: None,
+            census: census::Census::default(),
             reported: quarantine::Quarantines::new(),
         })
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::WallTime;
 
@@ -12,6 +13,8 @@ use shoal_protocol::time::WallTime;
 pub struct RowStats {
     /// The keyspaces that have rows or hints.
     pub keyspaces: BTreeMap<KeyspaceId, RowCounts>,
+    /// Some of the largest collections, in no order.
+    pub largest: Vec<SizedCollection>,
     /// When the next row is due to lose expired values, or to be removed.
     pub next_expiry: Option<WallTime>,
     /// Whether a row is a lock that is held.
@@ -32,9 +35,21 @@ impl RowStats {
     pub(crate) fn add(&mut self, other: &Self) {
         other.keyspaces.iter().for_each(|(keyspace, counts)| self.keyspaces.entry(*keyspace).or_default().add(counts));
         self.next_expiry = self.next_expiry.into_iter().chain(other.next_expiry).min();
+        self.largest.extend_from_slice(&other.largest);
         self.has_locks |= other.has_locks;
         self.entries_count += other.entries_count;
     }
+}
+
+/// A collection with its estimated size.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SizedCollection {
+    pub keyspace: KeyspaceId,
+    pub collection: Bytes,
+    /// Rows, including tombstones.
+    pub rows_count: u64,
+    /// Uncompressed bytes of keys and objects.
+    pub bytes: u64,
 }
 
 /// Whether a rows file is copied into smaller ones (docs/design/storage.md#compaction), by ascending priority.

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
 
-use super::census::Census;
 use crate::Store;
 use crate::effect::{DiskSpace, ReadEffect, RowsEffect, StoreEffect, StoreEvent};
 use crate::key::{RowKey, split_partition};
@@ -19,15 +18,13 @@ pub struct ScrubRequest {
     pub partition: Partition,
     /// The position at which the step begins.
     pub from: Bytes,
-    /// The statistics of the rows before it.
-    pub census: Census,
 }
 
 impl ScrubRequest {
     /// Returns the first step in a partition.
     #[must_use]
     pub fn first(partition: Partition) -> Self {
-        Self { partition, from: Bytes::new(), census: Census::default() }
+        Self { partition, from: Bytes::new() }
     }
 }
 

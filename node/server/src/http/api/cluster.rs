@@ -61,7 +61,6 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     Ok(Json(json!({
         "hottest": hottest.collect::<Vec<_>>(),
         "largest": largest.collect::<Vec<_>>(),
-        "unverified_partitions": metrics.unverified_partitions_count,
         "keyspaces": keyspaces.collect::<Vec<_>>(),
     })))
 }

@@ -39,7 +39,7 @@ struct ScrubStep<'a> {
 impl Snapshot {
     /// Performs a step of the scrub.
     pub(crate) fn scrub(&self, request: ScrubRequest) -> Result<Box<VerifyReport>, StoreFailure> {
-        let mut report = Box::new(VerifyReport { census: request.census, ..VerifyReport::default() });
+        let mut report = Box::<VerifyReport>::default();
         self.verify_step(request.partition, request.from, STEP_BYTES, &mut report)?;
         Ok(report)
     }
@@ -109,7 +109,6 @@ impl ScrubStep<'_> {
         let report = &mut *self.report;
         report.rows += 1;
         report.rows_bytes += facts.row_counts.bytes;
-        report.census.count(&key.place(), facts.row_counts.bytes);
         let Some(row) = row.filter(|row| !row.partial && object.is_some()) else {
             report.first_damage.get_or_insert_with(|| format!("the row {key:?} is damaged"));
             report.damaged_rows.push(key);

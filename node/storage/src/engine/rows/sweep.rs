@@ -112,13 +112,18 @@ impl RowsWriter {
             survey = self.reader().snapshot().survey(work)?;
         }
 
-        swept.row_stats = survey.row_stats;
+        swept.row_stats = self.with_census(survey)?;
         Ok(swept)
     }
 
     /// Counts the rows as a sweep does, and changes nothing.
-    pub(super) fn row_stats(&self, work: &Sweep) -> Result<RowStats, StoreFailure> {
-        Ok(self.reader().snapshot().survey(work)?.row_stats)
+    pub(super) fn row_stats(&mut self, work: &Sweep) -> Result<RowStats, StoreFailure> {
+        self.with_census(self.reader().snapshot().survey(work)?)
+    }
+
+    fn with_census(&mut self, survey: Survey) -> Result<RowStats, StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        Ok(RowStats { largest: self.census.largest(&snapshot, &survey.partitions)?, ..survey.row_stats })
     }
 
     /// Returns a partition that is being counted again, or whose row counts do not add up to its counts.

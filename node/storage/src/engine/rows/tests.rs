@@ -6,6 +6,7 @@
 
 mod bounded;
 mod cases;
+mod census;
 mod checks;
 mod compactions;
 mod compression;
@@ -114,7 +115,7 @@ proptest! {
                 while let Some(from) = report.next.take() {
                     world.reader().verify_step(partition, from, bytes_max, &mut report).unwrap();
                 }
-                (report.rows, report.census, report.damaged_rows, report.ranges_wrong.is_empty())
+                (report.rows, report.damaged_rows, report.ranges_wrong.is_empty())
             });
             prop_assert_eq!(chunked, whole);
         }

@@ -151,7 +151,10 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     servers.kill(1);
     servers.start_again(1);
     servers.kill(3);
-    servers.start_again(3);
+    servers.start_again_with(3, &slowly);
+    servers.until_says(0, &["cluster", "status"], |status| status["transfer"]["bytes_left"].as_u64() > Some(0));
+    let raise = ["repair", "rate", "64MiB", "--objects", "100000"];
+    servers.until_says(0, &raise, |nodes| nodes[3]["rate"]["bytes_per_s"] == 64 << 20);
     servers.until_held_by(&[0, 1, 2, 3]);
     load.end(&servers, &[0, 1, 2, 3]);
     assert_eq!(filled(&servers, 3), 3_000);

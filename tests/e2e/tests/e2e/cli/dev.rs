@@ -136,14 +136,6 @@ fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses()
 }
 
 #[test]
-fn a_new_node_says_that_its_list_of_the_largest_collections_is_incomplete() {
-    let dev = Dev::start_one();
-    let (_, response) = http(dev.address(0), "GET /v1/collections", &[], "").unwrap();
-    let response: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
-    assert!(response["unverified_partitions"].as_u64().unwrap() > 0, "{response}");
-}
-
-#[test]
 fn a_refused_start_leaves_no_directory() {
     let (place, ports) = (Place::new(), Ports::reserve());
     let base = ports.base.to_string();
