@@ -204,10 +204,8 @@ impl Place {
         *blake3::hash(&[&self.keyspace.0.to_be_bytes(), &length[..], &self.collection, key].concat()).as_bytes()
     }
 
-    /// Returns the hash that decides the bucket of a row within its partition, from the top bits on: the
-    /// first 64 bits of blake3 over all parts with their lengths. It has no key, because replicas must
-    /// compute equal buckets. It differs from the hash for `partition`, so the rows of a partition spread
-    /// over all its buckets under both layouts.
+    /// Returns the first 64 bits of blake3 over all parts with their lengths. The hash has no key, so all nodes and clients
+    /// agree on it. Unlike the hash for `partition`, it differs between the rows of a collection.
     #[must_use]
     pub fn row_hash(&self) -> u64 {
         let mut parts = Vec::new();
@@ -306,7 +304,7 @@ mod tests {
             collection: Bytes::copy_from_slice(collection.as_bytes()),
             key: key.into(),
         };
-        // A fixed value: if it changed, replicas of two versions would differ in every bucket.
+        // A fixed value: if it changed, two versions would choose different proposers.
         assert_eq!(place("chat", "42".into()).row_hash(), 0xe486_da3a_4366_21a6);
         let class = ReplicationClass { n: 3, r: 0, w: 0 };
         for collection in ["chat", ""] {

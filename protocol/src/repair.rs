@@ -24,8 +24,11 @@ pub enum RepairRequest {
     Page(Box<PageRequest>),
     /// End the snapshot of a cut. Response: `PeerResponse::Same`.
     Release(CutId),
-    /// Return the sizes of the receiver's partitions, without its memtables. Response: `Sizes`.
-    Sizes,
+    /// Return the sizes of the receiver's partitions. Response: `Sizes`.
+    Sizes {
+        /// Whether to flush the memtables first. Otherwise their rows are left out.
+        flushes: bool,
+    },
 }
 
 impl RepairRequest {
@@ -35,7 +38,7 @@ impl RepairRequest {
         match self {
             Self::Roots { partitions } => partitions,
             Self::Page(request) => std::slice::from_ref(&request.partition),
-            Self::Release(_) | Self::Sizes => &[],
+            Self::Release(_) | Self::Sizes { .. } => &[],
         }
     }
 }

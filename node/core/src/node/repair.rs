@@ -165,7 +165,7 @@ impl Node {
                 || self.rebalancing.may_serve_anti_entropy(&view, *partition)
                     && !self.tombstone_gc.is_behind(*partition)
         };
-        let shown: BTreeSet<Partition> = if request == RepairRequest::Sizes {
+        let shown: BTreeSet<Partition> = if matches!(request, RepairRequest::Sizes { .. }) {
             self.repairs.anti_entropy.partitions().collect()
         } else {
             request.partitions().iter().copied().filter(is_shown).collect()

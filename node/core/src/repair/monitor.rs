@@ -118,7 +118,12 @@ impl Repair {
             nodes.remove(&call.to);
         }
         for node in nodes {
-            self.send_request(node, CallPurpose::Sizes, PeerRequest::Repair(RepairRequest::Sizes), out);
+            self.send_request(
+                node,
+                CallPurpose::Sizes,
+                PeerRequest::Repair(RepairRequest::Sizes { flushes: false }),
+                out,
+            );
         }
     }
 

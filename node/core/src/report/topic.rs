@@ -49,7 +49,7 @@ impl From<NodeQuery> for PeerRequest {
         match query {
             NodeQuery::Members => Self::Node(NodeRequest::Members),
             NodeQuery::Repair => Self::Node(NodeRequest::Report),
-            NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes),
+            NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes { flushes: true }),
             NodeQuery::Object(request) => Self::Replica(request),
         }
     }

@@ -8,7 +8,7 @@ macro_rules! rules {
         #[test]
         fn $name() {
             let is_seen = |seed| run(seed, $incident, Some(Rule::$rule)).is_err_and(|finding| finding.contains("value"));
-            crate::search(Rule::$rule, 200, is_seen);
+            crate::search(Rule::$rule, 200, |seed| is_seen(seed) && run(seed, $incident, None).is_ok());
         }
     )* };
 }

@@ -57,7 +57,7 @@ pub struct RowServer<T> {
 #[derive(Debug)]
 struct HeldCut {
     made_at: Instant,
-    used_at: Instant,
+    ends_at: Instant,
 }
 
 #[derive(Debug)]
@@ -123,7 +123,9 @@ impl<T> RowServer<T> {
             _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::Overloaded)],
             RepairRequest::Page(_) if shown.shown.is_empty() => return vec![refuse(from, Refusal::NotSynced)],
             RepairRequest::Page(request) => {
-                self.cuts.entry(request.cut).and_modify(|held| held.used_at = now);
+                self.cuts
+                    .entry(request.cut)
+                    .and_modify(|held| held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX));
                 out = ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
                 About::Page { first_cut: request.first_cut }
             }
@@ -131,7 +133,11 @@ impl<T> RowServer<T> {
                 out = ask_cells(&|partitions| TreeTask::Cut(CutId(id), partitions));
                 About::Roots(partitions)
             }
-            RepairRequest::Sizes => {
+            RepairRequest::Sizes { flushes: true } => {
+                out = ask_cells(&|partitions| TreeTask::Cut(CutId(id), partitions));
+                About::Sizes
+            }
+            RepairRequest::Sizes { flushes: false } => {
                 out = ask_cells(&|partitions| TreeTask::Read(TreeRead::Roots { id, cut: None, partitions }));
                 About::Sizes
             }
@@ -183,13 +189,13 @@ impl<T> RowServer<T> {
     /// Returns when `expire` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.cuts.values().map(HeldCut::ends_at).min()
+        self.cuts.values().map(|held| held.ends_at).min()
     }
 
     /// Ends the snapshots that are too old, or no longer used.
     pub fn expire(&mut self, now: Instant) -> Vec<ServeEffect<T>> {
         let mut out = Vec::new();
-        for (cut, _) in self.cuts.extract_if(.., |_, held| held.ends_at() <= now).collect::<Vec<_>>() {
+        for (cut, _) in self.cuts.extract_if(.., |_, held| held.ends_at <= now).collect::<Vec<_>>() {
             self.release(cut, &mut out);
         }
         out
@@ -214,7 +220,7 @@ impl<T> RowServer<T> {
         let OpenQuery { from, about, shown, roots, .. } = query;
         let response = if let About::Roots(partitions) = about {
             let cut = CutId(id);
-            self.cuts.insert(cut, HeldCut { made_at: now, used_at: now });
+            self.cuts.insert(cut, HeldCut { made_at: now, ends_at: now + CUT_IDLE_MAX });
             let root = |partition: &Partition| {
                 let root = roots.get(partition)?;
                 let (is_complete, is_walking) = (shown.complete.contains(partition), shown.walking.contains(partition));
@@ -224,18 +230,14 @@ impl<T> RowServer<T> {
             let roots = partitions.iter().map(root).collect();
             RepairResponse::Roots(CutRoots { cut, roots, is_purging: shown.is_purging })
         } else {
+            // No request will use the snapshot, if there is one.
+            self.cuts.insert(CutId(id), HeldCut { made_at: now, ends_at: now });
             let filled = roots.into_iter().filter(|(_, root)| root.rows > 0);
             RepairResponse::Sizes(
                 filled.map(|(of, root)| (of, Amount { keys: root.rows, bytes: root.bytes })).collect(),
             )
         };
         Some(ServeEffect::Respond { to: from, response: PeerResponse::Repair(response) })
-    }
-}
-
-impl HeldCut {
-    fn ends_at(&self) -> Instant {
-        (self.used_at + CUT_IDLE_MAX).min(self.made_at + CUT_AGE_MAX)
     }
 }
 
@@ -249,7 +251,7 @@ fn is_well_formed(request: &RepairRequest) -> bool {
                 && request.spans.iter().all(|span| span.contains(&span.from))
                 && request.spans.is_sorted_by(precedes)
         }
-        RepairRequest::Release(_) | RepairRequest::Sizes => true,
+        RepairRequest::Release(_) | RepairRequest::Sizes { .. } => true,
     }
 }
 
