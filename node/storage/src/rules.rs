@@ -135,6 +135,12 @@ pub enum Rule {
     RenewalsResetAges,
     /// A key is absent only if the keys of its neighbors are intact.
     KeysAreVerified,
+    /// A flush records its progress only when every rows file has its part.
+    FlushesEndInLastFile,
+    /// After a restart, a copy repeats the last commit of its source.
+    CopiesCatchUp,
+    /// The neighbor of an empty rows file takes its state.
+    EmptyFilesLeaveState,
     /// A range is compared with its sum before it splits.
     SplitsAreChecked,
     /// A range in quarantine equals nothing, and proves no absence.

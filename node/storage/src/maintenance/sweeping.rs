@@ -191,8 +191,9 @@ impl Store {
             return;
         }
 
-        // A copy would take along the rows that are being dropped.
-        let is_scheduled = is_scheduled && self.dropping().next().is_none();
+        // A new copy would take along the rows that are being dropped.
+        let is_copying = self.sweeper.row_stats.compaction == Compaction::Running;
+        let is_scheduled = is_scheduled && (is_copying || self.dropping().next().is_none());
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
         let is_expiry_due = sweeper.row_stats.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);

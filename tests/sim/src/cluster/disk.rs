@@ -84,6 +84,7 @@ struct State {
     /// By directory. A crash ends them, because it empties the page cache.
     doubts: BTreeMap<String, FileDoubts>,
     operations: u64,
+    barriers: Vec<u64>,
     usage: DiskUsage,
     reads: u64,
     read_bytes: u64,
@@ -144,6 +145,12 @@ impl SimDisk {
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state().operations
+    }
+
+    /// Returns the numbers of the syncs, renames and removals so far.
+    #[must_use]
+    pub fn barriers(&self) -> Vec<u64> {
+        self.state().barriers.clone()
     }
 
     /// Returns the work done so far.
@@ -228,6 +235,14 @@ impl SimDisk {
     fn state(&self) -> MutexGuard<'_, State> {
         // Even if a test panics while it holds the lock, later checks can use the disk.
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Counts an operation that makes something durable.
+    fn barrier(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.operate()?;
+        let number = state.operations;
+        state.barriers.push(number);
+        Ok(state)
     }
 
     /// Counts an operation. Fails if the disk has no power or a planned error is due.
@@ -420,7 +435,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.operate()?;
+        let mut state = self.barrier()?;
         let crashes = state.crashes_now();
         // In a crash, the rename may have reached the disk or not. Half of the crashes have each result.
         if !crashes || state.operations.is_multiple_of(2) {
@@ -431,7 +446,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.operate()?;
+        let mut state = self.barrier()?;
         let crashes = state.crashes_now();
         if !crashes || state.operations.is_multiple_of(2) {
             state.file(&self.full(name))?;

@@ -15,6 +15,7 @@ use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
+use crate::rules::Rule;
 
 use super::files::{Run, ordinal, prefix};
 use super::objects::{Codec, DICTIONARIES, Objects, ROW_PIECES, ReadPairs};
@@ -81,7 +82,7 @@ impl RowsCopy {
 
     /// Repeats the last commit of the source, if a crash has kept it from the copy.
     pub(super) fn catch_up(&mut self, from: &RowsWriter) -> Result<(), StoreFailure> {
-        if self.next == FIRST || self.followed == from.usage().commits {
+        if self.next == FIRST || self.followed == from.usage().commits || Rule::CopiesCatchUp.is_broken() {
             return Ok(());
         }
         let note = read_note(&from.database, CHANGED)?;
@@ -279,7 +280,9 @@ impl RowsWriter {
                 target.insert(key.value(), value.value()).map_err(failed)?;
             }
         }
-        merge_state(&transaction, from)?;
+        if !Rule::EmptyFilesLeaveState.is_broken() {
+            merge_state(&transaction, from)?;
+        }
         transaction.usage.absorbed = Some(number);
         transaction.commit()?;
         self.publish()

@@ -67,7 +67,7 @@ impl StorageBackend for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let operated = self.disk.operate().map(drop);
+        let operated = self.disk.barrier().map(drop);
         let mut state = self.disk.state();
         if operated.is_err() && !state.dead {
             // A failed sync loses the unsynced changes for good, although reads still see them.

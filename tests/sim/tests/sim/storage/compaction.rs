@@ -1,6 +1,7 @@
 //! Rows files are split, compacted and removed, and no crash or disk error meanwhile loses a write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use redb::StorageBackend;
@@ -12,6 +13,7 @@ use shoal_protocol::time::{Day, Hlc, Instant};
 use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{BUDGET, Rig, SIBLINGS, below, options, partition, random, verify};
 use shoal_storage::engine::{Disk, Doubt, OpenError, OpenOptions};
+use shoal_storage::rules::Rule;
 use shoal_storage::{Compaction, Extent, RowKey, StoreBudget, StoreEvent, hint_partition};
 use shoal_testkit::tier;
 
@@ -186,20 +188,40 @@ fn whole() -> OpenOptions {
     OpenOptions { cache_bytes: 64 << 10, compaction_bytes_min: 1 << 10, ..options() }
 }
 
-/// Returns the numbers of the disk operations that `work` performs; all of them only in the release tier.
-fn fault_points(start: &Files, work: impl Fn(&mut Files), counts: [usize; 2]) -> impl Iterator<Item = u64> {
+/// Returns the numbers of the syncs, renames and removals that `work` performs.
+fn barriers(start: &Files, work: impl Fn(&mut Files)) -> Vec<u64> {
     let mut files = start.crashed(0);
-    let before = files.disk.operations();
+    let before = files.disk.barriers().len();
     work(&mut files);
-    let all = usize::try_from(files.disk.operations() - before).unwrap();
-    let count = tier::count("fault points", [counts[0].min(all), counts[1].min(all), all]);
-    (before + 1..=files.disk.operations()).step_by((all / count) | 1)
+    files.disk.barriers().split_off(before)
+}
+
+/// Returns the store after a crash at each sync of its next flush.
+fn crashed_flushes(start: &Files) -> impl Iterator<Item = Files> {
+    barriers(start, Files::flush).into_iter().map(|point| {
+        let mut files = start.crashed(0);
+        files.disk.crash_at(point);
+        files.flush();
+        files.crashed(point)
+    })
+}
+
+/// Checks that a test passes, and fails without the rule.
+fn needs(rule: Rule, test: impl Fn()) {
+    test();
+    Rule::break_only(Some(rule));
+    let broken = catch_unwind(AssertUnwindSafe(test));
+    Rule::break_only(None);
+    assert!(broken.is_err(), "nothing is lost without {rule:?}");
 }
 
 #[test]
 fn a_split_a_removal_and_a_compaction_lose_nothing_at_any_crash_or_disk_error() {
     let filled = Files::filled(&splitting());
-    for point in fault_points(&filled, Files::live, [8, 60]) {
+    // A fault in one of the writes before a sync leaves no other state than one in the last of them.
+    let points: BTreeSet<u64> = barriers(&filled, Files::live).into_iter().flat_map(|at| [at - 1, at]).collect();
+    let step = points.len() / tier::count("fault points", [8, 40, points.len()]);
+    for point in points.into_iter().step_by(step | 1) {
         for is_crash in [true, false] {
             let (mut files, what) = (filled.crashed(0), format!("fault at {point}, crash: {is_crash}"));
             if is_crash {
@@ -243,15 +265,20 @@ fn a_copy_repeats_the_commit_that_a_crash_has_kept_from_it() {
     let mut begun = Files::filled(&splitting());
     assert_eq!([(); 5].map(|()| begun.sweep())[4], Compaction::Running);
     begun.write(&[0, 1, 2]);
-    for point in fault_points(&begun, Files::flush, [8, 20]) {
-        let mut files = begun.crashed(0);
-        files.disk.crash_at(point);
-        files.flush();
-        files = files.crashed(point);
-        assert!(files.disk.exists(COPY).unwrap(), "crash at {point}");
-        files.compact(&[]);
-        files.check(&format!("crash at {point}"));
-    }
+    needs(Rule::CopiesCatchUp, || {
+        for mut files in crashed_flushes(&begun) {
+            assert!(files.disk.exists(COPY).unwrap());
+            files.compact(&[]);
+            files.check("after the split");
+        }
+    });
+}
+
+#[test]
+fn the_wal_is_kept_until_every_file_has_its_part_of_a_flush() {
+    let mut split = Files::split();
+    split.write(&[0, 3]);
+    needs(Rule::FlushesEndInLastFile, || crashed_flushes(&split).for_each(|mut files| files.check("after a crash")));
 }
 
 #[test]
@@ -287,14 +314,16 @@ fn a_file_without_new_rows_is_not_written_and_does_not_hold_the_wal() {
 
 #[test]
 fn an_empty_file_is_removed_and_its_dropped_rows_stay_dropped() {
-    for (dropped, left) in [([0, 1], HALVES[1]), ([2, 3], HALVES[0])] {
-        let mut files = Files::split();
-        files.write(&dropped);
-        dropped.into_iter().for_each(|index| files.drop_partition(index));
-        files.compact(&[]);
-        assert_eq!(files.names(), [left]);
-        files.crashed(0).check("after the removal");
-    }
+    needs(Rule::EmptyFilesLeaveState, || {
+        for (dropped, left) in [([0, 1], HALVES[1]), ([2, 3], HALVES[0])] {
+            let mut files = Files::split();
+            files.write(&dropped);
+            dropped.into_iter().for_each(|index| files.drop_partition(index));
+            files.compact(&[]);
+            assert_eq!(files.names(), [left]);
+            files.crashed(0).check("after the removal");
+        }
+    });
 }
 
 #[test]

@@ -50,7 +50,8 @@ impl RowsFiles {
         }
 
         if work.may_compact && !has_given_up {
-            if let Some(plan) = self.due_copy(swept.is_unfinished)? {
+            // The last lap of sweeps has finished its work, although this one may have found more.
+            if let Some(plan) = self.due_copy(false)? {
                 self.begin_copy(plan)?;
             }
             if let Some(index) = self.copied() {
