@@ -153,9 +153,11 @@ impl Repair {
         self.go_on(out);
     }
 
-    /// Takes the number of requests that this node has served for clients since it started. Call it before `handle`.
-    pub fn count_requests(&mut self, now: Instant, count: u64) {
-        self.yielding.count_requests(now, count);
+    /// Takes the number of requests that this node has served for clients since it started, and the size of its memtables.
+    /// Call it before `handle`.
+    pub fn note_load(&mut self, now: Instant, requests_count: u64, memtables_bytes: usize) {
+        self.yielding.memtables_bytes = memtables_bytes;
+        self.yielding.count_requests(now, requests_count);
     }
 
     /// Returns when `handle` needs the next `Tick`.

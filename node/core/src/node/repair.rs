@@ -83,7 +83,8 @@ impl Node {
     pub(super) fn notify_repair(&mut self, cx: &mut StepContext<'_>, input: RepairInput) {
         let mut effects = Vec::new();
         let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
-        self.repairs.anti_entropy.count_requests(cx.now.instant, requests_count);
+        let memtables_bytes = self.cells.iter().map(|(_, replica)| replica.store().memtables_bytes()).sum();
+        self.repairs.anti_entropy.note_load(cx.now.instant, requests_count, memtables_bytes);
         self.repairs.anti_entropy.note_replaced(self.cluster.replaced.keys().copied());
         self.repairs.anti_entropy.handle(cx.now.instant, input, &mut effects);
         cx.work.extend(effects.into_iter().map(Work::Repair));

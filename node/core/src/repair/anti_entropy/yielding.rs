@@ -42,14 +42,24 @@ pub(crate) struct Yielding {
     windows: BTreeMap<NodeId, (u32, Instant)>,
     /// How long the last request to each node has waited for a flush.
     flush_waits: BTreeMap<NodeId, Duration>,
+    /// The size of this node's memtables. Its peers take the same writes, so theirs are similar.
+    pub(crate) memtables_bytes: usize,
 }
 
 impl Yielding {
     /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
     pub(crate) fn new(bytes_per_s: usize) -> Self {
         let (span, trips, paused_until, windows, flush_waits) = Default::default();
-        let mut yielding =
-            Self { span, has_clients: false, trips, paused_until, window_bytes_max: 0, windows, flush_waits };
+        let mut yielding = Self {
+            span,
+            has_clients: false,
+            trips,
+            paused_until,
+            window_bytes_max: 0,
+            windows,
+            flush_waits,
+            memtables_bytes: 0,
+        };
         yielding.set_rate(bytes_per_s);
         yielding
     }
@@ -74,8 +84,12 @@ impl Yielding {
     /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each new request waits
     /// for a new one.
     pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
-        let waited = self.flush_waits.get(&node).filter(|_| purpose.waits_for_flush());
-        waited.map_or(CALL_MAX, |waited| (*waited * PATIENCE_FACTOR).clamp(CALL_MAX, PATIENCE_MAX))
+        if !purpose.waits_for_flush() {
+            return CALL_MAX;
+        }
+        let expected = CALL_MAX + Duration::from_secs((self.memtables_bytes / SLOW_FLUSH_BYTES_PER_S) as u64);
+        let waited = self.flush_waits.get(&node).copied().unwrap_or_default();
+        (waited * PATIENCE_FACTOR).max(expected).min(PATIENCE_MAX)
     }
 
     /// Adapts the window of `node` to the time that a page has taken.
@@ -183,6 +197,8 @@ const PAGE_WITHIN: Duration = Duration::from_secs(1);
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
 /// Guess: a request waits for up to two full memtables, and a flush can take twice as long as the one before it.
 const PATIENCE_FACTOR: u32 = 4;
+/// Guess: a flush to cold rows on a slow disk merges a thousand rows of 1 KB a second.
+const SLOW_FLUSH_BYTES_PER_S: usize = 1 << 20;
 /// Longest wait for a flush.
 const PATIENCE_MAX: Duration = Duration::from_hours(1);
 
@@ -226,6 +242,8 @@ mod tests {
             patience.as_secs()
         };
         assert_eq!([100, 100, 100, 1, 1].map(send), [15, 60, 240, 400, 15]);
+        yielding.memtables_bytes = 100 << 20;
+        assert_eq!(yielding.patience(PEER, &purpose(Tag::Roots)).as_secs(), 115);
     }
 
     #[test]
