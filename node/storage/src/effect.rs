@@ -105,7 +105,10 @@ impl ReadEffect {
     /// Returns whether the read serves maintenance, so that no client waits for it.
     #[must_use]
     pub const fn is_background(&self) -> bool {
-        !matches!(self, Self::Load { .. } | Self::Scan(_) | Self::Feed(_))
+        !matches!(
+            self,
+            Self::Load { .. } | Self::Scan(_) | Self::Feed(FeedRequest { content: FeedContent::Watched { .. }, .. })
+        )
     }
 }
 

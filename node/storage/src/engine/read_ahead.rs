@@ -35,5 +35,35 @@ pub(super) fn fetch<T: Send + Sync + 'static>(items: Vec<T>, look_up: impl Fn(&T
         let count = items.len();
         fetch_all(count, Box::new(move |index| _ = guarded(|| Ok(items.get(index).map(&look_up)))));
     }
+    decline();
+}
+
+/// Forgets that the current thread has waited.
+pub(super) fn decline() {
     OFFER.set(None);
 }
+
+/// How far a loop reads ahead. The window grows while the loop waits again soon after its end.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Window {
+    count: usize,
+    /// Steps since the window began.
+    steps_count: usize,
+}
+
+impl Window {
+    /// Counts a step of the loop. Returns how many items it should fetch now, from this step's on.
+    pub(super) fn step(&mut self) -> Option<usize> {
+        self.steps_count += 1;
+        (is_offered() && self.steps_count >= self.count).then(|| {
+            let is_cold = std::mem::take(&mut self.steps_count) < self.count + WINDOW_MIN / 2;
+            self.count = if is_cold { (4 * self.count).clamp(WINDOW_MIN, WINDOW_MAX) } else { WINDOW_MIN };
+            self.count
+        })
+    }
+}
+
+/// Items of the first window: two for each reader.
+const WINDOW_MIN: usize = 64;
+/// Items of the largest window. Their pages take a few MiB.
+const WINDOW_MAX: usize = 1_024;

@@ -10,6 +10,7 @@
 //! computed again from the rows; damaged and missing rows are reported.
 //! Source: docs/design/storage.md#rows.
 
+mod ahead;
 mod census;
 mod copy;
 mod diff;
@@ -139,8 +140,8 @@ impl RowsWriter {
                 reason: "the file and the meta file belong to different stores".into(),
             });
         }
-        let current = Arc::new(Mutex::new(Arc::new(snapshot)));
-        let bounds = Bounds::within(cache_bytes);
+        let bounds = Bounds::within(cache_bytes).fitted(snapshot.usage.bytes);
+        let current = Arc::new(Mutex::new(snapshot.shared()));
         Ok(Self {
             current,
             database,
@@ -191,8 +192,10 @@ impl RowsWriter {
     ) -> Result<T, StoreFailure> {
         let at = self.reader().at();
         let newest = at.replay_from.max(at.ingested);
+        let ahead = self.reader().snapshot().read_ahead();
+        self.bounds = self.bounds.fitted(self.usage().bytes);
         self.commit(|transaction| {
-            let mut tables = RowTables { newest, ..RowTables::open(transaction, &self.codec)? };
+            let mut tables = RowTables { newest, ahead, ..RowTables::open(transaction, &self.codec)? };
             let done = work(transaction, &mut tables)?;
             tables.update_trees(self.bounds.fanout)?;
             Ok(done)
@@ -219,7 +222,7 @@ impl RowsWriter {
     fn publish(&self) -> Result<(), StoreFailure> {
         let mut snapshot = Snapshot::take(&self.database, &self.codec)?;
         snapshot.at = snapshot.at.joined(self.store_at);
-        let snapshot = Arc::new(snapshot);
+        let snapshot = snapshot.shared();
         let before = std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), snapshot);
         // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
         // pages, which takes time.

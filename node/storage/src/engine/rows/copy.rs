@@ -8,15 +8,18 @@
 //! meets a stray row is given up, because the key that the stray hides would be absent in it.
 
 use std::borrow::Cow;
+use std::ops::Bound::Unbounded;
 
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle};
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::engine::read_ahead::{self, Window};
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
 use crate::rules::Rule;
 
+use super::ahead::{ReadAhead, RowsLeft};
 use super::files::{Run, ordinal, prefix};
 use super::objects::{Codec, DICTIONARIES, Objects, ROW_PIECES, ReadPairs};
 use super::snapshot::ReadBytes;
@@ -109,7 +112,7 @@ impl RowsCopy {
         while left > 0 && !self.is_complete() {
             let (table, start) = (self.next.table, self.next.key.clone().max(prefix(self.run.start)));
             let source = from.table(table)?;
-            let pairs = self.advance(&source, &mut left)?;
+            let pairs = self.advance(&source, from.reader().snapshot().read_ahead(), &mut left)?;
             if table == ROWS_TABLE
                 && let Some(key) = stray(&source, &start, |key| self.has_passed(table, key))?
             {
@@ -125,7 +128,12 @@ impl RowsCopy {
     }
 
     /// Reads sorted entries of the run until `left` bytes are spent or their table ends, and moves the cursor.
-    fn advance(&mut self, source: &ReadBytes, left: &mut usize) -> Result<Vec<StoredPair>, StoreFailure> {
+    fn advance(
+        &mut self,
+        source: &ReadBytes,
+        mut ahead: ReadAhead,
+        left: &mut usize,
+    ) -> Result<Vec<StoredPair>, StoreFailure> {
         let table = self.next.table;
         let is_contiguous = TABLES[usize::from(table)].1 == Some(0);
         let least = if is_contiguous { prefix(self.run.start) } else { Vec::new() };
@@ -145,6 +153,9 @@ impl RowsCopy {
             if is_in_order && *left == 0 {
                 self.next = TableKey { table, key: key.to_vec() };
                 break;
+            }
+            if table == ROWS_TABLE {
+                ahead.rows(key, Unbounded, RowsLeft::of_bytes(*left));
             }
             key.clone_into(&mut last);
             let pair = StoredPair { key: key.to_vec(), value: value.value().to_vec() };
@@ -168,7 +179,14 @@ impl RowsCopy {
             let (table, mut pairs) = (keys[0].table, Vec::new());
             let source = from.table(table)?;
             let own_rows = transaction.open_table(ROWS).map_err(failed)?;
-            for TableKey { key, .. } in keys.iter().filter(|changed| self.has_passed(table, &changed.key)) {
+            let (mut keys, mut window) =
+                (keys.iter().filter(|changed| self.has_passed(table, &changed.key)), Window::default());
+            while let Some(TableKey { key, .. }) = keys.next() {
+                if let Some(count) = window.step().filter(|_| table == ROWS_TABLE) {
+                    let own = self.database.begin_read().map_err(failed)?.open_table(ROWS).map_err(failed)?;
+                    let next = keys.clone().take(count).map(|changed| changed.key.clone()).collect();
+                    read_ahead::fetch(next, move |key: &Vec<u8>| _ = stray(&own, key, |found| found == key));
+                }
                 let is_key = |found: &[u8]| found == key;
                 if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&own_rows, key, is_key)?).is_some() {
                     return Ok(false);

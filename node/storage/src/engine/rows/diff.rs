@@ -13,6 +13,8 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Partition;
 use shoal_protocol::repair::{KeySpan, PageContent, PageRequest, Root, SPAN_BYTES, TreePage};
 
+use super::ahead::RowsLeft;
+use super::ranges::Level;
 use super::snapshot::Snapshot;
 use crate::effect::StoreFailure;
 use crate::maintenance::cuts::TreeResult;
@@ -56,9 +58,16 @@ impl Snapshot {
         };
 
         let (mut spans, mut next) = (request.spans.iter(), None);
+        let (mut ahead, level) = (self.read_ahead(), Level { partition: request.partition, number: request.level });
         while next.is_none()
-            && let Some(span) = spans.next()
+            && let (rest, Some(span)) = (spans.as_slice(), spans.next())
         {
+            if request.level == 0 {
+                ahead.spans(request.partition, rest, RowsLeft::of_bytes(page.bytes_left));
+            } else {
+                let starts = |count| rest.iter().take(count).map(|span| span.from.clone()).collect();
+                ahead.each(starts, move |snapshot, from: &Bytes| level.find(&snapshot.ranges, from).map(drop));
+            }
             next = match request.level {
                 _ if page.bytes_left == 0 => Some(span.from.clone()),
                 0 => self.diff_rows(request, span, &mut page)?,

@@ -19,6 +19,7 @@ use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
+use super::ahead::{ReadAhead, named_rows};
 use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
 use super::partition_counts::{self, PartitionCounts};
@@ -191,7 +192,8 @@ impl Snapshot {
         let through = request.after.max(floor.unwrap_or_default());
         let (rows, damaged, floor) = (Vec::new(), Vec::new(), floor.unwrap_or(UNUSABLE));
         let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
-        let mut reading = FeedReading { snapshot: self, request, page, bytes: 0, searches_count: 0 };
+        let mut reading =
+            FeedReading { snapshot: self, ahead: self.read_ahead(), request, page, bytes: 0, searches_count: 0 };
 
         let start = feed_key(request.partition, through);
         let search = Search { kind: SealedKind::Feed, start: Bound::Excluded(&start), reverse: false };
@@ -226,6 +228,7 @@ impl Snapshot {
 /// A page that is being read.
 struct FeedReading<'a> {
     snapshot: &'a Snapshot,
+    ahead: ReadAhead,
     request: &'a FeedRequest,
     page: FeedRows,
     /// Bytes of the keys and objects that were read, also of those that are left out.
@@ -259,9 +262,25 @@ impl FeedReading<'_> {
         Ok(true)
     }
 
+    fn read_ahead(&mut self, from: Lsn) {
+        let FeedRequest { partition, rows_max, bytes_max, ref content, .. } = *self.request;
+        let bytes_left = if *content == FeedContent::Objects { bytes_max.saturating_sub(self.bytes) } else { 0 };
+        self.ahead.keys(bytes_left, |count| {
+            let count = count.min(rows_max.saturating_sub(self.page.rows.len()));
+            let mut keys = named_rows(&self.snapshot.feed, &feed_key(partition, from), count, |entry, sealed| {
+                row_key(entry, sealed).filter(|key| key.partition() == partition)
+            });
+            if let FeedContent::Watched { scope } = content {
+                keys.retain(|key| key.scopes().contains(&&scope[..]));
+            }
+            keys
+        });
+    }
+
     /// Adds a row to the page if its last change has this lsn.
     fn take_row(&mut self, key: RowKey, lsn: Lsn) -> Result<(), StoreFailure> {
         let is_watched = self.request.content != FeedContent::Objects;
+        self.read_ahead(lsn);
         self.searches_count += 1;
         let Some(value) = self.snapshot.rows.get(key.as_bytes()).map_err(failed)? else {
             if is_watched {

@@ -19,6 +19,7 @@ use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use crate::rules::Rule;
 use crate::tree::Fanout;
 
+use super::ahead::ReadAhead;
 use super::feed::{self, FeedEntry, Trim};
 use super::files::ordinal;
 use super::join::{FrozenEntry, JoinSource, RowChange};
@@ -37,6 +38,8 @@ use super::{
 /// Limits of chunks and feeds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
+    /// Most pages that the rows of a chunk may change.
+    pub(super) pages_max: usize,
     /// Most rows of a chunk.
     pub(super) rows_max: usize,
     /// Plain bytes of objects after which a chunk ends.
@@ -53,12 +56,12 @@ impl Bounds {
     /// commit. Pages that do not fit are written twice, because the commit reads every page again for its
     /// checksum.
     pub(super) fn within(cache_bytes: usize) -> Self {
-        let pages_max = cache_bytes / 2 / PAGE_BYTES;
-        // In the worst case each row is in a different page. An eighth is reserved for the other pages that a
-        // chunk changes.
-        let rows_max = (pages_max - pages_max / 8).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
+        // An eighth is reserved for the feed and the counts.
+        let pages_max = cache_bytes / 2 / PAGE_BYTES * 7 / 8;
+        let rows_max = pages_max.clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
         let bytes_max = (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX);
         Self {
+            pages_max,
             rows_max,
             bytes_max,
             weight_max: 2 * bytes_max,
@@ -66,11 +69,20 @@ impl Bounds {
             fanout: Fanout::default(),
         }
     }
+
+    /// Lowers the limits for a file with `file_bytes` of entries. Each row can change a leaf of its own. In a large file it also
+    /// has branches and a page of ranges to itself, which all rows share in a small one.
+    pub(super) fn fitted(self, file_bytes: u64) -> Self {
+        let shared_pages = usize::try_from(file_bytes / BYTES_PER_SHARED_PAGE).unwrap_or(usize::MAX);
+        let fitting = self.pages_max.saturating_sub(shared_pages).max(self.pages_max / ROW_PAGES_MAX);
+        Self { rows_max: self.rows_max.min(fitting.max(CHUNK_ROWS_MIN)), ..self }
+    }
 }
 
 impl Default for Bounds {
     fn default() -> Self {
         Self {
+            pages_max: usize::MAX,
             rows_max: CHUNK_ROWS_MAX,
             bytes_max: CHUNK_BYTES_MAX,
             weight_max: 2 * CHUNK_BYTES_MAX,
@@ -174,6 +186,8 @@ pub(super) struct RowTables<'txn> {
     pub(super) row_counts: Bytes<'txn>,
     pub(super) expiries: Bytes<'txn>,
     pub(super) tree: TreeWork,
+    /// Reads in the last commit. Each loop takes a clone.
+    pub(super) ahead: ReadAhead,
     /// The highest lsn of the flushes and ingests that have ended.
     pub(super) newest: Lsn,
 }
@@ -186,6 +200,7 @@ impl<'txn> RowTables<'txn> {
             ranges: transaction.open_table(RANGES).map_err(failed)?,
             quarantine: transaction.open_table(QUARANTINE).map_err(failed)?,
             tree: TreeWork::default(),
+            ahead: ReadAhead::default(),
             newest: Lsn(0),
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
@@ -207,7 +222,12 @@ pub(super) fn write_chunk<T: JoinSource>(
     let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
     let (mut splits, splits_much) = (SplitCost::default(), Cell::new(false));
     let is_full = |_| splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let (mut ahead, mut rest) = (tables.ahead.clone(), rows.iter());
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
+        let next = |count| rest.clone().take(count).map(T::sized_key).collect();
+        ahead.writes(bounds.fanout, bounds.bytes_max.saturating_sub(plain_bytes.get()), next);
+        rest.next();
+
         let Some(joined) = row.join(&rules, &mut tables.objects, beneath)? else { return Ok(None) };
         let (key, [before, after]) = (joined.change.key.clone(), joined.totals);
         let change = TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
@@ -274,6 +294,10 @@ pub(super) fn put_counts(
 
 /// Size of redb's pages.
 const PAGE_BYTES: usize = 4096;
+/// Pages that one row changes in a large file: its leaf, the leaf of its range, and a branch above each.
+const ROW_PAGES_MAX: usize = 4;
+/// Bytes of entries for which a file has one branch or page of ranges. Guess, for keys of some ten bytes.
+const BYTES_PER_SHARED_PAGE: u64 = 32 * PAGE_BYTES as u64;
 /// Fewest rows of a full chunk, however small the cache is. With fewer, the two syncs of each chunk cost more
 /// than writing pages twice.
 const CHUNK_ROWS_MIN: usize = 256;

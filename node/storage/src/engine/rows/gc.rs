@@ -18,6 +18,7 @@ use crate::rowset::IngestRow;
 use crate::rules::Rule;
 
 use super::RowsWriter;
+use super::ahead::named_rows;
 use super::expiries::{self, Due, PURGE, day_prefix};
 use super::snapshot::Snapshot;
 
@@ -53,7 +54,7 @@ impl RowsWriter {
         for partition in pass.partitions.iter() {
             let start = day_prefix(*partition, Day::NONE).max([&time[..], &pass.from].concat());
             let due = start..day_prefix(*partition, pass.horizon.plus(1));
-            let mut was_due = true;
+            let (mut was_due, mut ahead) = (true, snapshot.read_ahead());
             for entry in snapshot.expiries.range(due.start.as_slice()..).map_err(failed)? {
                 let entry = entry.map_err(failed)?.0.value().to_vec();
                 // A damaged entry can be out of order, and must not hide those behind it.
@@ -67,6 +68,8 @@ impl RowsWriter {
                 if keys >= self.bounds.rows_max as u64 || bytes >= self.bounds.bytes_max as u64 {
                     return Ok(Some(entry[time.len()..].to_vec()));
                 }
+                let row_of = |entry: &[u8], _: &[u8]| expiries::decode(entry).1.filter(|_| *entry < *due.end);
+                ahead.keys(self.bounds.bytes_max, |count| named_rows(&snapshot.expiries, &entry, count, row_of));
                 if !found.examine(&snapshot, &entry, pass.horizon)? {
                     found.stale.push(entry);
                 }

@@ -27,6 +27,9 @@ pub(super) trait JoinSource: KeyValue {
     /// Whether a long write may end early, and leave the rest to its caller.
     const MAY_PAUSE: bool;
 
+    /// Returns the key, and about the plain bytes of a new row.
+    fn sized_key(&self) -> (RowKey, usize);
+
     /// Returns the new row, given the stored one, and stores its pieces; `None` if nothing changes.
     fn join(
         &self,
@@ -82,6 +85,10 @@ impl KeyValue for FrozenEntry<'_> {
 impl JoinSource for FrozenEntry<'_> {
     const MAY_PAUSE: bool = true;
 
+    fn sized_key(&self) -> (RowKey, usize) {
+        (self.key.clone(), self.key().len() + self.entry.bytes())
+    }
+
     fn join(
         &self,
         rules: &RowRules<'_>,
@@ -105,6 +112,10 @@ impl KeyValue for IngestRow {
 
 impl JoinSource for IngestRow {
     const MAY_PAUSE: bool = false;
+
+    fn sized_key(&self) -> (RowKey, usize) {
+        (self.key.clone(), self.key().len() + self.object.len())
+    }
 
     fn join(
         &self,

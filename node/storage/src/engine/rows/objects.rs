@@ -76,6 +76,11 @@ impl<T: ReadPairs> Objects<T> {
         Ok(self.codec.decompress(&self.dictionaries, key, &packed, row.size.plain)?.map(Cow::Owned))
     }
 
+    /// Brings the pieces of a row into the page cache.
+    pub(super) fn fetch(&self, key: &[u8], row: &Row<'_>) -> Result<(), StoreFailure> {
+        if row.packed.pieces_bytes == 0 { Ok(()) } else { pieces::fetch(&self.pieces, key, row.packed.pieces_bytes) }
+    }
+
     /// Returns the digest of a row; `None` if its dictionary is damaged. The object of a long row is not read.
     pub(super) fn digest(&self, key: &RowKey, row: &Row<'_>) -> Result<Option<Digest>, StoreFailure> {
         if row.digest.is_some() {

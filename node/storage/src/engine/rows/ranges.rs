@@ -136,7 +136,7 @@ impl Level {
         Ok((found, stray))
     }
 
-    fn position(self, key: &[u8]) -> Option<Bytes> {
+    pub(super) fn position(self, key: &[u8]) -> Option<Bytes> {
         key.strip_prefix(&self.prefix()).map(Bytes::copy_from_slice)
     }
 

@@ -15,6 +15,7 @@ use crate::memtable::flush_debt::flush_debt;
 use crate::row::{Row, SealedKind};
 use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
+use super::ahead::RowsLeft;
 use super::snapshot::Snapshot;
 use super::strays::{Search, out_of_order};
 
@@ -24,7 +25,10 @@ impl Snapshot {
     pub(crate) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
-        for key in keys {
+        let (mut keys, mut ahead) = (keys.into_iter(), self.read_ahead());
+        while let Some(key) = keys.next() {
+            let next = |count| [&key].into_iter().chain(keys.as_slice()).take(count).cloned().collect();
+            ahead.keys(LOADED_BYTES_MAX.saturating_sub(bytes), next);
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let row = match value.as_ref().map(|value| Row::decode(key.as_bytes(), value.value())) {
                 _ if self.quarantined(key.partition()).any(|span| span.contains(key.position())) => {
@@ -59,6 +63,7 @@ impl Snapshot {
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
         let (start, mut bytes) = (if request.reverse { bounds.1 } else { bounds.0 }, 0);
+        let (end, mut ahead) = (if request.reverse { bounds.0 } else { bounds.1 }, self.read_ahead());
         let stray =
             Search { kind: SealedKind::Row, start, reverse: request.reverse }.run(&self.rows, |key, value| {
                 if !RangeBounds::<[u8]>::contains(&bounds, key) {
@@ -67,6 +72,12 @@ impl Snapshot {
                 let Some(key) = RowKey::decode(key).filter(|key| request.range.accepts(key)) else { return Ok(true) };
                 page.finished = page.rows.len() < request.rows_max && bytes < request.bytes_max;
                 if page.finished {
+                    let (count, reverse) = (request.rows_max - page.rows.len(), request.reverse);
+                    ahead.rows(
+                        key.as_bytes(),
+                        end,
+                        RowsLeft { count, reverse, ..RowsLeft::of_bytes(request.bytes_max - bytes) },
+                    );
                     let row = self.scan_row(key, value)?;
                     bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
                     page.rows.push(row);

@@ -4,6 +4,8 @@
 //! zero byte appended. After the last chunk these replace the row counts and the partition's totals.
 //! Invariant: the interim counts describe the rows before the cursor, because every change of these corrects them.
 
+use std::ops::Bound::Unbounded;
+
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
 
@@ -16,6 +18,7 @@ use crate::row::{SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
 use crate::tree::KeySpan;
 
+use super::ahead::RowsLeft;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
 use super::partition_counts::{self, PartitionCounts};
@@ -52,11 +55,13 @@ fn count_chunk(tables: &mut RowTables<'_>, partition: Partition, bounds: Bounds)
     let totals = partition_counts::load(tables, partition)?;
     let Some(from) = cursor(&tables.row_counts, partition)? else { return begin(tables, partition) };
     let (mut found, mut chunk, mut next) = (PartitionRowCounts::new(), RowCounts::default(), None);
+    let (mut ahead, whole) = (tables.ahead.clone(), RowsLeft::of_bytes(bounds.bytes_max));
     let stray = rows_within(&tables.rows, partition, &KeySpan { from, to: None }, |key, value| {
         if chunk.rows() >= bounds.rows_max as u64 || chunk.plain_bytes >= bounds.bytes_max as u64 {
             next = Some(key);
             return Ok(false);
         }
+        ahead.rows(key.as_bytes(), Unbounded, whole);
         let facts = RowFacts::of_stored(&tables.objects, &key, value)?;
         chunk.add(&facts.row_counts);
         found.entry(keyspace_of(&key)).or_default().add(&facts.row_counts);

@@ -18,6 +18,7 @@ use crate::row::{Row, RowSize};
 use crate::rowset::VerifyReport;
 use crate::tree::{KeySpan, TreeRoot};
 
+use super::ahead::RowsLeft;
 use super::partition_counts::PartitionCounts;
 use super::ranges::{Level, RangeRow, Summary};
 use super::row_counts::{self, RowFacts};
@@ -67,7 +68,10 @@ impl Snapshot {
         let (root, floor) = (self.root(partition)?, self.floor(partition)?.unwrap_or(Lsn(u64::MAX)));
         let mut step = ScrubStep { snapshot: self, partition, floor, report, counts: RowCounts::default(), weight: 0 };
         let mut span = KeySpan { to: Some(from.clone()), from };
+        let mut ahead = self.read_ahead();
         while let Some(position) = span.to.take_if(|_| step.weight < bytes_max) {
+            let left = RowsLeft { with_feed: true, ..RowsLeft::of_bytes(bytes_max - step.weight) };
+            ahead.spans(partition, &[KeySpan { from: position.clone(), to: None }], left);
             span.to = step.verify_range(position)?;
         }
         (2..=root.level).try_for_each(|number| step.verify_parents(Level { partition, number }, &span))?;

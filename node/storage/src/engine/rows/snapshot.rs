@@ -3,7 +3,7 @@
 //! Invariant: all data read from one snapshot is consistent: rows, ranges, feed, and `replay_from`.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use redb::{Database, ReadOnlyTable, ReadableDatabase};
 use shoal_protocol::id::Lsn;
@@ -33,6 +33,8 @@ pub(crate) struct Snapshot {
     pub(super) store_id: u64,
     pub(super) usage: Usage,
     pub(crate) at: RowsAt,
+    /// Lets other threads read ahead in this snapshot.
+    pub(super) this: Weak<Self>,
     /// Keeps the file open. It stands last, because the tables must be dropped before the file is closed.
     _database: Arc<Database>,
 }
@@ -61,6 +63,7 @@ impl Snapshot {
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
             store_id: number(STORE_ID)?,
             usage: Usage::read(&state)?,
+            this: Weak::new(),
             _database: Arc::clone(database),
             at: RowsAt {
                 replay_from: Lsn(number(REPLAY_FROM)?),
@@ -69,6 +72,10 @@ impl Snapshot {
                 drops: count(DROPS)?,
             },
         })
+    }
+
+    pub(super) fn shared(self) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self { this: Weak::clone(this), ..self })
     }
 }
 

@@ -21,6 +21,7 @@ use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::row::{Row, SealedKind};
 use crate::rowset::{CommittedChunk, IngestRow};
 
+use super::ahead::named_rows;
 use super::dropping::{Removal, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, write_chunk};
 use super::partition_counts::PartitionCounts;
@@ -181,6 +182,8 @@ impl RowsWriter {
         let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
 
         let (mut stale, mut bytes) = (Vec::new(), 0);
+        let mut ahead = snapshot.read_ahead();
+        let row_of = |entry: &[u8], _: &[u8]| Some(expiries::decode(entry)).filter(|(at, _)| *at <= by)?.1;
         for (searches_count, entry) in snapshot.expiries.range(next.as_slice()..).map_err(failed)?.enumerate() {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
@@ -194,6 +197,7 @@ impl RowsWriter {
                 break;
             }
 
+            ahead.keys(self.bounds.bytes_max - bytes, |count| named_rows(&snapshot.expiries, &entry, count, row_of));
             let value =
                 key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
             let value = value.as_ref().map_or(&[][..], AccessGuard::value);

@@ -8,6 +8,7 @@ mod bounded;
 mod cases;
 mod census;
 mod checks;
+mod cold;
 mod compactions;
 mod compression;
 mod damage;
@@ -123,8 +124,14 @@ proptest! {
 }
 
 /// Small limits, so that short histories have several chunks and trimmed feeds.
-const BOUNDS: Bounds =
-    Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_bytes_min: 600, fanout: Fanout::PAIRS };
+const BOUNDS: Bounds = Bounds {
+    pages_max: usize::MAX,
+    rows_max: 3,
+    bytes_max: 600,
+    weight_max: usize::MAX,
+    feed_bytes_min: 600,
+    fanout: Fanout::PAIRS,
+};
 
 struct World {
     writer: RowsWriter,

@@ -54,6 +54,17 @@ pub(super) fn join<'a>(
     Ok(is_sound.then_some(Cow::Owned(bytes)))
 }
 
+/// Looks up the pieces of a row, which have `bytes` together, and keeps none.
+pub(super) fn fetch(table: &impl ReadPairs, row: &[u8], mut bytes: usize) -> Result<(), StoreFailure> {
+    for key in keys(row) {
+        match table.get(key.as_slice()).map_err(failed)? {
+            Some(piece) if piece.value().len() < bytes => bytes -= piece.value().len(),
+            Some(_) | None => break,
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn remove(table: &mut Bytes<'_>, row: &[u8]) -> Result<(), StoreFailure> {
     for key in keys(row) {
         if table.remove(key.as_slice()).map_err(failed)?.is_none() {

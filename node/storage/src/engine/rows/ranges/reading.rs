@@ -8,6 +8,7 @@ use shoal_protocol::id::Partition;
 use shoal_protocol::object::Digest;
 
 use crate::effect::StoreFailure;
+use crate::engine::rows::ahead::RowsLeft;
 use crate::engine::rows::snapshot::Snapshot;
 use crate::rules::Rule;
 use crate::tree::{Fanout, KeySpan, ListedRow, ROOT_LEVEL, RangesPage, RowsPage, TreeRange, TreeRoot};
@@ -67,7 +68,10 @@ impl Snapshot {
         bytes_max: usize,
     ) -> Result<RowsPage, StoreFailure> {
         let mut page = RowsPage { next: Some(span.from.clone()), ..RowsPage::default() };
+        let mut ahead = self.read_ahead();
         while let Some(from) = page.next.take() {
+            let rest = KeySpan { from: from.clone(), to: span.to.clone() };
+            ahead.spans(partition, &[rest], RowsLeft::of_bytes(bytes_max - page.read_bytes));
             let range = self.check_range(partition, &from, |RangeRow { key, content, totals, .. }| {
                 if let Some((_, object)) = content.filter(|_| totals.damaged == 0 && span.contains(key.position())) {
                     page.rows.push(ListedRow {

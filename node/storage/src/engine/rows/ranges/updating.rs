@@ -13,6 +13,7 @@ use shoal_protocol::id::Partition;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
+use crate::engine::rows::ahead::RowsLeft;
 use crate::engine::rows::flush::RowTables;
 use crate::engine::rows::strays::{self, Search, StrayGap};
 use crate::engine::rows::{quarantine, recount};
@@ -57,8 +58,12 @@ impl RowTables<'_> {
     /// Removes the strays around the first `count` rows of `from..to`, so that redb can search and change these.
     pub(crate) fn remove_strays(&mut self, from: &[u8], to: Option<&[u8]>, count: usize) -> Result<(), StoreFailure> {
         self.without_strays(SealedKind::Row, |tables| {
-            let mut left = 0..count;
-            let goes_on = |key: &[u8], _: &[u8]| Ok(left.next().is_some() && to.is_none_or(|to| key < to));
+            let (mut left, mut ahead) = (0..count, tables.ahead.clone());
+            let goes_on = |key: &[u8], _: &[u8]| {
+                let rest = RowsLeft { count: left.len(), ..RowsLeft::of_bytes(usize::MAX) };
+                ahead.rows(key, to.map_or(Unbounded, Excluded), RowsLeft { with_pieces: false, ..rest });
+                Ok(left.next().is_some() && to.is_none_or(|to| key < to))
+            };
             Ok(((), Search::ascending(SealedKind::Row, from).run(&tables.rows, goes_on)?))
         })
     }
