@@ -107,11 +107,14 @@ async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<()
     let id = repository.choose(choice.backup.as_deref()).await?;
     let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
     catalog.verify(&repository).await?;
-    print(&catalog.backups, out)?;
-
     if let Some(damage) = catalog.damage() {
+        for backup in catalog.backups.iter().filter(|backup| backup.damage.is_some()) {
+            note(format_args!("note: backup {} is broken", backup.id));
+        }
         return Err(Failure::new(DAMAGED, damage).hint("`shoal backup create --full` begins a new chain"));
     }
+
+    print(&catalog.backups, out)?;
     let Some(latest) = catalog.backups.last() else { return Ok(()) };
     let age_s = wall_time().0.saturating_sub(latest.began_at) / 1_000;
     note(format_args!("all files match their digests; the backup is {} old", progress::span(age_s)));

@@ -62,7 +62,7 @@ impl Stage {
 
     /// Lets a node give its partitions away. It keeps running.
     pub fn let_leave(&mut self, node: usize) {
-        self.0.scenario.leavers = vec![node];
+        self.0.scenario.leavers.push(node);
         assert!(self.0.see_leavers_off() && self.0.wait_until_serving(), "{:?}", self.0.world.findings);
     }
 

@@ -10,7 +10,7 @@ use shoal_e2e::stepped::Stepped;
 use shoal_protocol::object::{Element, Operation};
 
 use super::import::records;
-use super::program::{Dev, Place, Ports, signal};
+use super::program::{Dev, Place, signal};
 use super::servers::Servers;
 
 /// Returns the records of a keyspace.
@@ -33,7 +33,7 @@ fn parts(place: &Place, keyspace: &str) -> Vec<PathBuf> {
 
 #[test]
 fn increments_have_only_the_changes_also_while_a_node_is_down() {
-    let dev = Dev::start_with(&["--restart-after", "never"], Place::new(), Ports::reserve());
+    let dev = Dev::start();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
     let back_up = |commands: &[&str]| {
         commands.iter().for_each(|command| drop(run(command)));
