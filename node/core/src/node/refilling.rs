@@ -89,6 +89,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::id::RefillCount;
+    use shoal_protocol::peer::PeerScan;
 
     use super::super::rig::{CLASS, Rig, now, place_in};
     use super::*;
@@ -111,5 +112,19 @@ mod tests {
         let told = rig.node.naming_loss(get(&consistent));
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1)));
         assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
+
+        let (partition, keyspace) = (consistent.partition(CLASS), consistent.keyspace);
+        let scan = PeerScan {
+            partition,
+            keyspace,
+            collection: None,
+            prefix: "".into(),
+            after: None,
+            reverse: true,
+            rows_max: 1,
+            bytes_max: 1,
+        };
+        let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
+        assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })), "also when it lists a range");
     }
 }

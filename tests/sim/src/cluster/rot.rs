@@ -1,15 +1,19 @@
 //! Rot: bits flip on the disk of one machine while it is off.
 //!
 //! Rule: damaged rows are never shown, and reads continue without them. Within a scrub period the node restores
-//! them from the other replicas. Only bits in objects are flipped; tests/it/storage covers damage in redb's own
+//! them from the other replicas. Only bits in objects and keys are flipped; the tests of storage cover damage in redb's own
 //! data.
 
 use std::time::Duration;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::client::Get;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::Object;
+use shoal_storage::RowKey;
 
 use super::Sim;
+use super::disk::SimDisk;
 use super::ending::metric;
 use super::faults::Act;
 use super::history::BegunRead;
@@ -24,6 +28,7 @@ impl Sim {
 
         self.world.act(Act::Halt(node));
         let rotten: usize = objects.iter().filter(|object| self.world.rot(node, object)).count();
+        self.history.keys.iter().step_by(3).for_each(|key| flip_key(&self.world.disk(node), &key.place));
         self.world.act(Act::Boot(node));
         if !self.wait_until_serving() {
             return;
@@ -54,6 +59,22 @@ impl Sim {
     }
 }
 
+/// Flips a bit of a key in each leaf that has it: in its row, in the ranges that it begins, and in its other entries.
+fn flip_key(disk: &SimDisk, place: &Place) {
+    // The position is the same in every partition.
+    let key = RowKey::new(place.partition(ReplicationClass { n: 1, r: 0, w: 0 }), place);
+    let position = key.position();
+    for (name, _) in disk.files().into_iter().filter(|(name, _)| name.contains("rows")) {
+        let file = disk.bytes(&name);
+        let leaves = (0..file.len()).step_by(PAGE_BYTES).filter(|page| file[*page] == LEAF);
+        let found = leaves.flat_map(|page| page..page + PAGE_BYTES).filter(|at| file[*at..].starts_with(position));
+        found.for_each(|at| disk.flip(&name, at + position.len() - 1, 1));
+    }
+}
+
+/// The size of redb's pages, and the first byte of a leaf.
+const PAGE_BYTES: usize = 4096;
+const LEAF: u8 = 1;
 /// Time to restore a row after the scrub found it: a round of requests, a sync, and a pause after a failed
 /// attempt.
 const HEAL_MAX: Duration = Duration::from_secs(10);

@@ -95,14 +95,23 @@ impl RowTables<'_> {
 
         for partition in partitions {
             let [before, after] = ends.map(|end| end.filter(|(of, _)| *of == partition).map(|(_, rest)| rest));
-            let before = before.unwrap_or_default();
-            let spans = if kind == SealedKind::Row {
-                vec![KeySpan { from: Bytes::copy_from_slice(before), to: after.map(Bytes::copy_from_slice) }]
-            } else {
-                // The lost range came after its neighbor, or was the first of its level.
-                vec![KeySpan::only(before.get(1..).unwrap_or_default()), KeySpan::only(&[])]
+            let span = |from, to: Option<&[u8]>| KeySpan {
+                from: Bytes::copy_from_slice(from),
+                to: to.map(Bytes::copy_from_slice),
             };
-            self.tree.suspects.extend(spans.into_iter().map(|span| (partition, span)));
+            if kind == SealedKind::Row {
+                self.tree.suspects.push((partition, span(before.unwrap_or_default(), after)));
+                continue;
+            }
+
+            // The lost range came after its neighbor, or was the first of its level.
+            let (level, from) = before.and_then(<[u8]>::split_first).unwrap_or((&1, &[]));
+            self.tree.suspects.extend([from, &[]].map(|position| (partition, KeySpan::only(position))));
+            // If its rows are lost with it, no sum shows that.
+            let lost = span(from, after.and_then(|after| after.strip_prefix(&[1])));
+            if *level == 1 && lost.ends_after(from) {
+                quarantine::add(&mut self.quarantine, partition, lost, false)?;
+            }
         }
         Ok(())
     }

@@ -206,6 +206,16 @@ fn the_scrub_restores_each_damaged_or_missing_range_and_reports_no_lost_rows() {
 }
 
 #[test]
+fn a_row_that_is_lost_together_with_its_range_is_not_absent() {
+    let mut world = World::new();
+    world.add_rows([0]);
+    world.remove(ROWS, row_key(0).as_bytes());
+    world.pairs(RANGES).iter().for_each(|(key, _)| _ = world.spoil(RANGES, key, 77));
+    world.mend();
+    assert!(matches!(world.read(0), Ok(RowRead::Unknown)));
+}
+
+#[test]
 fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
     let mut world = World::shaped(Fanout::PAIRS);
     world.add_rows((0..600).step_by(2));
