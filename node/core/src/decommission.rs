@@ -133,6 +133,11 @@ impl Decommission {
         self.returning.put_off(now, view).contains(&peer)
     }
 
+    /// Returns whether a peer has missed the horizon, and is back only since a short time.
+    pub(crate) fn is_about_to_take_over(&self, now: Instant, view: &DecommissionView<'_>, peer: NodeId) -> bool {
+        self.returning.is_back(now, peer) && !returning::has_settled(view, peer)
+    }
+
     /// Passes the hints on if this node is draining or leaving, and updates its description.
     fn announce(&self, view: &DecommissionView<'_>, out: &mut Vec<Effect>) {
         out.extend([Effect::PassHintsOn(self.presence(view) != Presence::Stays), Effect::Describe]);
