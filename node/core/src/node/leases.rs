@@ -87,6 +87,7 @@ impl Node {
             self.cells.renewing.remove(&cell);
             if cell.is_home() {
                 self.notify_leases(now, leases::Input::HomeRenewed, out);
+                self.restart_walks(now, out);
                 let is_intact = self.cells.is_intact;
                 self.notify_metadata(now, MetadataInput::Replaced { incarnation: durable, is_intact }, out);
                 (1..self.cells.count()).for_each(|cell| self.renew_again(CellId(cell), out));

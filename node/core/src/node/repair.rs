@@ -228,6 +228,13 @@ impl Node {
         }
     }
 
+    /// Lets all walks begin again, also those of peers, because this node has a new incarnation.
+    pub(super) fn restart_walks(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let partitions = self.repairs.anti_entropy.partitions().collect();
+        self.repairs.server.lost(&partitions);
+        self.repair(now, RepairInput::LostRows(partitions), out);
+    }
+
     /// Ends the pending work in a cell after its storage has failed.
     pub(super) fn repair_failed(&mut self, cx: &mut StepContext<'_>, cell: CellId) {
         let effects = self.repairs.server.failed(cell);
