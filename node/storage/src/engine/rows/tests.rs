@@ -346,6 +346,8 @@ impl World {
     fn write(&mut self, row: usize, operation: u8) -> (RowKey, Object) {
         let key = row_key(row);
         let text = format!("\"{}\"", "x".repeat(usize::from(operation) * 3));
+        // The last operations write values that need pieces.
+        let text = if operation < 230 { text.into() } else { documents::Documents(self.dots).noise(6_500) };
         let expires_at = operation.is_multiple_of(2).then_some(WallTime(operation.into()));
         let value = Value { expires_at, ..Value::json(text) };
         let element = Element::Int(i64::from(operation % 7));

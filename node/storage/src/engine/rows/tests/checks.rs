@@ -47,8 +47,18 @@ impl World {
         for partition in self.partitions() {
             self.check_feed(partition, &listed, &unlisted);
         }
+        self.check_pieces();
         self.check_scan(false);
         self.check_scan(true);
+    }
+
+    /// Checks that no piece has outlived its row.
+    fn check_pieces(&self) {
+        let rows = self.pairs(ROWS).into_iter();
+        let needed: Option<usize> = rows.map(|(key, value)| Some(Row::decode(&key, &value)?.packed.pieces_bytes)).sum();
+        let stored: usize =
+            self.reader().objects.pieces.iter().unwrap().map(|pair| pair.unwrap().1.value().len()).sum();
+        assert!(needed.is_none_or(|needed| needed == stored), "{stored} bytes of pieces for {needed:?}");
     }
 
     /// Compares the pages of a scan with the table of rows.
