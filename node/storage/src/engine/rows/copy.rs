@@ -329,7 +329,7 @@ fn put(transaction: &Transaction, from: &RowsWriter, table: u8, pairs: &[StoredP
     let written = write_sorted(
         &mut target,
         pairs,
-        |_| false,
+        || false,
         |pair, old| {
             if let Some(objects) = &mut objects {
                 old.map_or(Ok(()), |old| objects.remove(&pair.key, old))?;

@@ -59,7 +59,7 @@ pub(super) fn append(
     write_sorted(
         feed,
         &entries,
-        |_| false,
+        || false,
         |entry, old| {
             match old {
                 Some(old) if old == entry.value => return Ok(None),

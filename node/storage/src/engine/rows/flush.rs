@@ -221,7 +221,7 @@ pub(super) fn write_chunk<T: JoinSource>(
     let mut changes = Vec::new();
     let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
     let (mut splits, splits_much) = (SplitCost::default(), Cell::new(false));
-    let is_full = |_| splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let is_full = || splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
     let (mut ahead, mut rest) = (tables.ahead.clone(), rows.iter());
     let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
         let next = |count| rest.clone().take(count).map(T::sized_key).collect();

@@ -25,16 +25,16 @@ pub(super) trait KeyValue {
     fn key(&self) -> &[u8];
 }
 
-/// Writes `pairs` with ascending keys until `is_full` accepts the bytes of their values, and returns how many were
+/// Writes `pairs` with ascending keys until `is_full` says that the chunk must end, and returns how many were
 /// handled. `value` computes the new value from the stored one; with `None` the stored one stays.
 pub(super) fn write_sorted<'p, T: KeyValue>(
     table: &mut Bytes<'_>,
     pairs: &'p [T],
-    is_full: impl Fn(usize) -> bool,
+    is_full: impl Fn() -> bool,
     mut value: impl FnMut(&'p T, Option<&[u8]>) -> Result<Option<Cow<'p, [u8]>>, StoreFailure>,
 ) -> Result<usize, StoreFailure> {
-    let (mut done, mut bytes) = (0, 0);
-    while done < pairs.len() && !is_full(bytes) {
+    let mut done = 0;
+    while done < pairs.len() && !is_full() {
         let first = &pairs[done];
         let beneath = table.get(first.key()).map_err(failed)?;
         if T::IS_ROW && beneath.as_ref().is_some_and(|value| is_stray(SealedKind::Row, first.key(), value.value())) {
@@ -43,7 +43,6 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
         let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
         if let Some(new) = replaced {
             if let Some(new) = new {
-                bytes += new.len();
                 table.insert(first.key(), &new).map_err(failed)?;
             }
             done += 1;
@@ -64,11 +63,10 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
             return Err(out_of_order());
         }
         while let Some(pair) = pairs.get(done)
-            && !is_full(bytes)
+            && !is_full()
             && end.as_deref().is_none_or(|end| pair.key() < end)
         {
             if let Some(new) = value(pair, None)? {
-                bytes += new.len();
                 changes.note(pair.key(), None, Some(&new));
                 gap.insert_before(pair.key(), &*new).map_err(failed)?;
             }
