@@ -241,10 +241,12 @@ impl PrintedValue {
 /// Returns JSON that can be part of a line without changes: it is valid, on one line, without white space around
 /// it, and not nested so deeply that parsers would refuse the whole page.
 fn inline_json(bytes: &Bytes) -> Option<Box<RawValue>> {
-    if json_depth(bytes) > JSON_DEPTH_MAX {
+    // Counting brackets is far cheaper than following them, and most values have few.
+    let has_many = bytes.iter().filter(|byte| matches!(byte, b'[' | b'{')).count() > JSON_DEPTH_MAX;
+    if has_many && json_depth(bytes) > JSON_DEPTH_MAX || bytes.contains(&b'\n') || bytes.contains(&b'\r') {
         return None;
     }
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains(['\n', '\r']) && text.trim() == *text)?;
+    let text = str::from_utf8(bytes).ok().filter(|text| text.trim() == *text)?;
     RawValue::from_string(text.to_owned()).ok()
 }
 
