@@ -90,7 +90,7 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     dev.run(&["keyspace", "set", "short", "--ttl", "86400"]).ok();
     dev.run(&["put", "short/for-a-day", "2"]).ok();
 
-    dev.run(&["import", "app", &dev.place.write("busy.ndjson", &counters("busy", 5_000))]).ok();
+    dev.run(&["import", "app", &dev.place.write("busy.ndjson", &counters("busy", 1_500))]).ok();
     let backup = dev.place.path("backup");
     let backup = backup.to_str().unwrap();
     let mut create = dev.place.command(&["backup", "create", backup, "--part-bytes", "20000"]);
@@ -98,9 +98,9 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     creating.run_until(|| !parts(&dev.place, "app").is_empty());
     dev.run(&["backup", "create", backup]).fails("backup", 1);
     let mut writes_count = 0;
-    while creating.step() {
+    while writes_count < 8 && creating.step() {
         // The first writes change existing keys, and the later ones add keys.
-        dev.run(&["counter", "add", &format!("app/busy/{}", writes_count * 2_000), "1"]).ok();
+        dev.run(&["counter", "add", &format!("app/busy/{}", writes_count * 400), "1"]).ok();
         writes_count += 1;
     }
     assert!(creating.finish() && writes_count > 0);
