@@ -136,7 +136,8 @@ impl WriterState {
     }
 }
 
-/// A cache of prepared dictionaries, with the least recently used one first.
+/// A cache of prepared dictionaries, with the least recently used one first. A full cache replaces a random one:
+/// flushes and scans pass through all keyspaces in each partition, so the oldest is needed next.
 struct Prepared<T, const COUNT_MAX: usize>(Mutex<Vec<(DictionaryName, Arc<T>)>>);
 
 impl<T, const COUNT_MAX: usize> Default for Prepared<T, COUNT_MAX> {
@@ -164,7 +165,8 @@ impl<T, const COUNT_MAX: usize> Prepared<T, COUNT_MAX> {
         let mut cache = locked(&self.0);
         cache.extend(prepared.clone().map(|prepared| (name, prepared)));
         if cache.len() > COUNT_MAX {
-            cache.remove(0);
+            // The id is a hash.
+            cache.remove(name.id as usize % COUNT_MAX);
         }
         Ok(prepared)
     }
@@ -217,16 +219,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_most_recently_used_dictionaries_stay_in_memory() {
+    fn a_cycle_of_more_dictionaries_than_stay_in_memory_still_finds_many() {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
         let transaction = crate::engine::rows::Transaction::begin(&database).unwrap();
         let mut table = transaction.open_table(super::super::DICTIONARIES).unwrap();
-        let cache = Prepared::<u8, 2>::default();
-        for number in [1, 2, 3, 2, 4] {
-            let name = DictionaryName { keyspace: KeyspaceId(number.into()), id: 1 };
+        let cache = Prepared::<u8, 16>::default();
+        let mut hits_count = 0;
+        for number in (1..=18).cycle().take(180) {
+            let name = DictionaryName { keyspace: KeyspaceId(number.into()), id: (7 * number).into() };
             Dictionary { name, generation: 0, ratio: 0, bytes: vec![number] }.put(&mut table).unwrap();
+            hits_count += locked(&cache.0).iter().filter(|(cached, _)| *cached == name).count();
             assert_eq!(cache.get(&table, name, |bytes| Some(bytes[0])).unwrap().as_deref(), Some(&number));
         }
-        assert!(locked(&cache.0).iter().map(|(_, number)| **number).eq([2, 4]));
+        assert_eq!(locked(&cache.0).len(), 16);
+        assert!(hits_count > 90, "{hits_count}");
     }
 }
