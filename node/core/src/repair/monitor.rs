@@ -16,7 +16,7 @@ use shoal_protocol::time::Instant;
 use super::anti_entropy::step::{PartitionVerdict, Tag, WalkFailure};
 use super::calls::{CallPurpose, RepairCall};
 use super::progress::{OpenSource, ProgressMeter, SourceNeed};
-use super::stalls::{FailedStep, FailedStepKind, ReplicaPair, Stalls};
+use super::stalls::{FailedStep, FailedStepKind, ReplicaPair, SILENT, Stalls};
 use super::{CALL_MAX, Repair, RepairEffect};
 
 #[derive(Debug)]
@@ -38,7 +38,13 @@ impl Monitor {
 
     pub(super) fn on_sizes(&mut self, from: NodeId, response: PeerResponse) {
         if let PeerResponse::Repair(RepairResponse::Sizes(sizes)) = response {
-            self.meter.sizes.insert(from, sizes.into_iter().map(|(partition, size)| (partition, size.bytes)).collect());
+            let before = self
+                .meter
+                .sizes
+                .insert(from, sizes.into_iter().map(|(partition, size)| (partition, size.bytes)).collect());
+            if before.is_some_and(|before| before != self.meter.sizes[&from]) {
+                self.stalls.flushing(from);
+            }
         }
     }
 }
@@ -159,7 +165,10 @@ impl Repair {
     fn open_sources(&self) -> Vec<OpenSource> {
         let source = |pair: ReplicaPair, need| OpenSource { partition: pair.0, peer: pair.1, need };
         let may_give = |pair: &ReplicaPair| self.alive.contains(&pair.1) && !self.monitor.exhausted.contains(pair);
-        let mut sources: Vec<_> = self.schedule.open_pulls().map(|pair| source(pair, SourceNeed::Transfer)).collect();
+        let need = |pair: ReplicaPair| {
+            if self.schedule.was_clean(pair.0, pair.1) { SourceNeed::Confirmation } else { SourceNeed::Transfer }
+        };
+        let mut sources: Vec<_> = self.schedule.open_pulls().map(|pair| source(pair, need(pair))).collect();
 
         let mut checked: Option<BTreeSet<Partition>> = None;
         let is_open = |partition, at: Option<Instant>| at.is_none() || self.states.behind.contains(&partition);
@@ -202,7 +211,6 @@ const fn kind_of(tag: Tag) -> FailedStepKind {
     if tag.page().is_some() { FailedStepKind::Walk } else { FailedStepKind::Cut }
 }
 
-const SILENT: &str = "does not respond in time";
 /// Guess: as often as an operator looks.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// The log repeats the warning of a stall after this time.

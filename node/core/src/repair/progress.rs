@@ -35,6 +35,8 @@ pub(super) struct OpenSource {
 pub(super) enum SourceNeed {
     /// The partition is pulled or taken over, or was never equal to any other replica.
     Transfer,
+    /// The partition is pulled from a peer to which it was equal. Their sizes differ only by what is not flushed yet.
+    Confirmation,
     /// The partition was only equal to another replica, which can be a new one, too. The peer counts if it has more.
     Unchecked,
     /// Anti-entropy has found a difference, or has failed.
@@ -102,7 +104,11 @@ impl ProgressMeter {
     fn lack(&self, source: &OpenSource) -> Option<u64> {
         let size = |node| Some(self.sizes.get(&node)?.get(&source.partition).copied().unwrap_or(0));
         let bytes = size(source.peer).zip(size(self.me)).map_or(0, |(there, here)| there.saturating_sub(here));
-        (bytes > 0 || source.need != SourceNeed::Unchecked).then_some(bytes)
+        match source.need {
+            SourceNeed::Transfer | SourceNeed::Repair => Some(bytes),
+            SourceNeed::Confirmation => Some(0),
+            SourceNeed::Unchecked => (bytes > 0).then_some(bytes),
+        }
     }
 }
 
@@ -149,6 +155,7 @@ mod tests {
         tell(&mut meter, 1, [0, 70]);
         tell(&mut meter, 2, [50, 70]);
         let is_transfer = |index, need| meter.progress(&[source(index, 2, need)]).is_transfer;
+        assert_eq!(meter.progress(&[source(0, 2, SourceNeed::Confirmation)]).bytes_left, 0);
         assert!(is_transfer(0, SourceNeed::Unchecked));
         assert!(!is_transfer(1, SourceNeed::Unchecked) && !is_transfer(0, SourceNeed::Repair));
     }

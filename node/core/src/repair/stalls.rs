@@ -21,6 +21,8 @@ pub(super) struct Stalls {
     setbacks: BTreeMap<ReplicaPair, Setback>,
     /// When any walk last merged an object.
     merged_at: Instant,
+    /// The number of merges and good verdicts with each peer.
+    successes: BTreeMap<NodeId, u64>,
 }
 
 /// A step of an exchange that has failed, or is overdue.
@@ -54,23 +56,43 @@ struct Setback {
     furthest: Bytes,
     /// Objects merged since the last failure.
     merged_count: u64,
+    /// The peer's `successes` at the last failure.
+    successes_count: u64,
 }
 
 impl Stalls {
     pub(super) fn failed(&mut self, pair: ReplicaPair, step: &FailedStep) {
-        let setback = self.setbacks.entry(pair).or_insert_with(|| Setback { since: step.began, ..Setback::default() });
-        (setback.last, setback.merged_count) = (Some(step.clone()), 0);
+        let successes_count = self.successes.get(&pair.1).copied().unwrap_or(0);
+        // A cut may take all the time that it was given for its flush.
+        let since = if step.kind == FailedStepKind::Cut { step.at } else { step.began };
+        let setback = self.setbacks.entry(pair).or_insert_with(|| Setback { since, ..Setback::default() });
+        (setback.last, setback.merged_count, setback.successes_count) = (Some(step.clone()), 0, successes_count);
+
+        // If all walks with a peer time out one after the other, none is tried again for long.
+        if step.kind == FailedStepKind::Walk {
+            let unrelieved =
+                self.setbacks.iter_mut().filter(|(of, one)| of.1 == pair.1 && one.successes_count == successes_count);
+            unrelieved.filter_map(|(_, one)| one.last.as_mut()).for_each(|last| last.at = step.at);
+        }
     }
 
     /// Notes a step that still has no response. A slow step alone is no failure.
     pub(super) fn overdue(&mut self, pair: ReplicaPair, step: &FailedStep) {
-        if step.at.since(step.began) >= STALL_AFTER || self.setbacks.get(&pair).is_some_and(|one| one.last.is_some()) {
+        let hangs = step.kind == FailedStepKind::Walk && step.at.since(step.began) >= STALL_AFTER;
+        if hangs || self.setbacks.get(&pair).is_some_and(|one| one.last.is_some()) {
             self.failed(pair, step);
         }
     }
 
+    /// Notes that the rows of a node have changed. A cut that waits for its flush is then only slow.
+    pub(super) fn flushing(&mut self, node: NodeId) {
+        let waits = |last: &FailedStep| last.kind == FailedStepKind::Cut && last.node == node && last.fault == SILENT;
+        self.setbacks.retain(|_, setback| !setback.last.as_ref().is_some_and(waits));
+    }
+
     pub(super) fn succeeded(&mut self, pair: ReplicaPair) {
         self.setbacks.remove(&pair);
+        *self.successes.entry(pair.1).or_default() += 1;
     }
 
     /// Notes that both sides have told their roots.
@@ -88,6 +110,7 @@ impl Stalls {
 
     pub(super) fn merged(&mut self, now: Instant, pair: ReplicaPair, count: u64) {
         self.merged_at = now;
+        *self.successes.entry(pair.1).or_default() += 1;
         let Some(setback) = self.setbacks.get_mut(&pair) else { return };
         setback.merged_count += count;
         if setback.merged_count >= PROGRESS_COUNT_MIN {
@@ -125,6 +148,8 @@ impl Stalls {
     }
 }
 
+/// The fault of a node whose step has timed out.
+pub(super) const SILENT: &str = "does not respond in time";
 /// Longer than a peer puts off a returning node for hinted handoff.
 const STALL_AFTER: Duration = Duration::from_secs(90);
 /// Longer than the delay before an attempt and all its timeouts.
@@ -143,7 +168,7 @@ mod tests {
 
     fn step(minute: u8, kind: FailedStepKind) -> FailedStep {
         let at = Instant(u64::from(minute) * 60_000_000);
-        FailedStep { began: at, at, node: PAIR.1, fault: "fails".into(), kind }
+        FailedStep { began: at, at, node: PAIR.1, fault: SILENT.into(), kind }
     }
 
     /// Lets an attempt fail every minute.
@@ -181,6 +206,27 @@ mod tests {
         let mut stalls = after_attempts(Walk, |_, _, _| ());
         stalls.merged(step(7, Walk).at, (Partition { index: 8, ..PAIR.0 }, PAIR.1), 1);
         assert!(!is_stalled(&stalls));
+    }
+
+    #[test]
+    fn a_cut_that_waits_for_a_long_flush_is_not_stalled() {
+        assert!(is_stalled(&after_attempts(Cut, |stalls, _, _| stalls.flushing(NodeId(1)))));
+        assert!(!is_stalled(&after_attempts(Cut, |stalls, _, _| stalls.flushing(PAIR.1))));
+        let mut stalls = Stalls::default();
+        stalls.overdue(PAIR, &FailedStep { began: Instant(0), ..step(5, Cut) });
+        assert_eq!(stalls.pairs().count(), 0);
+    }
+
+    #[test]
+    fn walks_that_fail_one_after_the_other_are_stalled_unless_some_succeed() {
+        let pair = |index: u8| (Partition { index: index.into(), ..PAIR.0 }, PAIR.1);
+        let [mut failing, mut mixed] = [Stalls::default(), Stalls::default()];
+        for minute in 0..3 {
+            failing.failed(pair(minute), &step(minute, Walk));
+            mixed.failed(pair(minute), &step(minute, Walk));
+            mixed.succeeded(PAIR);
+        }
+        assert!(is_stalled(&failing) && !is_stalled(&mixed));
     }
 
     #[test]

@@ -40,7 +40,7 @@ fn every_node_warns_of_a_stalled_repair_unless_the_peer_is_down() {
     stage.act(Hush(2, Talk::Repair));
     stage.pause(60);
     assert_eq!(stage.warnings(0), "");
-    stage.pause(70);
+    stage.pause(90);
     let warnings = stage.status(1).warnings.join("\n");
     let parts = ["node-0 has made no progress with node-2", "in partition 0 (", "node-2 does not respond in time"];
     assert!(parts.iter().all(|part| warnings.contains(part)), "{warnings}");

@@ -148,6 +148,10 @@ impl Schedule {
         self.wanted.iter().filter(|(_, pull)| !pull.is_done).map(|(source, _)| *source)
     }
 
+    pub(crate) fn was_clean(&self, partition: Partition, node: NodeId) -> bool {
+        self.peers.get(&node).and_then(|peer| peer.shared.get(&partition)?.at).is_some()
+    }
+
     pub(crate) fn is_wanted(&self, partition: Partition, node: NodeId) -> bool {
         self.wanted.get(&(partition, node)).is_some_and(|pull| !pull.is_done)
     }
