@@ -14,6 +14,7 @@ use shoal_protocol::repair::{CutId, PageRequest, Root, TreePage};
 
 use crate::Store;
 use crate::effect::{DiskSpace, ReadEffect, RowsEffect, StoreEffect};
+use crate::rowset::WriteVolume;
 use crate::rules::Rule;
 
 /// What anti-entropy wants of a store.
@@ -52,6 +53,8 @@ pub(crate) struct Cuts {
     waiting: BTreeMap<CutId, (Lsn, Vec<Partition>)>,
     /// Cuts with a snapshot, each with the `growth_bytes` at which it began.
     held: BTreeMap<CutId, u64>,
+    /// The part of the store's writes that went into copies, and has replaced no page of a snapshot.
+    pub(crate) copied: WriteVolume,
 }
 
 impl TreeRead {
@@ -95,7 +98,7 @@ impl Store {
             return;
         }
         let (flushed, growth_bytes) = (self.flushed_through(), self.growth_bytes());
-        let Cuts { waiting, held } = &mut self.cuts;
+        let Cuts { waiting, held, .. } = &mut self.cuts;
         let mut reads = Vec::new();
         for (cut, (_, partitions)) in waiting.extract_if(.., |_, (through, _)| *through <= flushed) {
             held.insert(cut, growth_bytes);
@@ -114,8 +117,11 @@ impl Store {
     }
 
     /// Estimates by how much the rows files would have grown if no page had ever been reused.
-    const fn growth_bytes(&self) -> u64 {
-        self.written.rows_bytes + self.written.rows * ROW_GROWTH_BYTES + self.written.chunks * COMMIT_GROWTH_BYTES
+    fn growth_bytes(&self) -> u64 {
+        let growth = |written: &WriteVolume| {
+            written.rows_bytes + written.rows * ROW_GROWTH_BYTES + written.chunks * COMMIT_GROWTH_BYTES
+        };
+        growth(&self.written) - growth(&self.cuts.copied)
     }
 }
 

@@ -60,6 +60,8 @@ pub enum Compaction {
     Needless,
     /// The store waits for its quantum.
     Wanted,
+    /// A copy has begun, for instance before a restart, and waits to go on.
+    Paused,
     Running,
 }
 

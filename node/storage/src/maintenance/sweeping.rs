@@ -60,6 +60,8 @@ pub struct Swept {
     /// Whether the sweep has left work for another one.
     pub is_unfinished: bool,
     pub written: WriteVolume,
+    /// What a compaction has written besides, into its copy.
+    pub copied: WriteVolume,
     /// Some of the locks that are held. Successive sweeps list all of them, again and again.
     pub locks: Vec<(RowKey, LockLease)>,
 }
@@ -149,7 +151,7 @@ impl Store {
         let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
         let waits = row_stats.next_expiry.is_some()
             || row_stats.has_locks
-            || row_stats.compaction == Compaction::Wanted
+            || row_stats.compaction != Compaction::Needless
             || self.next_pass().is_some();
         let may_have_work = running.is_none() && (*is_outdated || waits);
         let is_ready = self.progress.serving && self.rules.digest_key.is_some();
@@ -192,7 +194,7 @@ impl Store {
         }
 
         // A new copy would take along the rows that are being dropped.
-        let is_copying = self.sweeper.row_stats.compaction == Compaction::Running;
+        let is_copying = self.sweeper.row_stats.compaction >= Compaction::Paused;
         let is_scheduled = is_scheduled && (is_copying || self.dropping().next().is_none());
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_free_space);
@@ -213,7 +215,8 @@ impl Store {
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Swept { purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, locks } = swept;
+        let Swept { purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, copied, locks } =
+            swept;
         passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
         if !ended.is_empty() || !rewritten.is_empty() {
             self.progress.dropped();
@@ -221,6 +224,8 @@ impl Store {
             self.cache.forget(ended.iter().chain(&rewritten));
         }
         self.written.add(&written);
+        self.written.add(&copied);
+        self.cuts.copied.add(&copied);
         self.sweeper.row_stats = row_stats;
         if is_unfinished {
             self.sweeper.is_outdated = true;

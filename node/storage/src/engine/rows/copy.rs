@@ -13,8 +13,8 @@ use std::ops::Bound::Unbounded;
 use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle};
 
 use crate::effect::StoreFailure;
-use crate::engine::failed;
 use crate::engine::read_ahead::{self, Window};
+use crate::engine::{failed, guarded};
 use crate::row::{Row, RowSize, SealedKind, seal, unseal};
 use crate::rowset::WriteVolume;
 use crate::rules::Rule;
@@ -98,7 +98,7 @@ impl RowsCopy {
             changed.push(key);
             rest = after;
         }
-        if self.follow(from, &changed)? { Ok(()) } else { Err(unusable()) }
+        self.follow(from, &changed)
     }
 
     fn is_complete(&self) -> bool {
@@ -169,10 +169,10 @@ impl RowsCopy {
         Ok(pairs)
     }
 
-    /// Copies those of the sorted keys again that the cursor has passed. Returns false if the copy must be given up.
-    fn follow(&mut self, from: &RowsWriter, changed: &[TableKey]) -> Result<bool, StoreFailure> {
+    /// Copies those of the sorted keys again that the cursor has passed.
+    fn follow(&mut self, from: &RowsWriter, changed: &[TableKey]) -> Result<(), StoreFailure> {
         if self.next == FIRST {
-            return Ok(true);
+            return Ok(());
         }
         let transaction = Transaction::begin(&self.database)?;
         for keys in changed.chunk_by(|a, b| a.table == b.table) {
@@ -189,7 +189,7 @@ impl RowsCopy {
                 }
                 let is_key = |found: &[u8]| found == key;
                 if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&own_rows, key, is_key)?).is_some() {
-                    return Ok(false);
+                    return Err(unusable());
                 }
                 let value = source.get(key.as_slice()).map_err(failed)?;
                 pairs.push((key.clone(), value.map(|value| value.value().to_vec())));
@@ -200,22 +200,16 @@ impl RowsCopy {
             put(&transaction, from, table, &kept.collect::<Vec<_>>())?;
         }
         self.followed = from.usage().commits;
-        self.commit(transaction).map(|()| true)
+        self.commit(transaction)
     }
 
     /// Gives a complete copy the state of its source, and returns it as the file `number`. It takes `file_bytes` on the disk.
     pub(super) fn finish(self, from: &RowsWriter, number: u64, file_bytes: u64) -> Result<Database, StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
         merge_state(&transaction, from)?;
-        let (commits, bytes) = (from.usage().commits, transaction.usage.bytes);
-        transaction.usage = Usage {
-            number,
-            commits,
-            bytes,
-            peak_bytes: bytes,
-            overhead_bytes: file_bytes.saturating_sub(bytes),
-            absorbed: None,
-        };
+        // Entries that were removed during the copy have left free pages, which are no overhead.
+        let overhead_bytes = file_bytes.saturating_sub(transaction.usage.peak_bytes);
+        transaction.usage = Usage { number, commits: from.usage().commits, overhead_bytes, ..transaction.usage };
         transaction.commit()?;
         Ok(self.database)
     }
@@ -239,19 +233,31 @@ impl RowsWriter {
 
     /// Copies the next chunk into the first unfinished copy, or gives up. Also returns whether all copies are complete.
     pub(super) fn copy_chunk(&mut self) -> Result<(WriteVolume, bool), StoreFailure> {
-        let mut copies = self.copies.take();
-        let unfinished = copies.iter_mut().find(|copy| !copy.is_complete());
-        let written = match unfinished.map(|copy| copy.take_chunk(self, self.bounds.bytes_max)).transpose()? {
+        let chunk = self.with_copies(|copies| {
+            let unfinished = copies.iter_mut().find(|copy| !copy.is_complete());
+            unfinished.map(|copy| copy.take_chunk(self, self.bounds.bytes_max)).transpose()
+        });
+        let written = match chunk.flatten() {
             None => WriteVolume::default(),
             Some(CopiedChunk::Written(written)) => written,
             Some(CopiedChunk::Stray(key)) => {
+                self.copies.get_mut().clear();
                 self.change_rows(|_, tables| tables.remove_strays(&key, None, 1))?;
                 return Ok((WriteVolume::default(), false));
             }
         };
-        let is_complete = copies.iter().all(RowsCopy::is_complete);
-        self.copies.replace(copies);
-        Ok((written, is_complete))
+        Ok((written, self.is_copied() && self.copies.borrow().iter().all(RowsCopy::is_complete)))
+    }
+
+    /// Runs `work` on the copies. If it fails, they are given up and the store goes on, because this file has everything.
+    pub(super) fn with_copies<T>(&self, work: impl FnOnce(&mut Vec<RowsCopy>) -> Result<T, StoreFailure>) -> Option<T> {
+        let done = guarded(|| {
+            let mut copies = self.copies.take();
+            let done = work(&mut copies)?;
+            self.copies.replace(copies);
+            Ok(done)
+        });
+        done.inspect_err(|failure| tracing::warn!(%failure, "a copy of the rows has failed")).ok()
     }
 
     /// Commits a transaction together with the keys that the copies must repeat, and repeats them.
@@ -270,12 +276,8 @@ impl RowsWriter {
         transaction.commit()?;
         self.publish()?;
 
-        for copy in &mut copies {
-            if !copy.follow(self, &changed)? {
-                return Ok(());
-            }
-        }
         self.copies.replace(copies);
+        self.with_copies(|copies| copies.iter_mut().try_for_each(|copy| copy.follow(self, &changed)));
         Ok(())
     }
 
@@ -285,13 +287,13 @@ impl RowsWriter {
             return Ok(false);
         }
         let count = |table| self.table(table)?.len().map_err(failed);
-        Ok(describing_tables().map(count).sum::<Result<u64, _>>()? <= ABSORBED_COUNT_MAX)
+        Ok(absorbed_tables().map(count).sum::<Result<u64, _>>()? <= ABSORBED_COUNT_MAX)
     }
 
     /// Takes what is left in the empty file `number`, such as the floors of feeds and the marks of dropped rows.
     pub(super) fn absorb(&self, from: &Self, number: u64) -> Result<(), StoreFailure> {
         let mut transaction = Transaction::begin(&self.database)?;
-        for table in describing_tables() {
+        for table in absorbed_tables() {
             let mut target = transaction.open_table(TABLES[usize::from(table)].0).map_err(failed)?;
             for entry in from.table(table)?.iter().map_err(failed)? {
                 let (key, value) = entry.map_err(failed)?;
@@ -417,8 +419,9 @@ pub(super) fn followed_table(table: Pairs) -> Option<u8> {
     index
 }
 
-fn describing_tables() -> impl Iterator<Item = u8> {
-    (0..).take(TABLES.len()).filter(|table| *table > ROWS_TABLE)
+/// Returns the tables that move out of an empty file. Its feeds begin again instead.
+fn absorbed_tables() -> impl Iterator<Item = u8> {
+    (0..).take(TABLES.len()).filter(|table| *table > ROWS_TABLE && Some(*table) != followed_table(FEED))
 }
 
 /// The tables, each with the offset of the partition in its keys. The cursor begins after the dictionaries, so a copy

@@ -165,8 +165,8 @@ pub(super) fn trim(
     Ok(written)
 }
 
-/// Lets all feeds begin again, because a damaged entry does not tell which partition it belonged to.
-fn reset_all(tables: &mut RowTables<'_>) -> Result<(), StoreFailure> {
+/// Lets all feeds begin again: in an empty file, and after damage, because an entry then does not tell which partition it belonged to.
+pub(super) fn reset_all(tables: &mut RowTables<'_>) -> Result<(), StoreFailure> {
     let mut partitions = Vec::new();
     for pair in tables.counts.iter().map_err(failed)? {
         partitions.extend(pair.map_err(failed)?.0.value().try_into().ok().map(decode_partition));

@@ -135,16 +135,20 @@ impl RowsFiles {
         work: impl FnOnce(&mut RowsWriter) -> Result<T, StoreFailure>,
     ) -> Result<T, StoreFailure> {
         let file = &mut self.files[index];
+        let was_copied = file.writer.is_copied();
         let done = self.reader.blaming(file.number, || work(&mut file.writer))?;
+        if was_copied && !file.writer.is_copied() {
+            self.remove_copies()?;
+        }
         self.share_progress(self.files[index].writer.reader().at())?;
         Ok(done)
     }
 
     /// Lets the snapshots of all files show the progress of the store, without a commit.
     fn share_progress(&mut self, at: RowsAt) -> Result<(), StoreFailure> {
-        for RowsFile { writer, .. } in self.files.iter_mut().filter(|file| file.writer.reader().at() != at) {
+        for RowsFile { number, writer, .. } in self.files.iter_mut().filter(|file| file.writer.reader().at() != at) {
             writer.store_at = at;
-            writer.publish()?;
+            self.reader.blaming(*number, || writer.publish())?;
         }
         Ok(())
     }

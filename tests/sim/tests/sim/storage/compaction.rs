@@ -250,7 +250,7 @@ fn a_split_ends_although_the_node_restarts_after_each_chunk() {
     let mut files = Files::filled(&splitting());
     let restarts = (0..20).position(|restart| {
         files = files.crashed(restart);
-        assert_eq!(files.sweep(), Compaction::Wanted);
+        assert_eq!(files.sweep(), if restart == 0 { Compaction::Wanted } else { Compaction::Paused });
         files.write(&[0, 3]);
         files.flush();
         files.sweep();
@@ -279,6 +279,28 @@ fn the_wal_is_kept_until_every_file_has_its_part_of_a_flush() {
     let mut split = Files::split();
     split.write(&[0, 3]);
     needs(Rule::FlushesEndInLastFile, || crashed_flushes(&split).for_each(|mut files| files.check("after a crash")));
+}
+
+#[test]
+fn an_error_in_a_copy_does_not_stop_the_store() {
+    let mut files = Files::filled(&splitting());
+    assert_eq!([files.sweep(), files.sweep()], [Compaction::Wanted, Compaction::Running]);
+    files.disk.error_at(files.disk.operations() + 1);
+    assert_eq!((files.sweep(), files.names()), (Compaction::Wanted, vec!["rows.redb".into()]));
+    files.compact(&[0]);
+    assert_eq!(files.names(), HALVES);
+    files.check("after the second copy");
+}
+
+#[test]
+fn the_space_of_rows_that_are_dropped_during_a_copy_comes_back() {
+    let mut files = Files::filled(&whole());
+    files.drop_partition(3);
+    files.drop_partition(2);
+    assert_eq!([files.sweep(), files.sweep()], [Compaction::Wanted, Compaction::Running]);
+    files.drop_partition(0);
+    files.drop_partition(1);
+    assert!((0..5).any(|_| files.sweep() == Compaction::Wanted));
 }
 
 #[test]

@@ -8,8 +8,8 @@
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::rows::copy::RowsCopy;
-use crate::engine::rows::row_counts;
 use crate::engine::rows::transaction::Usage;
+use crate::engine::rows::{RowsWriter, feed, row_counts};
 use crate::engine::{Doubt, failed};
 use crate::hint::HINT;
 use crate::key::encode_partition;
@@ -24,7 +24,11 @@ use super::{RowsFile, RowsFiles, Run, ordinal};
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
     /// How many copies in a row have run out of free space. Each doubles the space that the next one needs.
-    failures_count: u32,
+    cramped_count: u32,
+    /// How many copies in a row were given up, for any reason.
+    given_up_count: u32,
+    /// The sweeps that must pass before the next copy.
+    backoff_count: u32,
     /// The bytes of the file that is copied, at the last step.
     source_bytes: Option<u64>,
 }
@@ -43,6 +47,7 @@ impl RowsFiles {
         swept: &mut Swept,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(), StoreFailure> {
+        self.compactor.backoff_count = self.compactor.backoff_count.saturating_sub(1);
         let has_given_up = self.end_cramped_copy()?;
         if work.free_space < DiskSpace::None {
             swept.is_unfinished |= self.remove_empty()?;
@@ -55,16 +60,14 @@ impl RowsFiles {
                 self.begin_copy(plan)?;
             }
             if let Some(index) = self.copied() {
-                swept.written.add(&self.continue_copy(index, throttle)?);
+                swept.copied = self.continue_copy(index, throttle)?;
             }
-        }
-        if self.copied().is_none() {
-            self.remove_copies()?;
         }
         swept.row_stats.compaction = match self.copied() {
             Some(_) if work.may_compact => Compaction::Running,
             None if self.due_copy(swept.is_unfinished)?.is_none() => Compaction::Needless,
-            Some(_) | None => Compaction::Wanted,
+            Some(_) => Compaction::Paused,
+            None => Compaction::Wanted,
         };
         swept.is_unfinished |= swept.row_stats.compaction == Compaction::Running;
 
@@ -77,6 +80,14 @@ impl RowsFiles {
         Ok(())
     }
 
+    fn in_file<T>(
+        &self,
+        index: usize,
+        work: impl FnOnce(&RowsWriter) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        self.reader.blaming(self.files[index].number, || work(&self.files[index].writer))
+    }
+
     fn copied(&self) -> Option<usize> {
         self.files.iter().position(|file| file.writer.is_copied())
     }
@@ -84,7 +95,7 @@ impl RowsFiles {
     /// Returns the next copy, unless one is in progress. A store that `is_shrinking` copies only to split a file,
     /// because a copy would take rows along that are about to go.
     fn due_copy(&self, is_shrinking: bool) -> Result<Option<CopyPlan>, StoreFailure> {
-        if self.copied().is_some() {
+        if self.copied().is_some() || self.compactor.backoff_count > 0 {
             return Ok(None);
         }
         let (options, mut due) = (self.directory.options(), Vec::new());
@@ -93,12 +104,14 @@ impl RowsFiles {
             let file_bytes = self.directory.allocated_bytes(&file.name())?;
             // A file that is mostly free space needs no split.
             let is_large = file_bytes.min(2 * usage.bytes) > options.file_bytes_max;
-            let middle = if is_large { file.middle(options.file_bytes_max / PART_DIVISOR)? } else { None };
+            let part_bytes_min = options.file_bytes_max / PART_DIVISOR;
+            let middle =
+                if is_large { self.reader.blaming(file.number, || file.middle(part_bytes_min))? } else { None };
             let has_shrunk = gone_bytes(usage) >= (usage.peak_bytes / 4).max(options.compaction_bytes_min);
             let is_bloated = file.bloat_bytes(file_bytes) > (usage.bytes + usage.overhead_bytes) / 4;
 
             let is_due = middle.is_some() || (has_shrunk || is_bloated) && !is_shrinking;
-            if is_due && self.directory.has_free_space((usage.bytes / 2 * 3) << self.compactor.failures_count) {
+            if is_due && self.directory.has_free_space((usage.bytes / 2 * 3) << self.compactor.cramped_count) {
                 let runs = middle.map_or_else(|| vec![run.clone()], |at| vec![run.start..at, at..run.end]);
                 due.push((file_bytes.saturating_sub(usage.bytes), CopyPlan { index, runs }));
             }
@@ -107,14 +120,15 @@ impl RowsFiles {
     }
 
     fn begin_copy(&mut self, CopyPlan { index, runs }: CopyPlan) -> Result<(), StoreFailure> {
-        self.remove_copies()?;
-        let file = &mut self.files[index];
-        for (name, run) in COPY_FILES.into_iter().zip(runs) {
-            let database = self.directory.open_copy(name).map_err(as_failure)?;
-            file.writer.copies.get_mut().push(RowsCopy::begin(database, file.number, run)?);
-        }
+        let file = &self.files[index];
+        let begun = file.writer.with_copies(|copies| {
+            for (name, run) in COPY_FILES.into_iter().zip(runs) {
+                copies.push(RowsCopy::begin(self.directory.open_copy(name).map_err(as_failure)?, file.number, run)?);
+            }
+            Ok(())
+        });
         self.compactor.source_bytes = None;
-        Ok(())
+        begun.map_or_else(|| self.remove_copies(), Ok)
     }
 
     /// Copies a chunk, or several if the file has grown: writers could otherwise stay ahead of the cursor.
@@ -151,7 +165,9 @@ impl RowsFiles {
         let (first, mut new) = (if is_split { self.next_number } else { old.number }, Vec::new());
         for ((name, copy), number) in COPY_FILES.into_iter().zip(copies).zip(first..) {
             let run = copy.run.clone();
-            copy.finish(&old.writer, number, self.directory.allocated_bytes(name)?)?.close().map_err(failed)?;
+            let file_bytes = self.directory.allocated_bytes(name)?;
+            self.reader
+                .blaming(old.number, || copy.finish(&old.writer, number, file_bytes)?.close().map_err(failed))?;
             self.directory.rename(name, &file_name(number))?;
             new.push(self.directory.open(number, run, cache_bytes, Doubt::Nothing).map_err(as_failure)?);
         }
@@ -165,7 +181,7 @@ impl RowsFiles {
             self.directory.remove(&old.name()).map_err(as_failure)?;
         }
         tracing::info!(file = old.name(), bytes = old.writer.usage().bytes, is_split, "a rows file was compacted");
-        self.compactor.failures_count = 0;
+        self.compactor = Compactor::default();
         self.show()
     }
 
@@ -173,13 +189,15 @@ impl RowsFiles {
     fn end_cramped_copy(&mut self) -> Result<bool, StoreFailure> {
         let Some(index) = self.copied().filter(|index| self.is_cramped(*index)) else { return Ok(false) };
         tracing::warn!(file = self.files[index].name(), "the disk has too little free space for a copy of the rows");
-        self.compactor.failures_count = (self.compactor.failures_count + 1).min(FAILURES_COUNT_MAX);
+        self.compactor.cramped_count = (self.compactor.cramped_count + 1).min(CRAMPED_COUNT_MAX);
         self.files[index].writer.copies.get_mut().clear();
         self.remove_copies().map(|()| true)
     }
 
-    /// Removes the files of a copy that was given up, if any.
-    fn remove_copies(&self) -> Result<(), StoreFailure> {
+    /// Removes the files of a copy that was given up. The next one begins at once, and further ones ever later.
+    pub(super) fn remove_copies(&mut self) -> Result<(), StoreFailure> {
+        self.compactor.backoff_count = (16u32.saturating_pow(self.compactor.given_up_count) - 1).min(BACKOFF_COUNT_MAX);
+        self.compactor.given_up_count += 1;
         COPY_FILES.iter().try_for_each(|name| self.directory.remove(name)).map_err(as_failure)
     }
 
@@ -191,12 +209,14 @@ impl RowsFiles {
     /// Removes one file without rows, and gives its partitions to a neighbour. Returns whether there was one.
     fn remove_empty(&mut self) -> Result<bool, StoreFailure> {
         for (heir, empty) in (1..self.files.len()).flat_map(|index| [(index - 1, index), (index, index - 1)]) {
-            let (heir, empty) = (&self.files[heir], &self.files[empty]);
-            if heir.writer.is_copied() || empty.writer.is_copied() || !empty.writer.is_empty()? {
+            if self.copied().is_some_and(|index| index == heir || index == empty)
+                || !self.in_file(empty, RowsWriter::is_empty)?
+            {
                 continue;
             }
-            let name = empty.name();
-            heir.writer.absorb(&empty.writer, empty.number)?;
+            self.change(empty, |writer| writer.change_rows(|_, tables| feed::reset_all(tables)))?;
+            let (name, number) = (self.files[empty].name(), self.files[empty].number);
+            self.in_file(empty, |from| self.in_file(heir, |writer| writer.absorb(from, number)))?;
             let _closed_last = self.take_absorbed();
             self.show()?;
             self.list()?;
@@ -242,4 +262,6 @@ const CHURN_BYTES: u64 = 3 * 4096;
 /// Most chunks that one sweep copies.
 const STEP_CHUNKS_MAX: u64 = 16;
 /// No copy takes more than six times its entries: pages can be half empty, and redb doubles a file.
-const FAILURES_COUNT_MAX: u32 = 2;
+const CRAMPED_COUNT_MAX: u32 = 2;
+/// Most sweeps between two copies that fail: about an hour under writes.
+const BACKOFF_COUNT_MAX: u32 = 4_096;

@@ -7,6 +7,7 @@ use redb::Database;
 use crate::effect::StoreFailure;
 use crate::engine::open::{OpenError, OpenOptions, in_file, open_file, remove_if_there};
 use crate::engine::rows::RowsWriter;
+use crate::engine::rows::flush::Bounds;
 use crate::engine::{Disk, Doubt};
 
 use super::list::file_name;
@@ -61,9 +62,10 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
     fn open(&self, number: u64, run: Run, cache_bytes: usize, doubt: Doubt) -> Result<RowsFile, OpenError> {
         let name = file_name(number);
         let database = open_file(&self.disk, &OpenOptions { cache_bytes, doubt, ..self.options }, &name)?;
-        // Chunks do not shrink with a file's share of the cache, because each commit of a large file costs megabytes.
         let mut writer = in_file(&name, || RowsWriter::open(database, self.store_id, self.options.cache_bytes))?;
         writer.run = run;
+        writer.bounds.pages_max =
+            Bounds::within(cache_bytes).pages_max.max(writer.bounds.pages_max.min(CHUNK_PAGES_MIN));
         let writer = writer.with_fanout(self.options.fanout).with_feed_bytes_min(self.options.feed_bytes_min);
         Ok(RowsFile { number, writer, cache_bytes })
     }
@@ -79,7 +81,7 @@ impl<D: Disk> RowsDirectory for DiskDirectory<D> {
     }
 
     fn remove(&self, name: &str) -> Result<(), OpenError> {
-        remove_if_there(&self.disk, name)
+        remove_if_there(&self.disk, name).map(|()| self.disk.doubts().clear(name))
     }
 }
 
@@ -90,3 +92,5 @@ pub(super) fn as_failure(error: OpenError) -> StoreFailure {
 
 /// A copy gets this part of the store's page cache. It writes in key order, and serves no reads.
 const COPY_CACHE_DIVISOR: usize = 32;
+/// Chunks shrink with a file's share of the cache only down to this, because each commit of a large file costs megabytes.
+const CHUNK_PAGES_MIN: usize = 8_000;

@@ -31,10 +31,11 @@ impl RowsFiles {
         let least = if options.doubt == Doubt::Pages && !is_traced { Doubt::Pages } else { Doubt::Nothing };
         // A copy may have the error too, or the space that is needed now.
         if least > Doubt::Nothing || is_traced || COPY_FILES.iter().any(|name| doubts.of(name).is_some()) {
-            COPY_FILES.iter().try_for_each(|name| directory.remove(name).map(|()| doubts.clear(name)))?;
+            COPY_FILES.iter().try_for_each(|name| directory.remove(name))?;
         }
 
-        let (mut files, cache_bytes) = (Vec::new(), directory.files_cache_bytes() / list.files.len());
+        let (mut files, cache_bytes) =
+            (Vec::new(), directory.files_cache_bytes() / list.files.len().next_power_of_two());
         for ListedFile { number, run, commits } in list.files {
             let name = file_name(number);
             if !exists(disk, &name)? {
@@ -124,11 +125,11 @@ impl RowsFiles {
 
     /// Returns the page cache for each of `count` files that replace the file at `index`.
     pub(super) fn cache_share(&self, index: usize, count: usize) -> usize {
-        // The other files make room while a split is in progress.
+        // The other files make room while a split is in progress. Shares change only when the number of files doubles.
         let splits_count = self.files.iter().filter(|file| file.writer.copies.borrow().len() > 1).count();
         let others = self.files.iter().map(|file| file.cache_bytes).sum::<usize>() - self.files[index].cache_bytes;
         let whole = self.directory.files_cache_bytes();
-        (whole / (self.files.len() + splits_count + count - 1)).min((whole - others) / count)
+        (whole / (self.files.len() + splits_count + count - 1).next_power_of_two()).min((whole - others) / count)
     }
 
     /// Opens one file again whose cache is far from its share, because redb cannot resize a cache. A file that is being

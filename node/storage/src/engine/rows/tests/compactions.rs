@@ -61,3 +61,13 @@ fn a_row_with_a_damaged_key_is_not_absent_after_a_compaction() {
     while world.compact() {}
     assert!(world.reader().quarantined(partition(1)).any(|span| span.contains(row_key(5).position())));
 }
+
+#[test]
+fn a_file_without_rows_is_empty_however_long_its_feeds_are() {
+    let world = World::new();
+    let filled = world.writer.commit(|transaction| {
+        let mut feed = transaction.open_table(FEED).unwrap();
+        (0..9_000u64).try_for_each(|lsn| feed.insert(&lsn.to_be_bytes(), &[]).map(drop)).map_err(failed)
+    });
+    assert!(filled.is_ok() && world.writer.is_empty().unwrap());
+}
