@@ -427,7 +427,7 @@ mod tests {
     #[test]
     fn a_corrupt_memtable_is_reported() {
         let broken = |corrupt: fn(&mut Memtable)| {
-            let mut memtable = busy_store().memtables.tables()[3].unwrap().clone();
+            let mut memtable = busy_store().memtables.tables()[0].unwrap().clone();
             memtable.put_in_order(row_key("a").partition());
             assert_eq!(memtable.check_invariants(), Ok(()));
             corrupt(&mut memtable);

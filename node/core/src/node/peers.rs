@@ -12,6 +12,7 @@ use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
 };
+use shoal_protocol::repair::RepairRequest;
 use shoal_protocol::time::Instant;
 use shoal_storage::HintKey;
 
@@ -125,8 +126,12 @@ impl Node {
     /// Returns whether a request is served at this node's horizon. A view includes the horizon, and hints are sifted when they
     /// are delivered.
     fn shares_horizon(&self, call: &PeerCall) -> bool {
-        let is_free =
-            matches!(call.request, PeerRequest::Node(_) | PeerRequest::Replica(ReplicaRequest::StoreHint { .. }));
+        let is_free = matches!(
+            call.request,
+            PeerRequest::Node(_)
+                | PeerRequest::Repair(RepairRequest::Release(_))
+                | PeerRequest::Replica(ReplicaRequest::StoreHint { .. })
+        );
         is_free || call.view.is_some() || call.horizon == self.cluster.metadata.calendar().horizon
     }
 

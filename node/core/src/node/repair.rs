@@ -285,6 +285,9 @@ impl Node {
                 self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with });
             }
             RepairEffect::LogStalls => self.log_stalls(cx.now.instant),
+            RepairEffect::HandedOver { partition, with } => {
+                self.notify_rebalancing(cx, rebalancing::Input::Equal { partition, with })
+            }
             RepairEffect::NoSource(refusal) => self.notify_gc(cx, gc::Input::NoSource(refusal)),
             RepairEffect::NotPulled { partition, from } => {
                 self.notify_rebalancing(cx, rebalancing::Input::NotPulled { partition, from })

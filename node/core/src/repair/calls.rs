@@ -1,13 +1,13 @@
 //! The requests of repair that have no response yet, each with its purpose and its deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
+use super::CALL_MAX;
 use super::anti_entropy::step::{ExchangeSide, Tag};
 
 /// Requests without a response yet.
@@ -65,13 +65,16 @@ impl RepairCalls {
         self.by_deadline.first().map(|(at, _)| *at)
     }
 
-    /// Returns the number of peers whose exchange may wait a minute or more for a flush.
-    pub(super) fn long_waits_count(&self) -> usize {
-        let peer = |call: &RepairCall| {
-            let CallPurpose::Exchange { with, .. } = call.purpose else { return None };
-            (call.deadline.since(call.began) >= LONG_WAIT).then_some(with.peer)
-        };
-        self.open.values().filter_map(peer).collect::<BTreeSet<_>>().len()
+    /// Returns the number of peers whose roots take long, although this node has made its own cut.
+    pub(super) fn long_waits_count(&self, now: Instant) -> usize {
+        let mut waits: BTreeMap<NodeId, bool> = BTreeMap::new();
+        for call in self.open.values() {
+            if let CallPurpose::Exchange { with, side, tag: Tag::Roots } = call.purpose {
+                *waits.entry(with.peer).or_insert(true) &=
+                    side == ExchangeSide::There && now.since(call.began) >= CALL_MAX;
+            }
+        }
+        waits.into_values().filter(|is_long| *is_long).count()
     }
 
     pub(super) const fn fresh_id(&mut self) -> RequestId {
@@ -102,6 +105,3 @@ impl RepairCalls {
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 }
-
-/// The wait for a flush after the first one was given up.
-const LONG_WAIT: Duration = Duration::from_mins(1);

@@ -146,6 +146,11 @@ pub enum RepairEffect {
         with: NodeId,
         is_complete: bool,
     },
+    /// The peer has synced all rows of a partition that this node has given away.
+    HandedOver {
+        partition: Partition,
+        with: NodeId,
+    },
     NoSource(NoSource),
     /// Write the stalled repairs to the log, or that none is left.
     LogStalls,

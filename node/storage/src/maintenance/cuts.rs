@@ -77,7 +77,7 @@ impl Store {
                 let mut through = Lsn::default();
                 if partitions.iter().any(|partition| self.holds_unflushed(*partition)) && !Rule::CutsFlush.is_broken() {
                     through = self.flush_all(out);
-                    self.memtables.freeze_second();
+                    self.memtables.freeze_behind();
                 }
                 self.cuts.waiting.insert(cut, (through, partitions));
                 self.advance_cuts(out);
@@ -171,7 +171,9 @@ mod tests {
             store.apply(&row_key("c"), &object, object.encode(), out);
             store.work_on_tree(TreeTask::Cut(CutId(1), vec![row_key("c").partition()]), out);
             store.apply(&row_key("d"), &object, object.encode(), out);
-            store.flush_all(out);
+            store.work_on_tree(TreeTask::Cut(CutId(2), vec![row_key("d").partition()]), out);
+            store.apply(&row_key("e"), &object, object.encode(), out);
+            store.work_on_tree(TreeTask::Release(CutId(2)), out);
 
             assert_eq!(after(&mut store, StoreDone::Synced { through: Lsn(3), wal_end: 9 }), ["flush through 1"]);
             assert!(store.memtables.entries(&row_key("c")).iter().any(Option::is_some));

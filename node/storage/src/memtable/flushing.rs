@@ -3,7 +3,7 @@
 //! Shape: a memtable is frozen when it is full, or when a caller needs its content in the rows (`flush_all`).
 //! Once everything in it is synced, it is flushed piece by piece.
 //! Invariants: no memtable is flushed before it is synced and the digest key is set; a caller of `flush_all`
-//! waits for at most three memtables.
+//! waits only for the memtables that exist at its call.
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
 //! The memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
-//! piece. A cut does not wait for that, and freezes a second one, which is flushed next.
+//! piece. A cut does not wait for that, and freezes a further one, which waits for its turn.
 //!
 //! Shape: `active` is frozen when it reaches its limit in memory, in the WAL or in flush debt. The flush begins once
 //! everything in it is synced, so rows never have data that the WAL lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
 //! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
 //! Units: bytes as `Memtable::bytes` counts them, and bytes of the WAL as `Synced` reports them.
-//! Invariant: at most two memtables are frozen, and at most one piece is being flushed; no key is in
+//! Invariant: at most `FROZEN_MAX` memtables are frozen, and at most one piece is being flushed; no key is in
 //! both the piece and the rest.
 
 use std::collections::VecDeque;
@@ -25,9 +25,8 @@ use crate::key::{Extent, RowKey, RowRange};
 #[derive(Debug)]
 pub(crate) struct Memtables {
     active: Memtable,
-    frozen: Option<FrozenMemtable>,
-    /// Only while there is a `frozen` one.
-    second: Option<FrozenMemtable>,
+    /// The oldest first. Only that one is being flushed.
+    frozen: VecDeque<FrozenMemtable>,
     /// Length of the WAL.
     wal_end: u64,
     /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
@@ -67,7 +66,7 @@ pub(crate) struct Piece {
 }
 
 /// The parts in which something may be held. For the same key, older parts come first.
-pub(crate) type Parts<T> = [Option<T>; 4];
+pub(crate) type Parts<T> = [Option<T>; FROZEN_MAX + 2];
 
 impl Memtables {
     /// Starts with the replayed WAL, all of which is synced.
@@ -75,8 +74,7 @@ impl Memtables {
         let (unsynced, unsynced_bytes) = Default::default();
         Self {
             active: replayed,
-            frozen: None,
-            second: None,
+            frozen: VecDeque::new(),
             wal_end: 0,
             unsynced,
             unsynced_bytes,
@@ -103,7 +101,7 @@ impl Memtables {
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
     pub(crate) fn drop_range(&mut self, extent: &Extent, through: Lsn) {
         self.active.drop_range(&extent.bounds(), through);
-        for frozen in self.frozen.iter_mut().chain(&mut self.second) {
+        for frozen in &mut self.frozen {
             frozen.rest.drop_range(&extent.bounds(), through);
             frozen.drops.push((*extent, through));
         }
@@ -113,7 +111,7 @@ impl Memtables {
     /// is.
     pub(crate) fn put_in_order(&mut self, partition: Partition) {
         self.active.put_in_order(partition);
-        for frozen in self.frozen.iter_mut().chain(&mut self.second) {
+        for frozen in &mut self.frozen {
             frozen.rest.put_in_order(partition);
         }
     }
@@ -121,20 +119,19 @@ impl Memtables {
     /// Prepares the memtables for a scan, as `put_in_order` does for readers of changes.
     pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
         if !range.is_empty() {
-            let (bounds, frozen) =
-                (range.bounds(), self.frozen.iter_mut().chain(&mut self.second).map(|frozen| &mut frozen.rest));
+            let (bounds, frozen) = (range.bounds(), self.frozen.iter_mut().map(|frozen| &mut frozen.rest));
             frozen.chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
         }
     }
 
     pub(crate) fn tables(&self) -> Parts<&Memtable> {
-        let (frozen, second) = (self.frozen.as_ref(), self.second.as_ref().map(|second| &second.rest));
-        [
-            frozen.map(|frozen| &frozen.rest),
-            frozen.and_then(|frozen| frozen.piece.as_deref()),
-            second,
-            Some(&self.active),
-        ]
+        let mut parts = self.parts();
+        std::array::from_fn(|_| parts.next())
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &Memtable> {
+        let piece = self.frozen.front().and_then(|frozen| frozen.piece.as_deref());
+        piece.into_iter().chain(self.frozen.iter().map(|frozen| &frozen.rest)).chain([&self.active])
     }
 
     /// Returns the entries of `key`.
@@ -144,20 +141,20 @@ impl Memtables {
 
     /// Returns whether there is any entry of `partition`.
     pub(crate) fn holds(&self, partition: Partition) -> bool {
-        self.tables().into_iter().flatten().any(|memtable| memtable.has(partition))
+        self.parts().any(|memtable| memtable.has(partition))
     }
 
     /// Returns the highest lsn that is not being flushed yet; `None` if there is none.
     pub(crate) fn last(&self) -> Option<Lsn> {
         if self.active.is_empty() {
-            self.second.as_ref().or(self.frozen.as_ref()).map(|frozen| frozen.rest.last())
+            self.frozen.back().map(|frozen| frozen.rest.last())
         } else {
             Some(self.active.last())
         }
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.tables().iter().flatten().map(|memtable| memtable.bytes()).sum()
+        self.parts().map(|memtable| memtable.bytes()).sum()
     }
 
     pub(crate) fn wal_end(&self) -> u64 {
@@ -211,7 +208,7 @@ impl Memtables {
 
     /// Returns whether both memtables together have so much flush debt that the flush must not rest.
     pub(crate) fn is_urgent(&self) -> bool {
-        let before = self.frozen.as_ref().map_or(self.work_before, |frozen| frozen.work_before);
+        let before = self.frozen.front().map_or(self.work_before, |frozen| frozen.work_before);
         self.work - before >= self.budget.flush_debt_max() as u64 / 4
     }
 
@@ -236,20 +233,20 @@ impl Memtables {
     /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
     /// emptied is frozen, too, because a caller may wait until its last lsn is flushed.
     pub(crate) fn freeze(&mut self, flushed: Lsn) {
-        if self.frozen.is_none() && (!self.active.is_empty() || self.active.last() > flushed) {
-            self.frozen = Some(self.take_active());
+        if self.frozen.is_empty() && (!self.active.is_empty() || self.active.last() > flushed) {
+            self.freeze_active();
         }
     }
 
-    /// Freezes the active memtable behind the one that is being flushed, unless another one waits there.
-    pub(crate) fn freeze_second(&mut self) {
-        if self.frozen.is_some() && self.second.is_none() && !self.active.is_empty() {
-            self.second = Some(self.take_active());
+    /// Freezes the active memtable behind the one that is being flushed, unless too many wait there.
+    pub(crate) fn freeze_behind(&mut self) {
+        if (1..FROZEN_MAX).contains(&self.frozen.len()) && !self.active.is_empty() {
+            self.freeze_active();
         }
     }
 
-    fn take_active(&mut self) -> FrozenMemtable {
-        FrozenMemtable {
+    fn freeze_active(&mut self) {
+        self.frozen.push_back(FrozenMemtable {
             rest: std::mem::take(&mut self.active),
             piece: None,
             is_paused: false,
@@ -258,7 +255,7 @@ impl Memtables {
             is_ending: false,
             wal_from: std::mem::replace(&mut self.active_from, self.wal_end),
             work_before: std::mem::replace(&mut self.work_before, self.work),
-        }
+        });
     }
 
     /// Returns the next piece to flush, if everything in the frozen memtable is synced and no other piece is
@@ -266,7 +263,7 @@ impl Memtables {
     pub(crate) fn next_piece(&mut self, synced: Lsn) -> Option<Piece> {
         let budget = self.budget;
         let is_idle = |frozen: &FrozenMemtable| frozen.piece.is_none() || frozen.is_paused;
-        let frozen = self.frozen.as_mut().filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
+        let frozen = self.frozen.front_mut().filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
         let split = || Arc::new(frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max()));
         let rows = Arc::clone(frozen.piece.get_or_insert_with(split));
         frozen.is_paused = false;
@@ -279,16 +276,14 @@ impl Memtables {
 
     /// Removes the piece that is in the rows now, if there was one.
     pub(crate) fn flushed(&mut self) -> Option<Arc<Memtable>> {
-        let piece = self.frozen.as_mut()?.piece.take()?;
-        if self.frozen.as_ref().is_some_and(|frozen| frozen.is_ending) {
-            self.frozen = self.second.take();
-        }
+        let piece = self.frozen.front_mut()?.piece.take()?;
+        self.frozen.pop_front_if(|frozen| frozen.is_ending);
         Some(piece)
     }
 
     /// Removes the part of the piece before `left`, which is in the rows now, and returns its keys.
     pub(crate) fn paused(&mut self, left: &RowKey) -> Vec<RowKey> {
-        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = &mut self.frozen else {
+        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = self.frozen.front_mut() else {
             return Vec::new();
         };
         let (piece, done) = (Arc::make_mut(piece), (Bound::Unbounded, Bound::Excluded(left.clone())));
@@ -305,11 +300,11 @@ impl Memtables {
     /// of the WAL is used, 1 when memtables or WAL are full, and more beyond that. Unsynced records count like
     /// memtables. While space is scarce, a far smaller WAL counts as full, but only for large writers.
     pub(crate) fn pressure(&self, free_space: DiskSpace) -> f32 {
-        let wal_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.wal_from);
+        let wal_from = self.frozen.front().map_or(self.active_from, |frozen| frozen.wal_from);
         let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
-        let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
+        let written: usize = self.parts().map(|memtable| memtable.written_bytes()).sum();
         let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
         let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
@@ -322,17 +317,19 @@ impl Memtables {
     }
 
     pub(crate) fn check_invariants(&self, synced: Lsn) -> Result<(), Violation> {
-        self.tables().into_iter().flatten().try_for_each(Memtable::check_invariants)?;
+        self.parts().try_for_each(Memtable::check_invariants)?;
         ensure_count("unsynced bytes", self.unsynced_bytes, self.unsynced.iter().map(|(_, bytes)| bytes).sum())?;
-        let frozen_from = self.frozen.as_ref().map_or(0, |frozen| frozen.wal_from);
+        let frozen_from = self.frozen.front().map_or(0, |frozen| frozen.wal_from);
         ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.wal_end].is_sorted())?;
 
-        let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = &self.frozen else { return Ok(()) };
+        let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = self.frozen.front() else { return Ok(()) };
         ensure("no key is flushed twice", piece.iter().all(|(key, _)| rest.get(key).is_none()))?;
         ensure("only synced deltas are flushed", piece.last() <= synced)
     }
 }
 
+/// Most frozen memtables: a full one, and the cuts of two own exchanges and of some peers. `pressure` bounds their sum.
+const FROZEN_MAX: usize = 8;
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
 const LOW_SPACE_WAL_PART: f32 = 8.0;
 /// The WAL can be large already when space becomes scarce. This pressure stops all large writers, and no others.
@@ -482,7 +479,7 @@ mod tests {
         assert_eq!(broken(|store| store.memtables.active_from += 1), "memtables follow each other in the WAL");
         assert_eq!(broken(|store| _ = flush_early(&mut store.memtables)), "only synced deltas are flushed");
         assert_eq!(
-            broken(|store| store.memtables.frozen.as_mut().unwrap().rest = flush_early(&mut store.memtables)),
+            broken(|store| store.memtables.frozen.front_mut().unwrap().rest = flush_early(&mut store.memtables)),
             "no key is flushed twice"
         );
     }

@@ -195,6 +195,7 @@ impl WalkHistory {
             }
             Incident::GivenAway => {
                 self.write_owed(0);
+                self.owed[0].clear();
                 self.replicas.hold(0, true);
             }
             Incident::Horizon => {

@@ -25,7 +25,7 @@ pub struct Side {
     pub repair: Repair,
     pub replica: Replica<Asker>,
     pub conduct: Conduct,
-    /// The partitions that were found equal, and those that were pulled.
+    /// The partitions that were found equal or handed over, and those that were pulled.
     pub equal: Vec<Partition>,
     pub pulled: Vec<Partition>,
     /// Requests of peers for pages.
@@ -145,7 +145,9 @@ impl Side {
                     self.ingests.insert(id, request_id);
                     self.take_effects(Vec::new());
                 }
-                RepairEffect::Equal { partition, .. } => self.equal.push(partition),
+                RepairEffect::Equal { partition, .. } | RepairEffect::HandedOver { partition, .. } => {
+                    self.equal.push(partition)
+                }
                 RepairEffect::Pulled { partition, .. } => self.pulled.push(partition),
                 _ => {}
             }

@@ -212,6 +212,29 @@ fn a_peer_that_lacks_most_of_a_partition_copies_it_and_is_not_sent_single_object
 }
 
 #[test]
+fn a_past_owner_hands_its_rows_over_and_merges_none() {
+    let mut replicas = holding(&[20, 2_000]);
+    replicas.sides[0].write(&rows([2_000])[0], &value(&mut replicas.dice, Day(9), 16));
+    replicas.hold(0, true);
+    replicas.connect(0);
+    replicas.run();
+    assert_eq!((replicas.sides[0].equal.len(), received_count(&replicas, 0), received_count(&replicas, 1)), (1, 0, 1));
+    assert!(replicas.wire_bytes < 500 * VALUE_BYTES as u64);
+}
+
+#[test]
+fn no_exchange_holds_its_place_during_the_walk_of_another() {
+    let mut replicas = holding(&[0, 1_000, 1_000, 1_000]);
+    pull(&mut replicas);
+    while received_count(&replicas, 0) < 500 {
+        assert!(replicas.step(replicas.after(Duration::from_mins(1))));
+    }
+    assert!(replicas.sides[0].repair.metrics().exchanges_count >= 1);
+    replicas.run();
+    assert_eq!((replicas.sides[0].pulled.len(), received_count(&replicas, 0)), (3, 1_000));
+}
+
+#[test]
 fn a_source_that_is_catching_up_is_retried_later_and_never_believed() {
     let mut replicas = holding(&[0, 50]);
     for (is_catching_up, expected) in [(true, (0, 0)), (false, (50, 1)), (false, (50, 1))] {

@@ -2,7 +2,7 @@
 //! holder.
 //!
 //! Shape: every store lists its partitions when only one layout is left, and at each new horizon. Those that this node no longer owns,
-//! the *leftovers*, are compared with one of their owners until both have the same content. Otherwise a late hint, or
+//! the *leftovers*, are compared with one of their owners until it has all their content. Otherwise a late hint, or
 //! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
 //! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
@@ -56,7 +56,7 @@ impl DroppedPartitions {
         out.push(Effect::ExchangeLeftovers);
     }
 
-    /// Handles the news that this node and another one have the same content of a partition.
+    /// Handles the news that another node has all of this node's content of a partition.
     pub(super) fn handed_over(
         &mut self,
         view: &RebalancingView<'_>,

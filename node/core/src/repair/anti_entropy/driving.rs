@@ -19,12 +19,15 @@ impl Repair {
 
     /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
     pub(in crate::repair) fn has_capacity(&self) -> bool {
-        self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
+        self.exchanges.len() < EXCHANGES_MAX
+            || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count(self.now)
     }
 
     /// Begins the exchanges that are due, and continues those that have begun.
     pub(in crate::repair) fn advance_exchanges(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
+        let is_walked = |partition| self.exchanges.values().flat_map(Exchange::walks).any(|of| of == partition);
+        self.schedule.resume(now, is_walked);
         while self.has_capacity()
             && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
         {
@@ -114,6 +117,7 @@ impl Repair {
 
         let Some(exchange) = self.exchanges.get_mut(&peer) else { return };
         let (with, steps) = (ExchangeId { peer, number: exchange.number }, exchange.advance(&self.states));
+        self.schedule.defer(peer, exchange.take_deferred());
         let walked: Vec<Partition> = exchange.walks().collect();
         self.exchanges.iter_mut().filter(|(other, _)| **other != peer).for_each(|(_, other)| other.outdate(&walked));
         steps.into_iter().for_each(|step| self.act(with, step, out));
@@ -151,6 +155,8 @@ impl Repair {
             if verdict == PartitionVerdict::Clean {
                 self.states.behind.remove(&partition);
                 out.push(RepairEffect::Equal { partition, with: peer, is_complete });
+            } else if verdict == PartitionVerdict::HandedOver {
+                out.push(RepairEffect::HandedOver { partition, with: peer });
             } else if let PartitionVerdict::NoSource { is_shown } = verdict {
                 out.push(RepairEffect::NoSource(NoSource { partition, with: peer, is_shown }));
             } else if let PartitionVerdict::Failed(failure) | PartitionVerdict::OnlyPulled(failure) = &verdict {

@@ -3,8 +3,8 @@
 //! Shape: both sides make a *cut*, a snapshot of the same moment, and tell the roots of up to `ROOTS_MAX` partitions. Where
 //! the roots differ, a `Walk` begins. When the walks have repaired a limited number of ranges, the cut is released, and
 //! they go on under the next one.
-//! Invariants: every partition gets exactly one verdict, unless it is abandoned. A partition is walked with one peer at a
-//! time, and under a cut from after its last walk, so that no row is fetched twice.
+//! Invariants: every partition gets exactly one verdict, unless it is abandoned or deferred. A partition is walked with one peer at a
+//! time, and as a rule under a cut from after its last walk, so that no row is fetched twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,6 +28,8 @@ pub(crate) struct Exchange {
     stage: ExchangeStage,
     /// The partitions that another exchange has walked since the present cut was requested.
     outdated: BTreeSet<Partition>,
+    /// Those that have waited for a new cut for that reason. They do so once, because the other walks may never stop.
+    recut: BTreeSet<Partition>,
     walks: BTreeMap<Partition, Walk>,
     pages_count: u64,
     /// New verdicts, each with whether the peer was complete.
@@ -46,6 +48,8 @@ pub(crate) struct Plan {
     pub(crate) mutual: BTreeSet<Partition>,
     /// Partitions that are behind the horizon. They are compared only if the peer is complete.
     pub(crate) behind: BTreeSet<Partition>,
+    /// Partitions that this node has given away, and only hands over.
+    pub(crate) leftovers: BTreeSet<Partition>,
     /// Partitions that can wait for the next period.
     pub(crate) optional: BTreeSet<Partition>,
 }
@@ -102,6 +106,11 @@ impl Exchange {
         steps
     }
 
+    /// Ends an exchange that `advance` has left idle. Returns its partitions, which other exchanges are walking.
+    pub(super) fn take_deferred(&mut self) -> Vec<Partition> {
+        if matches!(self.stage, ExchangeStage::Idle) { std::mem::take(&mut self.plan.todo) } else { Vec::new() }
+    }
+
     fn next_of_walks(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
         let has_room = self.pages_in_flight() < states.stride.pages_max;
         let ExchangeStage::Walking { cut, differing } = &mut self.stage else { return None };
@@ -117,12 +126,13 @@ impl Exchange {
                 return step;
             }
             let (partition, roots) = differing.pop_front()?;
-            if self.outdated.contains(&partition) {
+            if states.busy.contains(&partition) || self.outdated.contains(&partition) && self.recut.insert(partition) {
                 self.plan.todo.push(partition);
                 continue;
             }
             let takes_over = self.plan.behind.contains(&partition);
-            let merging = Merging { horizon: states.horizon, takes_over, is_transfer: roots[0].rows == 0 };
+            let only_gives = !takes_over && self.plan.leftovers.contains(&partition);
+            let merging = Merging { horizon: states.horizon, takes_over, only_gives, is_transfer: roots[0].rows == 0 };
             self.walks.insert(partition, Walk::new(partition, cut, roots[1], merging));
         }
     }

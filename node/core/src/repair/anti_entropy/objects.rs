@@ -43,6 +43,8 @@ pub(super) struct Merging {
     pub(super) takes_over: bool,
     /// Whether this node had no row of the partition. Then even a few rows are ingested.
     pub(super) is_transfer: bool,
+    /// Whether this node will drop the partition. Then it merges nothing, and needs no space.
+    pub(super) only_gives: bool,
 }
 
 /// The sides that have a row for a key, with the peer's object.
@@ -164,7 +166,7 @@ impl Objects {
         let theirs = theirs.map(Object::decode_shared).transpose().ok()?.unwrap_or_default();
         self.note_weight(ours.weight().max(theirs.weight()));
 
-        let Merging { horizon, takes_over, .. } = self.merging;
+        let Merging { horizon, takes_over, only_gives, .. } = self.merging;
         let mut known = Cow::Borrowed(&theirs);
         if takes_over && !Rule::TakesOver.is_broken() {
             known.to_mut().purge(horizon);
@@ -172,7 +174,7 @@ impl Objects {
 
         let joined = merge(&ours, &known);
         let mut lacks = Vec::new();
-        if joined != ours && !joined.is_purged_by(&ours, horizon) {
+        if !only_gives && joined != ours && !joined.is_purged_by(&ours, horizon) {
             lacks.push((Here, known.delta_for(&ours).encode()));
         }
         if joined != theirs && !joined.is_purged_by(&theirs, horizon) {

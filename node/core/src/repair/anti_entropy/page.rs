@@ -33,6 +33,8 @@ pub(super) struct WalkPage {
     /// Ascending, and never empty.
     pub(super) spans: Vec<OpenSpan>,
     pub(super) bytes_max: u32,
+    /// Whether each side so far has read the snapshot of the cut.
+    pub(super) is_of_cut: bool,
     /// This node's hashes, from when they are listed until they are sent.
     pub(super) have: Option<Bytes>,
     /// On level 0, the row of each of these hashes.
@@ -95,6 +97,10 @@ impl WalkPage {
                 return None;
             }
             let is_here = ours.remove(&position);
+            if cx.merging.only_gives && !is_here {
+                object.iter().for_each(|object| cx.traffic.moved.add(size(&key, object)));
+                continue;
+            }
             let Some(object) = object else {
                 tracing::warn!(?key, "an object is too large to be copied from another node");
                 cx.omissions.has_too_large = true;

@@ -60,6 +60,12 @@ impl Repair {
         };
         let mutual = partitions.iter().copied().filter(is_mutual).collect();
         let behind = partitions.iter().copied().filter(|partition| self.states.behind.contains(partition)).collect();
-        Plan { todo: partitions, mutual, behind, optional: self.schedule.take_optional(node) }
+        let is_leftover = |partition: &Partition| {
+            self.held.get(partition).is_some_and(|held| held.is_leftover)
+                && !self.schedule.is_wanted(*partition, node)
+                && !Rule::CopiesNothingBack.is_broken()
+        };
+        let leftovers = partitions.iter().copied().filter(is_leftover).collect();
+        Plan { todo: partitions, mutual, leftovers, behind, optional: self.schedule.take_optional(node) }
     }
 }

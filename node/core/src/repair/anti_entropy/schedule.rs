@@ -46,6 +46,8 @@ struct PeerSchedule {
     suspected: BTreeSet<Partition>,
     rests_until: Instant,
     failures_count: u32,
+    /// Partitions that are compared as soon as their walk with another peer has ended.
+    deferred: BTreeSet<Partition>,
     /// When the peer last became reachable.
     returned_at: Instant,
     /// See `take_optional`.
@@ -130,6 +132,21 @@ impl Schedule {
         peer.suspected.extend(partitions);
         peer.rests_until = peer.rests_until.max(now);
         peer.failures_count = 0;
+    }
+
+    /// Takes back partitions that are being walked with another peer, so that their exchange does not hold its place.
+    pub(crate) fn defer(&mut self, node: NodeId, partitions: Vec<Partition>) {
+        self.peers.entry(node).or_default().deferred.extend(partitions);
+    }
+
+    /// Plans an exchange of the deferred partitions that are no longer walked.
+    pub(crate) fn resume(&mut self, now: Instant, is_walked: impl Fn(Partition) -> bool) {
+        for peer in self.peers.values_mut() {
+            for partition in peer.deferred.extract_if(.., |partition| !is_walked(*partition)) {
+                peer.soon.insert(partition);
+                peer.soon_at = now;
+            }
+        }
     }
 
     /// Sets the wanted pulls. `last` is the number of the last exchange that began.
@@ -222,7 +239,7 @@ impl Schedule {
                 }
                 false
             }
-            PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } => is_wanted,
+            PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } | PartitionVerdict::HandedOver => is_wanted,
             PartitionVerdict::Failed(_) | PartitionVerdict::OnlyPulled(_) | PartitionVerdict::Fills => true,
         };
 

@@ -220,7 +220,8 @@ impl<T> RowServer<T> {
         let OpenQuery { from, about, shown, roots, .. } = query;
         let response = if let About::Roots(partitions) = about {
             let cut = CutId(id);
-            self.cuts.insert(cut, HeldCut { made_at: now, ends_at: now + CUT_IDLE_MAX });
+            // The first page waits for the flush of the other side.
+            self.cuts.insert(cut, HeldCut { made_at: now, ends_at: now + CUT_AGE_MAX });
             let root = |partition: &Partition| {
                 let root = roots.get(partition)?;
                 let (is_complete, is_walking) = (shown.complete.contains(partition), shown.walking.contains(partition));

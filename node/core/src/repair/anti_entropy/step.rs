@@ -82,6 +82,8 @@ pub(crate) enum PartitionVerdict {
     CleanButTooLarge,
     /// This node has everything of the peer, but not the reverse.
     OnlyPulled(WalkFailure),
+    /// The peer has everything of this node, which has given the partition away and has fetched nothing.
+    HandedOver,
     /// The peer does not hold the partition, or is still catching up.
     Absent,
     /// The partition is behind, and the peer is not complete. `is_shown`: the peer has shown its root.
@@ -143,9 +145,12 @@ impl Omissions {
     }
 
     /// Returns the verdict on a walk that has ended with these omissions.
-    pub(crate) fn verdict(&self) -> PartitionVerdict {
+    pub(crate) fn verdict(&self, only_gives: bool) -> PartitionVerdict {
         match self.lacks.clone() {
             [Some(failure), _] => PartitionVerdict::Failed(failure),
+            [None, Some(failure)] if only_gives => PartitionVerdict::Failed(failure),
+            [None, None] if only_gives && self.has_too_large => PartitionVerdict::Failed(WalkFailure::Unmergeable),
+            [None, None] if only_gives => PartitionVerdict::HandedOver,
             [None, Some(failure)] => PartitionVerdict::OnlyPulled(failure),
             [None, None] if self.has_too_large => PartitionVerdict::CleanButTooLarge,
             [None, None] => PartitionVerdict::Clean,

@@ -116,7 +116,15 @@ impl Walk {
         spans.iter().for_each(|open| drop(self.open.remove(&(level, open.span.from.clone()))));
 
         let id = PageId { partition: self.partition, number };
-        let page = WalkPage { id, level, spans, bytes_max: stride.bytes_max, have: None, positions: Vec::new() };
+        let page = WalkPage {
+            id,
+            level,
+            spans,
+            bytes_max: stride.bytes_max,
+            is_of_cut: true,
+            have: None,
+            positions: Vec::new(),
+        };
         let request = self.request(&page, cut, None);
         self.pages.insert(number, page);
         Some(request)
@@ -142,7 +150,8 @@ impl Walk {
             // Further rows would be fetched in vain.
             self.open.clear();
         }
-        (self.open.is_empty() && self.outgrown.is_empty() && self.pages_count() == 0).then(|| self.omissions.verdict())
+        (self.open.is_empty() && self.outgrown.is_empty() && self.pages_count() == 0)
+            .then(|| self.omissions.verdict(self.merging.only_gives))
     }
 
     fn on_page(
@@ -169,6 +178,7 @@ impl Walk {
             self.omissions.note(There, WalkFailure::Damaged(Here));
         }
 
+        page.is_of_cut &= read.is_of_cut;
         let rest = page.split_off(read.next).ok_or(WalkFailure::Unmergeable)?;
         if side == There && page.level == 0 && !read.is_of_cut {
             self.outgrown.extend(rest);
@@ -177,12 +187,13 @@ impl Walk {
         }
 
         match (read.content, side, page.level) {
+            (PageContent::Hashes { hashes, .. }, Here, 0) if hashes.is_empty() && self.merging.only_gives => {}
             (PageContent::Hashes { hashes, positions }, Here, _) => {
                 self.pages.insert(page.id.number, WalkPage { have: Some(hashes), positions, ..page });
             }
             (PageContent::Ranges(ranges), There, 1..) if ranges.iter().all(|(span, _)| page.covers(&span.from)) => {
                 if page.level == 1 {
-                    let weight = if read.is_of_cut { 1 } else { UNCUT_RANGE_WEIGHT };
+                    let weight = if page.is_of_cut { 1 } else { UNCUT_RANGE_WEIGHT };
                     cut.ranges_left = cut.ranges_left.saturating_sub(weight * ranges.len());
                 }
                 let spans = ranges.into_iter().map(|(span, size)| OpenSpan { span, size, timeouts_count: 0 });
