@@ -171,7 +171,9 @@ impl Node {
         } else {
             request.partitions().iter().copied().filter(is_shown).collect()
         };
-        let complete = shown.intersection(self.tombstone_gc.complete()).copied().collect();
+        // A store that is catching up may have had its only source in an old copy that was not recognized yet.
+        let is_synced = self.rebalancing.is_synced(&view);
+        let complete = shown.intersection(self.tombstone_gc.complete()).copied().filter(|_| is_synced).collect();
         let walking = self.repairs.anti_entropy.walks().map(|(partition, ..)| partition).collect();
         let shown = Shown { shown, complete, walking, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
