@@ -172,7 +172,7 @@ pub struct Replica<T> {
     parked: Parked<T>,
     unsynced: Unsynced<T>,
     backpressure: Backpressure<T>,
-    scans: BTreeMap<ScanId, (T, Option<PrincipalId>)>,
+    scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     watches: Watchers<T>,
     /// Mints that wait for a lease of dots.
@@ -339,8 +339,11 @@ impl<T: Clone> Replica<T> {
     /// Handles a completion of the storage engine.
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
         let mut events = Vec::new();
-        let scanner =
-            if let StoreDone::Scanned(read) = &done { self.scans.get(&read.id).and_then(|scan| scan.1) } else { None };
+        let scanner = if let StoreDone::Scanned(read) = &done {
+            self.scans.get(&read.id).and_then(|scan| scan.principal)
+        } else {
+            None
+        };
         self.store.take_used_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
         let joined_bytes = self.store.take_used_bytes();
@@ -370,9 +373,12 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
-                    Some((from, principal)) => {
+                    Some(RunningScan { from, principal, keys_only }) => {
                         principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
-                        ReplicaEffect::Respond { to: from, response: rows(page) }
+                        ReplicaEffect::Respond {
+                            to: from,
+                            response: if keys_only { losses::keys(&page) } else { rows(page) },
+                        }
                     }
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
                 });
@@ -413,7 +419,7 @@ impl<T: Clone> Replica<T> {
         self.wal_shares = WalShares::default();
         self.salvage.recent.clear();
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
-        let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
+        let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
         let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
         let parked =
             self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
@@ -482,6 +488,13 @@ fn is_near_limit(object: &Object, limits: &Limits) -> bool {
     let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
     is_most(object.weight(), limits.object_bytes_max)
         || is_most(object.context().ranges_count(), limits.session_actors_max)
+}
+
+#[derive(Debug)]
+struct RunningScan<T> {
+    from: T,
+    principal: Option<PrincipalId>,
+    keys_only: bool,
 }
 
 /// Returns the response to a scan. A page with damaged rows is refused: without these rows it would look

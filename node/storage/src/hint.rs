@@ -80,6 +80,7 @@ impl HintGroup {
             prefix: Bytes::new(),
             after,
             reverse: false,
+            keys_only: false,
             rows_max: u32::try_from(rows_max).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
         }

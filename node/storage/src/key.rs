@@ -335,7 +335,7 @@ mod tests {
             let after = after.map(|(_, place)| (place.collection, place.key));
             let scan = PeerScan {
                 partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
-                prefix: prefix.clone().into(), after: after.clone(), reverse, rows_max: 1, bytes_max: 1,
+                prefix: prefix.clone().into(), after: after.clone(), reverse, keys_only: false, rows_max: 1, bytes_max: 1,
             };
             let range = RowRange::of(&scan);
             for (at, row) in rows {

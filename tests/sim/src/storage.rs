@@ -135,6 +135,7 @@ impl Rig {
             prefix: Bytes::new(),
             after: None,
             reverse: false,
+            keys_only: false,
             rows_max: 1_000,
             bytes_max: u32::MAX,
         };

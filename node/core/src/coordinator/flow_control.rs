@@ -398,6 +398,7 @@ mod tests {
             prefix: Bytes::new(),
             after: None,
             reverse: false,
+            keys_only: false,
             rows_max: 1,
             bytes_max: WINDOW_BYTES as u32 / 2,
         });

@@ -368,6 +368,7 @@ impl ScanPages {
                     prefix,
                     after: self.position.clone(),
                     reverse: self.scan.reverse,
+                    keys_only: false,
                     rows_max: u32::try_from(left.min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
                     bytes_max: u32::try_from(cx.response_bytes_max / 2).unwrap_or(u32::MAX),
                 }),

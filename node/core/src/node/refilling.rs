@@ -121,6 +121,7 @@ mod tests {
             prefix: "".into(),
             after: None,
             reverse: true,
+            keys_only: false,
             rows_max: 1,
             bytes_max: 1,
         };

@@ -48,7 +48,9 @@ struct HealJob {
 pub(super) struct Sources<T> {
     /// Whether the partition's refill count is durable.
     is_counted: bool,
-    responses: BTreeMap<NodeId, T>,
+    pub(super) responses: BTreeMap<NodeId, T>,
+    /// Nodes whose own row is known to be damaged.
+    damaged: BTreeSet<NodeId>,
     requested: BTreeSet<NodeId>,
     /// Nodes that were asked and cannot respond.
     refused: BTreeSet<NodeId>,
@@ -58,8 +60,8 @@ pub(super) struct Sources<T> {
 
 impl<T> Sources<T> {
     pub(super) fn new() -> Self {
-        let (responses, requested, refused, not_before) = Default::default();
-        Self { is_counted: false, responses, requested, refused, not_before }
+        let (responses, damaged, requested, refused, not_before) = Default::default();
+        Self { is_counted: false, responses, damaged, requested, refused, not_before }
     }
 
     pub(super) fn restart(&mut self) {
@@ -76,17 +78,20 @@ impl<T> Sources<T> {
         }
     }
 
-    pub(super) fn responses(&self) -> impl Iterator<Item = &T> {
-        self.responses.values()
+    /// Returns whether a round has ended without success.
+    fn has_failed(&self) -> bool {
+        self.not_before > Instant(0)
     }
 
     fn is_due(&self, now: Instant) -> bool {
         self.is_counted && self.not_before <= now
     }
 
-    /// Returns whether enough holders have responded. The refusals of the `excused` ones count, too.
+    /// Returns whether enough holders have responded. If any are `excused`, their refusals count, and those of the damaged ones.
     fn are_enough(&self, holding: &Holding, excused: Option<&BTreeSet<NodeId>>) -> bool {
-        let excused_count = excused.map_or(0, |excused| self.refused.intersection(excused).count());
+        let excused_count = excused.map_or(0, |excused| {
+            self.refused.iter().filter(|node| excused.contains(node) || self.damaged.contains(node)).count()
+        });
         !self.responses.is_empty() && self.responses.len() + excused_count >= holding.heal_count
     }
 
@@ -187,7 +192,7 @@ impl Heals {
             let excused = (!self.consistent.contains(&key.keyspace())).then_some(&self.replaced);
             if job.sources.are_enough(holding, excused) {
                 let mut object = Object::default();
-                for response in job.sources.responses() {
+                for response in job.sources.responses.values() {
                     object.merge_into(response);
                 }
                 job.is_writing = true;
@@ -219,29 +224,36 @@ impl Heals {
             }
 
             job.pending.retain(|key| self.jobs.contains_key(key));
-            while job.pending.is_empty() {
-                let scan = job.scan(partition, keyspaces).filter(|_| !Rule::QuarantineAwaitsPull.is_broken());
-                let Some(scan) = scan else { return self.release(partition, Vec::new()) };
+            let has_failed = |jobs: &BTreeMap<RowKey, HealJob>, key: &RowKey| jobs[key].sources.has_failed();
+            while job.pending.len() < PASSED_MAX && job.pending.iter().all(|key| has_failed(&self.jobs, key)) {
+                let Some(scan) = job.scan(partition, keyspaces) else { break };
                 let excused = (!self.consistent.contains(&scan.keyspace)).then_some(&self.replaced);
                 if !job.sources.are_enough(holding, excused) {
                     let Some(to) = job.sources.next(now, holding, &is_alive) else { break };
                     return Some(HealStep::List { to, scan });
                 }
-                job.turn_page();
-                for key in &job.pending {
-                    self.jobs.entry(key.clone()).or_insert_with(|| {
+                for (key, damaged) in job.turn_page() {
+                    let row = self.jobs.entry(key).or_insert_with(|| {
                         self.damaged_count += 1;
                         HealJob { sources: Sources { is_counted: true, ..Sources::new() }, is_writing: false }
                     });
+                    row.sources.damaged = damaged;
                 }
+            }
+            let rest = if Rule::QuarantineAwaitsPull.is_broken() { Some(Vec::new()) } else { job.rest_when_due(now) };
+            if let Some(rest) = rest.filter(|rest| *rest != job.quarantine.spans) {
+                return self.release(partition, rest);
             }
         }
         None
     }
 
     fn release(&mut self, partition: Partition, spans: Vec<KeySpan>) -> Option<HealStep> {
-        let job = self.ranges.remove(&partition)?;
-        Some(HealStep::Release { partition, rest: Quarantine { spans, ..job.quarantine } })
+        let mut job = self.ranges.remove(&partition)?;
+        job.quarantine.spans = spans;
+        let rest = job.quarantine.clone();
+        self.ranges.extend((!rest.spans.is_empty()).then_some((partition, job)));
+        Some(HealStep::Release { partition, rest })
     }
 
     /// Returns when the next delayed job continues.
@@ -284,6 +296,8 @@ impl Heals {
 
 /// Rows restored at a time.
 const OPEN_MAX: usize = 16;
+/// Keys that cannot be restored after which the restoration of a quarantine waits. Each stays a span of its own.
+const PASSED_MAX: usize = 128;
 /// Most rows in the list. The scrub finds the others again.
 const JOBS_MAX: usize = 10_000;
 /// Delay between two rounds. Guess: a replica that is away or catching up needs at least some seconds.
@@ -382,6 +396,35 @@ mod tests {
             }
         }
         assert_eq!((restored, heals.counts(&held())), (["b", "c", "v", "w", "x"].map(key).into(), (5, 5)));
+    }
+
+    #[test]
+    fn a_key_that_is_damaged_on_another_holder_too_holds_back_no_other_key() {
+        for is_consistent in [false, true] {
+            let (mut heals, mut now) = (quarantined(true, is_consistent), Instant(0));
+            let is_damaged = |node, row: &RowKey| node == NodeId(2) && *row == key("k");
+            let rest = (0..99).find_map(|_| {
+                match heals.next(now, &held(), |_| true) {
+                    Some(HealStep::List { to, scan }) => {
+                        let row =
+                            |name| (Bytes::new(), Bytes::from(name), vec![1; is_damaged(to, &key(name)).into()].into());
+                        heals.listed(
+                            to,
+                            &scan,
+                            Some(PeerResponse::Rows { rows: ["m", "k"].map(row).into(), finished: true }),
+                        );
+                    }
+                    Some(HealStep::Request { to, key }) => {
+                        heals.on_response(to, &key, (!is_damaged(to, &key)).then(Object::default))
+                    }
+                    Some(HealStep::Write { key, .. }) => heals.written(&key, true),
+                    Some(HealStep::Release { rest, .. }) => return Some(rest.spans),
+                    None => now = heals.next_at(now).unwrap(),
+                }
+                None
+            });
+            assert_eq!(rest, Some(Vec::from_iter(is_consistent.then(|| KeySpan::only(key("k").position())))));
+        }
     }
 
     #[test]

@@ -127,7 +127,7 @@ pub enum RepairEffect {
     Verify(ScrubRequest),
     /// Keep these bytes for `Repair::resume_scrub`.
     StoreScrubPosition(Bytes),
-    /// End the quarantine of a partition, except for the spans in `rest`. Result: `Quarantined`, if some remain.
+    /// End the quarantine of a partition, except for the spans in `rest`.
     Release {
         partition: Partition,
         rest: Quarantine,

@@ -3,15 +3,17 @@
 //! Shape: when the loss is counted, enough other holders list their keys, a page at a time. Each key is restored like a
 //! damaged row (`heal`). Pages descend, because a scan begins after a key, and a range ends before one.
 //! Source: docs/design/repair.md#damaged-ranges.
-//! Invariant: a quarantine ends only when all its pages are restored. Without other holders the loss is final, and only
+//! Invariant: a key is released only when it is restored, or no list has it. Without other holders the loss is final, and only
 //! consistent keyspaces stay in quarantine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::peer::{PeerResponse, PeerScan};
+use shoal_protocol::time::Instant;
 use shoal_storage::{KeySpan, Quarantine, RowKey};
 
 use super::heal::Sources;
@@ -19,26 +21,35 @@ use super::heal::Sources;
 /// The restoration of one partition's quarantine.
 #[derive(Debug)]
 pub(super) struct RangeHeal {
+    /// What has not been released.
     pub(super) quarantine: Quarantine,
+    released_at: Option<Instant>,
     /// The spans whose keys are not listed yet.
     left: Vec<KeySpan>,
     /// The request for the current page.
     scan: Option<PeerScan>,
     pub(super) sources: Sources<KeysPage>,
-    /// The keys of the last page that are not restored yet.
+    /// The listed keys that are not restored yet.
     pub(super) pending: Vec<RowKey>,
 }
 
-/// The keys that one holder has listed, descending.
+/// The keys that one holder has listed, each with whether its row is damaged there.
 #[derive(Debug)]
 pub(super) struct KeysPage {
-    keys: Vec<RowKey>,
+    keys: BTreeMap<RowKey, bool>,
     is_last: bool,
 }
 
 impl RangeHeal {
     pub(super) fn new(quarantine: Quarantine) -> Self {
-        Self { left: quarantine.spans.clone(), quarantine, scan: None, sources: Sources::new(), pending: Vec::new() }
+        Self {
+            left: quarantine.spans.clone(),
+            quarantine,
+            released_at: None,
+            scan: None,
+            sources: Sources::new(),
+            pending: Vec::new(),
+        }
     }
 
     /// Returns the request for the current page; `None` when all keys were listed.
@@ -58,6 +69,7 @@ impl RangeHeal {
             prefix: Bytes::new(),
             after: end.map(|place| (place.collection, place.key)),
             reverse: true,
+            keys_only: true,
             rows_max: PAGE_ROWS,
             bytes_max: PAGE_BYTES,
         });
@@ -73,26 +85,46 @@ impl RangeHeal {
         let key = |collection, key| RowKey::new(scan.partition, &Place { keyspace: scan.keyspace, collection, key });
         let mut page = None;
         if let Some(PeerResponse::Rows { rows, finished }) = response {
-            let keys = rows.into_iter().map(|(collection, name, _)| key(collection, name)).collect();
+            let keys =
+                rows.into_iter().map(|(collection, name, mark)| (key(collection, name), !mark.is_empty())).collect();
             page = Some(KeysPage { keys, is_last: finished });
-        } else if let Some(PeerResponse::TooLarge { collection, key: name, .. }) = response {
-            page = Some(KeysPage { keys: vec![key(collection, name)], is_last: false });
         }
         if self.scan.as_ref() == Some(scan) {
             self.sources.on_response(from, page.filter(|page| page.is_last || !page.keys.is_empty()));
         }
     }
 
-    /// Takes the keys of the part that all responses cover as `pending`, and moves on.
-    pub(super) fn turn_page(&mut self) {
-        let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return };
-        let ends = self.sources.responses().filter(|page| !page.is_last).filter_map(|page| page.keys.last());
+    /// Adds the keys of the part that all responses cover to `pending`, and moves on. Returns them, each with the holders whose
+    /// row is damaged.
+    pub(super) fn turn_page(&mut self) -> BTreeMap<RowKey, BTreeSet<NodeId>> {
+        let mut keys = BTreeMap::<_, BTreeSet<_>>::new();
+        let Some((scan, span)) = self.scan.take().zip(self.left.last_mut()) else { return keys };
+        let ends =
+            self.sources.responses.values().filter(|page| !page.is_last).filter_map(|page| page.keys.keys().next());
         let end = ends.max().map_or_else(|| start_of(scan.keyspace.0), |key| Bytes::copy_from_slice(key.position()));
 
-        let keys = self.sources.responses().flat_map(|page| &page.keys);
-        let keys: BTreeSet<_> = keys.filter(|key| span.contains(key.position()) && end <= key.position()).collect();
-        self.pending = keys.into_iter().cloned().collect();
+        for (node, page) in &self.sources.responses {
+            for (key, is_damaged) in
+                page.keys.iter().filter(|(key, _)| span.contains(key.position()) && end <= key.position())
+            {
+                keys.entry(key.clone()).or_default().extend(is_damaged.then_some(*node));
+            }
+        }
+        self.pending.extend(keys.keys().cloned());
         span.to = Some(end);
+        keys
+    }
+
+    /// Returns the spans that are not restored, if it is time to release the others.
+    pub(super) fn rest_when_due(&mut self, now: Instant) -> Option<Vec<KeySpan>> {
+        if !self.left.is_empty() && now.since(*self.released_at.get_or_insert(now)) < RELEASE_PERIOD {
+            return None;
+        }
+        self.released_at = Some(now);
+        let left = self.left.iter().filter(|span| span.ends_after(&span.from)).cloned();
+        let mut rest: Vec<_> = left.chain(self.pending.iter().map(|key| KeySpan::only(key.position()))).collect();
+        rest.sort_by(|a, b| a.from.cmp(&b.from));
+        Some(rest)
     }
 
     /// Returns the spans that stay in quarantine if no other node has their rows. A lock must not be granted again.
@@ -113,6 +145,8 @@ fn start_of(keyspace: u64) -> Bytes {
     Bytes::copy_from_slice(&keyspace.to_be_bytes())
 }
 
+/// Least time between two releases while keys are listed. Each takes a flush.
+const RELEASE_PERIOD: Duration = Duration::from_mins(1);
 /// Rows and bytes of a page: those of an average range.
 const PAGE_ROWS: u32 = 64;
 const PAGE_BYTES: u32 = 256 << 10;

@@ -30,6 +30,8 @@ pub(super) struct Scrub {
     stored_at: Option<Instant>,
     /// The partition that is being verified, and when to stop waiting for the result.
     open: Option<(Partition, Instant)>,
+    /// The running step, unless it is the repetition of a lost one.
+    repeatable: Option<ScrubRequest>,
     verified_count: u64,
 }
 
@@ -43,6 +45,7 @@ impl Scrub {
             rest: None,
             stored_at: None,
             open: None,
+            repeatable: None,
             verified_count: 0,
         }
     }
@@ -66,8 +69,14 @@ impl Scrub {
         now: Instant,
         mut held: impl Iterator<Item = Partition> + Clone,
     ) -> Option<ScrubRequest> {
-        // If no result came in time, the store has failed.
-        self.open.take_if(|(_, until)| *until <= now);
+        // If no result came in time, the store has failed. One that stays failed must not hold up the others.
+        let is_lost = self.open.take_if(|(_, until)| *until <= now).is_some();
+        if let Some(step) = self.repeatable.take_if(|_| is_lost) {
+            self.open = Some((step.partition, now + VERIFY_MAX));
+            return Some(step);
+        } else if is_lost {
+            tracing::warn!(partition = ?self.last, "the store does not respond: the scrub leaves out the rest of a partition");
+        }
         if self.open.is_some() || self.next_at().is_none_or(|at| now < at) {
             return None;
         }
@@ -80,6 +89,7 @@ impl Scrub {
             self.next_at = Some(now + self.share);
             self.last.map(ScrubRequest::first)
         })?;
+        self.repeatable = Some(step.clone());
         self.open = Some((step.partition, now + VERIFY_MAX));
         Some(step)
     }
@@ -158,8 +168,9 @@ mod tests {
         }
         assert_eq!(seen, [7, 8, 9, 0, 1, 2, 3, 4, 5, 6]);
         assert_eq!((now, scrub.verified_count()), (Instant(100_000_000), 10));
-        // Without a result, the scrub continues after a while.
-        scrub.next(now, held.iter().copied()).unwrap();
+        // Without a result, the scrub repeats its step, and then continues.
+        let step = scrub.next(now, held.iter().copied());
+        assert_eq!(scrub.next(scrub.next_at().unwrap(), held.iter().copied()), step);
         assert_eq!(scrub.next(scrub.next_at().unwrap(), held.iter().copied()), Some(ScrubRequest::first(held[8])));
     }
 

@@ -5,11 +5,22 @@
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{Refusal, StoreGeneration};
-use shoal_storage::RowKey;
+use shoal_protocol::peer::{PeerResponse, Refusal, StoreGeneration};
+use shoal_storage::{RowKey, ScanPage};
 
 use super::refills::{DotFloor, DurableRefills, REFILLS_BLOB};
 use super::{Repaired, Replica, ReplicaEffect, refuse};
+
+/// Returns the response to a scan for keys alone. The damaged ones come last.
+pub(super) fn keys(page: &ScanPage) -> PeerResponse {
+    if page.may_lack_rows {
+        return PeerResponse::Refused(Refusal::NotSynced);
+    }
+    let keys =
+        page.rows.iter().map(|row| (row.key.place(), "")).chain(page.damaged.iter().map(|key| (key.place(), "!")));
+    let rows = keys.map(|(place, mark)| (place.collection, place.key, mark.into())).collect();
+    PeerResponse::Rows { rows, finished: page.finished }
+}
 
 impl<T: Clone> Replica<T> {
     /// Returns the refill counts that are durable here.

@@ -73,6 +73,7 @@ impl Bench {
             prefix,
             after: None,
             reverse: false,
+            keys_only: false,
             rows_max: 99,
             bytes_max,
         };

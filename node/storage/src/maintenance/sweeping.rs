@@ -59,6 +59,8 @@ pub struct Swept {
     pub row_stats: RowStats,
     /// Whether the sweep has left work for another one.
     pub is_unfinished: bool,
+    /// Whether rows are being counted again. That needs another sweep, but not at once.
+    pub is_recounting: bool,
     pub written: WriteVolume,
     /// What a compaction has written besides, into its copy.
     pub copied: WriteVolume,
@@ -215,8 +217,20 @@ impl Store {
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Swept { purged, ended, rewritten, passed, mut expired, row_stats, is_unfinished, written, copied, locks } =
-            swept;
+        self.sweeper.is_outdated |= swept.is_recounting;
+        let Swept {
+            purged,
+            ended,
+            rewritten,
+            passed,
+            mut expired,
+            row_stats,
+            is_unfinished,
+            written,
+            copied,
+            locks,
+            ..
+        } = swept;
         passed.into_iter().for_each(|passed| self.sweeper.purger.passed(passed));
         if !ended.is_empty() || !rewritten.is_empty() {
             self.progress.dropped();

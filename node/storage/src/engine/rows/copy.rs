@@ -51,6 +51,8 @@ enum CopiedChunk {
     Written(WriteVolume),
     /// The source has a stray beside this row key.
     Stray(Vec<u8>),
+    /// The same in the feed. Without the stray, its readers would not notice the missing change.
+    FeedStray(Vec<u8>),
 }
 
 /// A key with its value, as a table stores them.
@@ -117,6 +119,12 @@ impl RowsCopy {
                 && let Some(key) = stray(&source, &start, |key| self.has_passed(table, key))?
             {
                 return Ok(CopiedChunk::Stray(key));
+            }
+            if Some(table) == followed_table(FEED)
+                && let Ok(Some(key)) =
+                    Search::ascending(SealedKind::Feed, &start).run(&source, |key, _| Ok(self.has_passed(table, key)))
+            {
+                return Ok(CopiedChunk::FeedStray(key));
             }
             put(&transaction, from, table, &pairs)?;
             written.rows += if table == ROWS_TABLE { pairs.len() as u64 } else { 0 };
@@ -240,6 +248,11 @@ impl RowsWriter {
         let written = match chunk.flatten() {
             None => WriteVolume::default(),
             Some(CopiedChunk::Written(written)) => written,
+            Some(CopiedChunk::FeedStray(key)) => {
+                self.copies.get_mut().clear();
+                self.change_rows(|_, tables| super::feed::remove_stray(tables, &key))?;
+                return Ok((WriteVolume::default(), false));
+            }
             Some(CopiedChunk::Stray(key)) => {
                 self.copies.get_mut().clear();
                 self.change_rows(|_, tables| tables.remove_strays(&key, None, 1))?;

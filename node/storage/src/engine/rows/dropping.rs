@@ -46,10 +46,9 @@ struct RemovedRow {
 impl RemovedRow {
     /// Describes a value that has left the table `rows`, and removes its pieces.
     fn take(objects: &mut Objects<Bytes<'_>>, key: RowKey, value: &[u8]) -> Result<Self, StoreFailure> {
-        let RangeRow { key, totals, .. } = RangeRow::read(objects, key, value)?;
-        let facts = RowFacts::of_stored(objects, &key, value)?;
-        objects.remove(key.as_bytes(), value)?;
-        Ok(Self { key, totals, facts })
+        let row = RangeRow::read(objects, key, value)?;
+        objects.remove(row.key.as_bytes(), value)?;
+        Ok(Self { facts: row.facts(), key: row.key, totals: row.totals })
     }
 }
 

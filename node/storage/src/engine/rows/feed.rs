@@ -159,10 +159,28 @@ pub(super) fn trim(
         tables.feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;
     }
     let written = put_counts(&mut tables.counts, partition, counts)?;
-    if has_stray && remove_beside(&mut tables.feed, SealedKind::Feed, &start)?.is_some() {
-        reset_all(tables)?;
+    if has_stray {
+        remove_stray(tables, &start)?;
     }
     Ok(written)
+}
+
+/// Returns whether a stray lies beside the place of `key`.
+pub(super) fn has_stray(feed: &impl ReadPairs, key: &[u8]) -> Result<bool, StoreFailure> {
+    for start in [Bound::Included(key), Bound::Excluded(key)] {
+        let mut cursor = feed.lower_bound(start).map_err(failed)?;
+        let neighbors = [cursor.peek_prev().map_err(failed)?, cursor.peek_next().map_err(failed)?];
+        if neighbors.iter().flatten().any(|(key, value)| is_stray(SealedKind::Feed, key.value(), value.value())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Removes a stray beside the place of `key`, if there is one. Readers from before then see a gap.
+pub(super) fn remove_stray(tables: &mut RowTables<'_>, key: &[u8]) -> Result<(), StoreFailure> {
+    let is_removed = has_stray(&tables.feed, key)? && remove_beside(&mut tables.feed, SealedKind::Feed, key)?.is_some();
+    if is_removed { reset_all(tables) } else { Ok(()) }
 }
 
 /// Lets all feeds begin again: in an empty file, and after damage, because an entry then does not tell which partition it belonged to.

@@ -5,7 +5,7 @@
 //! Source: docs/design/repair.md#damaged-ranges.
 
 use bytes::Bytes;
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{RepairEvent, StoreDone, StoreFailure};
 use crate::key::RowKey;
@@ -13,8 +13,6 @@ use crate::maintenance::scrubbing::{Mend, MendTask, Mended};
 use crate::tree::KeySpan;
 
 use super::flush::{RowTables, put_counts};
-use super::ranges::RangeRow;
-use super::row_counts::RowFacts;
 use super::snapshot::Snapshot;
 use super::{RowsWriter, expiries, feed, partition_counts, quarantine, recount};
 
@@ -30,7 +28,8 @@ impl RowsWriter {
             MendTask::Release(rest) => {
                 if snapshot.quarantines.get(&partition).is_some_and(|quarantine| quarantine.serial == rest.serial) {
                     self.change_rows(|_, tables| quarantine::put(&mut tables.quarantine, partition, rest))?;
-                    self.reported.remove(&partition);
+                    // The rest is no new loss.
+                    self.reported.insert(partition, rest.clone());
                 }
                 Vec::new()
             }
@@ -77,22 +76,26 @@ fn restore_entries(
     }
 
     let (mut counts, mut damaged) = (stored, Vec::new());
+    // A stray at the end of a feed would stay the neighbor of every search.
+    let mut unlisted = vec![Lsn(u64::MAX)];
     for position in positions {
-        snapshot.check_range(partition, position, |RangeRow { key, value, content, .. }| {
-            let Some((row, _)) = content.filter(|(row, _)| !row.partial) else {
-                damaged.push(key);
+        snapshot.check_range(partition, position, |found| {
+            let Some((row, _)) = found.content.as_ref().filter(|(row, _)| !row.partial) else {
+                damaged.push(found.key);
                 return Ok(());
             };
             // Entries of removed rows may be lost as well, so the feed's readers must see a gap.
-            if row.lsn > counts.floor && !feed::lists(&tables.feed, &key, row.lsn)? {
+            if row.lsn > counts.floor && !feed::lists(&tables.feed, &found.key, row.lsn)? {
+                unlisted.push(row.lsn);
                 feed::reset(&tables.feed, &mut counts, partition, row.lsn)?;
             }
-            expiries::restore(&mut tables.expiries, &key, &RowFacts::of_stored(&tables.objects, &key, value)?)
+            expiries::restore(&mut tables.expiries, &found.key, &found.facts())
         })?;
     }
     if counts != stored {
         put_counts(&mut tables.counts, partition, counts)?;
     }
+    unlisted.into_iter().try_for_each(|lsn| feed::remove_stray(tables, &feed::feed_key(partition, lsn)))?;
     Ok(damaged)
 }
 

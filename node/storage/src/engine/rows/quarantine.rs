@@ -48,13 +48,26 @@ pub(super) fn add(
     quarantine.serial += 1;
     quarantine.has_lost_rows |= has_lost_rows;
 
-    let (new, is_full) = (span.clone(), quarantine.spans.len() >= SPANS_MAX);
-    for old in quarantine.spans.extract_if(.., |old| is_full || old.overlaps(&new)) {
+    let new = span.clone();
+    for old in quarantine.spans.extract_if(.., |old| old.overlaps(&new)) {
         span = KeySpan { from: span.from.min(old.from), to: span.to.zip(old.to).map(|(one, other)| one.max(other)) };
     }
     quarantine.spans.push(span);
     quarantine.spans.sort_by(|a, b| a.from.cmp(&b.from));
+    if quarantine.spans.len() > SPANS_MAX {
+        join_nearest(&mut quarantine.spans);
+    }
     put(table, partition, &quarantine)
+}
+
+/// Joins the two spans whose gap has bounds with the longest common prefix, and so probably the fewest rows.
+fn join_nearest(spans: &mut Vec<KeySpan>) {
+    let common_len =
+        |at: &usize| spans[at - 1].to.iter().flatten().zip(&spans[*at].from).take_while(|(a, b)| a == b).count();
+    if let Some(at) = (1..spans.len()).max_by_key(common_len) {
+        let later = spans.remove(at);
+        spans[at - 1].to = later.to;
+    }
 }
 
 /// Writes a quarantine, or removes it if it has no spans.
@@ -85,5 +98,5 @@ fn decode(key: &[u8], sealed: &[u8]) -> Result<(Partition, Quarantine), StoreFai
 
 type StoredQuarantine = (u64, bool, Vec<(Bytes, Option<Bytes>)>);
 
-/// Spans of a partition beyond which they are joined into one. Guess: with more, the disk is failing.
-const SPANS_MAX: usize = 64;
+/// Spans of a partition beyond which neighbors are joined. Guess: with more, the disk is failing.
+const SPANS_MAX: usize = 256;

@@ -17,14 +17,16 @@ use std::ops::Bound::Excluded;
 
 use bytes::Bytes;
 use shoal_protocol::id::Partition;
+use shoal_protocol::object::Object;
 
 use crate::effect::StoreFailure;
 use crate::engine::failed;
 use crate::key::{PARTITION_BYTES, RowKey, encode_partition};
-use crate::row::{Row, SealedKind};
+use crate::row::{Row, RowSize, SealedKind};
 use crate::tree::{Fanout, KeySpan};
 
 use super::objects::{Objects, ReadPairs};
+use super::row_counts::RowFacts;
 use super::strays::Search;
 pub(super) use summary::{Summary, Totals};
 
@@ -184,6 +186,12 @@ impl<'a> RangeRow<'a> {
             Totals::of_row(&key, objects.digest_of(&key, row, object), object.len(), row.partial)
         });
         Ok(Self { key, value, content, totals })
+    }
+
+    pub(super) fn facts(&self) -> RowFacts {
+        let row = Row::decode(self.key.as_bytes(), self.value);
+        let object = self.content.as_ref().and_then(|(_, bytes)| Object::decode(bytes).ok());
+        RowFacts::of(&self.key, RowSize::of(row.as_ref(), self.value), object.as_ref(), row.and_then(|row| row.ends_at))
     }
 }
 

@@ -159,6 +159,12 @@ impl ScrubStep<'_> {
             self.report.counts_wrong.push(partition);
             self.report.suspects.push(Bytes::new());
         }
+        if feed::has_stray(&self.snapshot.feed, &feed::feed_key(partition, Lsn(u64::MAX)))? {
+            self.report
+                .first_damage
+                .get_or_insert_with(|| format!("the feed of {partition:?} ends with a damaged entry"));
+            self.report.suspects.push(Bytes::new());
+        }
         self.report.partitions += 1;
         Ok(())
     }

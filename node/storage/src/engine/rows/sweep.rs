@@ -90,12 +90,13 @@ impl RowsWriter {
 
         if let Some(partition) = self.next_uncounted(&survey)?.filter(|_| work.free_space < DiskSpace::None) {
             swept.written = self.recount(partition)?;
-            swept.is_unfinished = true;
-        } else if !survey.dropped.is_empty() {
+            swept.is_recounting = true;
+        }
+        if !survey.dropped.is_empty() {
             let bounds = self.bounds;
             self.change_rows(|_, tables| remove_dropped(tables, &survey.dropped, bounds, &mut swept))?;
             swept.is_unfinished = true;
-        } else {
+        } else if !swept.is_recounting {
             self.drop_dictionaries(&work.dropped)?;
         }
         self.check_next_dictionary()?;

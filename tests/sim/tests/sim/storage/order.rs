@@ -143,6 +143,7 @@ impl World {
             prefix: ["", "key-0", "key-1"][below(random, 3) as usize].into(),
             after: None,
             reverse: below(random, 2) == 0,
+            keys_only: false,
             rows_max: 1 + below(random, 4) as u32,
             bytes_max: [100, 1 << 20][below(random, 2) as usize],
         };

@@ -193,7 +193,9 @@ impl<'a, 'txn> LevelWriter<'a, 'txn> {
             let has_lost_rows = found.rows.cast_signed() <= expected.rows.cast_signed();
             quarantine::add(&mut self.tables.quarantine, partition, span.clone(), has_lost_rows)?;
         }
-        if is_wrong || was_unreadable {
+        if (is_wrong || was_unreadable)
+            && recount::cursor(&self.tables.row_counts, partition)?.is_none_or(|next| span.from < next)
+        {
             recount::begin(self.tables, partition)?;
         }
 

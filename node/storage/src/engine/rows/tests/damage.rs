@@ -216,6 +216,36 @@ fn a_row_that_is_lost_together_with_its_range_is_not_absent() {
 }
 
 #[test]
+fn a_full_quarantine_joins_only_its_nearest_spans() {
+    let mut world = World::new();
+    let mut spans = (0..=255).map(|first| [first, 1]).chain([[7, 9]]).map(|position| KeySpan::only(&position));
+    let add = |tables: &mut RowTables<'_>, span| quarantine::add(&mut tables.quarantine, partition(0), span, true);
+    world.writer.change_rows(|_, tables| spans.try_for_each(|span| add(tables, span))).unwrap();
+    let is_covered = |first: &u8| world.reader().quarantined(partition(0)).any(|span| span.contains(&[*first, 5]));
+    assert_eq!(Vec::from_iter((0..=255).filter(is_covered)), [7]);
+
+    let mut rest = world.reader().quarantines[&partition(0)].clone();
+    rest.spans.pop();
+    world.writer.new_quarantines();
+    world.writer.mend(Mend { partition: partition(0), task: MendTask::Release(rest) }).unwrap();
+    assert!(world.writer.new_quarantines().is_empty(), "the rest of a quarantine is no new loss");
+}
+
+#[test]
+fn a_copy_and_the_scrub_turn_a_damaged_entry_of_the_feed_into_a_gap_that_ends() {
+    for is_copied in [false, true] {
+        let mut world = World::flushed();
+        world.spoil(FEED, &world.pairs(FEED).pop().unwrap().0, 77);
+        if is_copied {
+            assert!((0..99).any(|_| !world.compact()));
+        } else {
+            world.mend();
+        }
+        assert_eq!(world.feed(partition(1), 100).floor, Lsn(world.lsn));
+    }
+}
+
+#[test]
 fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
     let mut world = World::shaped(Fanout::PAIRS);
     world.add_rows((0..600).step_by(2));

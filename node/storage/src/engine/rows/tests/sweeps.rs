@@ -18,7 +18,7 @@ impl World {
         for _ in 0..SWEEPS_MAX {
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
             self.model.retain(|key, _| !swept.ended.contains(key));
-            if !swept.is_unfinished && swept.expired.is_empty() {
+            if !swept.is_unfinished && !swept.is_recounting && swept.expired.is_empty() {
                 self.model.retain(|key, _| Some(key.keyspace()) != dropped);
                 self.damaged.retain(|key| Some(key.keyspace()) != dropped);
                 // Repeating an earlier flush would bring the rows back.
