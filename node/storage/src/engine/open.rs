@@ -71,7 +71,7 @@ pub enum Doubt {
     /// No check: rows and records are checked when they are read.
     #[default]
     Nothing,
-    /// redb checks all pages first, which takes about 1 s per GB. Used after damage was found.
+    /// redb checks all pages first, on one thread and in the order of their keys. Used after damage was found.
     Pages,
     /// The operating system may have lost writes: after a failed sync it can return data that never reaches
     /// the disk, and treat it as written ("fsyncgate"). The file is copied, synced, replaced by its copy,
@@ -377,7 +377,17 @@ pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
     disk.exists(name).map_err(|error| OpenError::Disk(error.into()))
 }
 
+/// Brings a file into the kernel's cache, as far as it fits. That is far quicker than the random reads of redb's check.
+fn warm<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
+    let (file, mut buffer) = (disk.open(name)?, vec![0; COPY_BYTES]);
+    (0..file.len()? / COPY_BYTES as u64).try_for_each(|step| file.read(step * COPY_BYTES as u64, &mut buffer))
+}
+
 pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &str) -> Result<Database, OpenError> {
+    if options.doubt == Doubt::Pages {
+        // The check reports the errors of those pages that are in use.
+        let _ = warm(disk, name);
+    }
     let mut builder = Database::builder();
     builder.set_cache_size(options.cache_bytes).set_check_integrity_on_open(options.doubt > Doubt::Nothing);
     open_with(disk, name, &builder)

@@ -99,6 +99,12 @@ impl ReadAhead {
         });
     }
 
+    /// Makes a step in a loop that has these entries of the expiries left.
+    pub(super) fn expiries<T>(&mut self, rest: &[(Vec<u8>, T)]) {
+        let next = |count| rest.iter().take(count).map(|(entry, _)| entry.clone()).collect();
+        self.each(next, |snapshot, entry: &Vec<u8>| snapshot.expiries.get(entry.as_slice()).map(drop).map_err(failed));
+    }
+
     /// Makes a step in an ordered pass that has reached the row `key`, and stops at `end`.
     pub(super) fn rows(&mut self, key: &[u8], end: Bound<&[u8]>, left: RowsLeft) {
         let Some((partition, position)) = split_partition(key).filter(|_| read_ahead::is_offered()) else { return };
@@ -133,7 +139,7 @@ impl Snapshot {
     }
 
     /// Fetches a row, and its pieces while bytes are `left`. Returns whether it exists.
-    fn fetch_row(&self, key: &RowKey, left: &AtomicUsize) -> Result<bool, StoreFailure> {
+    pub(super) fn fetch_row(&self, key: &RowKey, left: &AtomicUsize) -> Result<bool, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else {
             // The neighbors of an absent key are checked, and can be in other pages.
             return Search::ascending(SealedKind::Row, key.as_bytes()).run(&self.rows, |_, _| Ok(false)).map(|_| false);

@@ -147,6 +147,7 @@ impl RowsCopy {
         let least = if is_contiguous { prefix(self.run.start) } else { Vec::new() };
         let start = std::mem::replace(&mut self.next, TableKey { table: table + 1, key: Vec::new() }).key.max(least);
 
+        read_ahead::decline();
         let (mut pairs, mut last) = (Vec::new(), start.clone());
         let mut entries = source.range(start.as_slice()..).map_err(failed)?.peekable();
         while let Some(entry) = entries.next() {
@@ -167,7 +168,8 @@ impl RowsCopy {
             }
             key.clone_into(&mut last);
             let pair = StoredPair { key: key.to_vec(), value: value.value().to_vec() };
-            *left = left.saturating_sub(pair.bytes(table) + PAIR_BYTES);
+            let factor = if table != ROWS_TABLE && read_ahead::is_offered() { COLD_FACTOR } else { 1 };
+            *left = left.saturating_sub(factor * (pair.bytes(table) + PAIR_BYTES));
             pairs.push(pair);
         }
 
@@ -186,23 +188,32 @@ impl RowsCopy {
         for keys in changed.chunk_by(|a, b| a.table == b.table) {
             let (table, mut pairs) = (keys[0].table, Vec::new());
             let source = from.table(table)?;
-            let own_rows = transaction.open_table(ROWS).map_err(failed)?;
+            let definition = TABLES[usize::from(table)].0;
+            let target = transaction.open_table(definition).map_err(failed)?;
             let (mut keys, mut window) =
                 (keys.iter().filter(|changed| self.has_passed(table, &changed.key)), Window::default());
             while let Some(TableKey { key, .. }) = keys.next() {
-                if let Some(count) = window.step().filter(|_| table == ROWS_TABLE) {
-                    let own = self.database.begin_read().map_err(failed)?.open_table(ROWS).map_err(failed)?;
+                if let Some(count) = window.step() {
+                    let own = self.database.begin_read().map_err(failed)?.open_table(definition).map_err(failed)?;
                     let next = keys.clone().take(count).map(|changed| changed.key.clone()).collect();
-                    read_ahead::fetch(next, move |key: &Vec<u8>| _ = stray(&own, key, |found| found == key));
+                    read_ahead::fetch(next, move |key: &Vec<u8>| {
+                        if table == ROWS_TABLE {
+                            _ = stray(&own, key, |found| found == key);
+                        } else {
+                            _ = own.get(key.as_slice());
+                        }
+                    });
                 }
+                // The wait for this page starts the read-ahead.
+                target.get(key.as_slice()).map_err(failed)?;
                 let is_key = |found: &[u8]| found == key;
-                if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&own_rows, key, is_key)?).is_some() {
+                if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&target, key, is_key)?).is_some() {
                     return Err(unusable());
                 }
                 let value = source.get(key.as_slice()).map_err(failed)?;
                 pairs.push((key.clone(), value.map(|value| value.value().to_vec())));
             }
-            drop(own_rows);
+            drop(target);
             remove(&transaction, table, pairs.iter().filter(|pair| pair.1.is_none()).map(|pair| &pair.0[..]))?;
             let kept = pairs.into_iter().filter_map(|(key, value)| Some(StoredPair { key, value: value? }));
             put(&transaction, from, table, &kept.collect::<Vec<_>>())?;
@@ -458,6 +469,8 @@ const NOTES: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("copy"
 const CURSOR: &str = "cursor";
 /// In a source: its last commit, and the keys which that has changed.
 const CHANGED: &str = "changed";
+/// Only rows can be read ahead in order. So a chunk of another table is this many times shorter if it waits for the disk.
+const COLD_FACTOR: usize = 8;
 /// Memory of a `StoredPair` besides its bytes.
 const PAIR_BYTES: usize = 64;
 /// Most entries that move out of a file without rows: about one chunk.

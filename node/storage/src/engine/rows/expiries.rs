@@ -16,6 +16,7 @@ use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::maintenance::sweeping::LockLease;
 use crate::rules::Rule;
 
+use super::flush::RowTables;
 use super::objects::ReadPairs;
 use super::row_counts::RowFacts;
 use super::transaction::Bytes;
@@ -67,26 +68,28 @@ fn emptied_at(object: &Object, row_bytes: usize) -> Option<WallTime> {
     Some(worthwhile.map_or(latest, |value| value.at.min(latest)))
 }
 
-/// Moves the entries of a row. Returns the number of bytes written.
-pub(super) fn reschedule(table: &mut Bytes<'_>, row: &RowKey, before: Due, after: Due) -> Result<u64, StoreFailure> {
-    if before == after {
-        return Ok(0);
-    }
-    let mut bytes = 0;
-    for (old, new) in before.entries(row).into_iter().zip(after.entries(row)).filter(|(old, new)| old != new) {
-        if let Some(old) = old {
-            table.remove(old.as_slice()).map_err(failed)?;
-        }
-        if let Some(new) = new {
-            table.insert(new.as_slice(), [].as_slice()).map_err(failed)?;
-            bytes += new.len() as u64;
+/// Moves the entries of rows, from when each was due to when it is. Returns the number of bytes written.
+pub(super) fn reschedule(tables: &mut RowTables<'_>, moved: &[(&RowKey, Due, Due)]) -> Result<u64, StoreFailure> {
+    let pairs = moved.iter().flat_map(|(row, before, after)| before.entries(row).into_iter().zip(after.entries(row)));
+    let changes =
+        pairs.filter(|(old, new)| old != new).flat_map(|(old, new)| [old.zip(Some(false)), new.zip(Some(true))]);
+    let changes: Vec<(Vec<u8>, bool)> = changes.flatten().collect();
+
+    let (mut ahead, mut bytes) = (tables.ahead.clone(), 0);
+    for (index, (entry, is_new)) in changes.iter().enumerate() {
+        ahead.expiries(&changes[index..]);
+        if *is_new {
+            tables.expiries.insert(entry.as_slice(), [].as_slice()).map_err(failed)?;
+            bytes += entry.len() as u64;
+        } else {
+            tables.expiries.remove(entry.as_slice()).map_err(failed)?;
         }
     }
     Ok(bytes)
 }
 
 /// Returns the entries that a row should have, and lacks.
-pub(super) fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec<Vec<u8>>, StoreFailure> {
+fn missing(table: &impl ReadPairs, row: &RowKey, facts: &RowFacts) -> Result<Vec<Vec<u8>>, StoreFailure> {
     let mut missing = Vec::new();
     for entry in facts.due.entries(row).into_iter().flatten() {
         if table.get(entry.as_slice()).map_err(failed)?.is_none() {

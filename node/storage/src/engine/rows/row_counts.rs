@@ -78,7 +78,7 @@ pub(super) fn update<'a>(
     changes: impl Iterator<Item = FactsChange<'a>>,
 ) -> Result<u64, StoreFailure> {
     let cursor = recount::cursor(&tables.row_counts, partition)?;
-    let (mut sums, mut bytes) = (BTreeMap::<_, [RowCounts; 2]>::new(), 0);
+    let (mut sums, mut moved) = (BTreeMap::<_, [RowCounts; 2]>::new(), Vec::new());
     for FactsChange { key, before, after } in changes {
         // The rows that a recount has passed are in its interim counts, too.
         let is_passed = cursor.as_deref().is_some_and(|cursor| key.position() < cursor);
@@ -88,8 +88,9 @@ pub(super) fn update<'a>(
             removed.add(&before.map(|facts| facts.row_counts).unwrap_or_default());
         }
         let [before, after] = [before, after].map(|facts| facts.map(|facts| facts.due).unwrap_or_default());
-        bytes += expiries::reschedule(&mut tables.expiries, key, before, after)?;
+        moved.extend((before != after).then_some((key, before, after)));
     }
+    let mut bytes = expiries::reschedule(tables, &moved)?;
 
     let mut needs_recount = false;
     for ((keyspace, zeros_count), [added, removed]) in sums {

@@ -19,11 +19,11 @@ use crate::rowset::VerifyReport;
 use crate::tree::{KeySpan, TreeRoot};
 
 use super::ahead::RowsLeft;
+use super::feed;
 use super::partition_counts::PartitionCounts;
 use super::ranges::{Level, RangeRow, Summary};
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
-use super::{expiries, feed};
 
 struct ScrubStep<'a> {
     snapshot: &'a Snapshot,
@@ -33,6 +33,8 @@ struct ScrubStep<'a> {
     report: &'a mut VerifyReport,
     /// The rows of this step.
     counts: RowCounts,
+    /// The entries that these rows must have in the expiries, each with the position of its range.
+    due: Vec<(Vec<u8>, Bytes)>,
     /// The work so far, in bytes.
     weight: usize,
 }
@@ -66,7 +68,15 @@ impl Snapshot {
         report: &mut VerifyReport,
     ) -> Result<RowCounts, StoreFailure> {
         let (root, floor) = (self.root(partition)?, self.floor(partition)?.unwrap_or(Lsn(u64::MAX)));
-        let mut step = ScrubStep { snapshot: self, partition, floor, report, counts: RowCounts::default(), weight: 0 };
+        let mut step = ScrubStep {
+            snapshot: self,
+            partition,
+            floor,
+            report,
+            counts: RowCounts::default(),
+            due: Vec::new(),
+            weight: 0,
+        };
         let mut span = KeySpan { to: Some(from.clone()), from };
         let mut ahead = self.read_ahead();
         while let Some(position) = span.to.take_if(|_| step.weight < bytes_max) {
@@ -74,6 +84,7 @@ impl Snapshot {
             ahead.spans(partition, &[KeySpan { from: position.clone(), to: None }], left);
             span.to = step.verify_range(position)?;
         }
+        step.verify_expiries()?;
         (2..=root.level).try_for_each(|number| step.verify_parents(Level { partition, number }, &span))?;
         if span.to.is_none() {
             step.verify_counts(&root)?;
@@ -91,7 +102,7 @@ impl ScrubStep<'_> {
         let (snapshot, mut is_sound) = (self.snapshot, true);
         let range = snapshot.check_range(self.partition, &position, |row| {
             // The range can have grown since the last step ended.
-            is_sound &= position > row.key.position() || self.verify_row(row)?;
+            is_sound &= position > row.key.position() || self.verify_row(row, &position)?;
             Ok(())
         })?;
         if range.is_wrong || snapshot.quarantined(self.partition).any(|span| span.overlaps(&range.span)) {
@@ -101,8 +112,12 @@ impl ScrubStep<'_> {
         Ok(range.span.to)
     }
 
-    /// Returns whether the row and its entries in other tables are intact.
-    fn verify_row(&mut self, RangeRow { key, value, content, .. }: RangeRow<'_>) -> Result<bool, StoreFailure> {
+    /// Returns whether the row and its entry in the feed are intact.
+    fn verify_row(
+        &mut self,
+        RangeRow { key, value, content, .. }: RangeRow<'_>,
+        range: &Bytes,
+    ) -> Result<bool, StoreFailure> {
         let row = Row::decode(key.as_bytes(), value);
         let object = content.and_then(|(_, bytes)| Object::decode(&bytes).ok());
         let size = RowSize::of(row.as_ref(), value);
@@ -125,9 +140,22 @@ impl ScrubStep<'_> {
             return Ok(false);
         }
         report.feed_entries += u64::from(row.lsn > self.floor);
-        let is_scheduled = expiries::missing(&self.snapshot.expiries, &key, &facts)?.is_empty();
-        report.uncounted.extend((!is_scheduled).then_some(self.partition));
-        Ok(is_scheduled)
+        self.due.extend(facts.due.entries(&key).into_iter().flatten().map(|entry| (entry, range.clone())));
+        Ok(true)
+    }
+
+    fn verify_expiries(&mut self) -> Result<(), StoreFailure> {
+        let mut ahead = self.snapshot.read_ahead();
+        for (index, (entry, range)) in self.due.iter().enumerate() {
+            ahead.expiries(&self.due[index..]);
+            if self.snapshot.expiries.get(entry.as_slice()).map_err(failed)?.is_none() {
+                self.report.uncounted.extend([self.partition]);
+                if !self.report.suspects.contains(range) {
+                    self.report.suspects.push(range.clone());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Compares the ranges of a level that begin within `span` with their children.

@@ -10,7 +10,7 @@ use shoal_protocol::id::Partition;
 use crate::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::engine::rows::RowsReader;
 use crate::engine::rows::snapshot::Snapshot;
-use crate::engine::{Doubt, FileDoubts, guarded};
+use crate::engine::{Doubt, FileDoubts, guarded, read_ahead};
 use crate::key::{RowKey, encode_partition};
 use crate::rowset::ScannedRows;
 
@@ -57,8 +57,19 @@ impl FilesReader {
 
     /// Reads rows, with one completion for each of their files.
     pub(in crate::engine) fn load(&self, mut keys: Vec<RowKey>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        let mut is_fetched = false;
         while let Some(least) = keys.iter().map(|key| ordinal(key.as_bytes())).min() {
             let file = self.file(least)?;
+            // With many files, each has too few of the keys to read ahead by itself. Its first key tells whether they are cold.
+            if !is_fetched && keys.iter().any(|key| ordinal(key.as_bytes()) >= file.end) {
+                let first = keys.iter().find(|key| ordinal(key.as_bytes()) < file.end);
+                self.blaming(file.number, || first.map(|key| file.rows.fetch_row(key, &0.into())).transpose())?;
+                is_fetched = read_ahead::is_offered();
+                if is_fetched {
+                    let files = self.snapshots()?;
+                    read_ahead::fetch(keys.clone(), move |key| _ = files.of(key.partition()).fetch_row(key, &0.into()));
+                }
+            }
             let later = keys.extract_if(.., |key| ordinal(key.as_bytes()) >= file.end).collect();
             let own = std::mem::replace(&mut keys, later);
             done.push(self.blaming(file.number, || file.rows.load(own))?);

@@ -73,7 +73,7 @@ fn key(number: usize) -> RowKey {
 }
 
 impl World {
-    /// Returns a world without a page cache, which has the rows of all even numbers below 4,000.
+    /// Returns a world without a page cache, which has expiring rows for all even numbers below 4,000.
     fn cold() -> Self {
         let disk = ColdDisk(InMemoryBackend::new());
         let database = Database::builder().set_cache_size(0).create_with_backend(disk).unwrap();
@@ -85,10 +85,14 @@ impl World {
     }
 
     fn flush_numbers(&mut self, numbers: impl Iterator<Item = usize>) {
-        let (mut frozen, object) = (Memtable::default(), &self.write(1, 9).1);
-        let bytes = &object.encode();
-        numbers
-            .for_each(|number| frozen.join(&key(number), Delta { object, bytes, lsn: self.next_lsn(), heals: false }));
+        let mut frozen = Memtable::default();
+        for number in numbers {
+            let lsn = self.next_lsn();
+            let value = Value { expires_at: Some(WallTime(10_000 - lsn.0)), ..Value::json("1") };
+            let mint = Mint { dot: Dot { actor: Actor(1), n: lsn.0 }, prev: 0, hlc: Hlc(lsn.0), total: None };
+            let object = &bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap();
+            frozen.join(&key(number), Delta { object, bytes: &object.encode(), lsn, heals: false });
+        }
         let work = self.frozen(frozen);
         self.flush(work);
     }
@@ -131,7 +135,7 @@ fn loops_over_cold_rows_wait_less_and_read_no_more_pages() {
         ("scrub", 2, |world| _ = world.verified()),
         ("flush", 3, |world| world.flush_numbers((0..130).map(|index| index * 31))),
         ("copy", 3, |world| {
-            world.writer.bounds.bytes_max = 1_100_000;
+            world.writer.bounds.bytes_max = 1_080_000;
             world.compact();
         }),
         ("drop", 2, |world| {
