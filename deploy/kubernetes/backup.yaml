@@ -15,13 +15,14 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      backoffLimit: 0
       template:
         spec:
-          restartPolicy: OnFailure
+          restartPolicy: Never
           enableServiceLinks: false
           securityContext: { runAsNonRoot: true, runAsUser: 10001, seccompProfile: { type: RuntimeDefault } }
-          # The old backups are pruned only after a new one has succeeded.
-          initContainers:
+          # Pruning is safe beside a backup, and must go on when backups fail.
+          containers:
             - &container
               name: create
               image: shoal:0.3.0
@@ -29,7 +30,6 @@ spec:
               envFrom: [{ secretRef: { name: shoal-backup } }]
               securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
               volumeMounts: [{ name: ca, mountPath: /etc/ssl/certs, readOnly: true }]
-          containers:
             - <<: *container
               name: prune
               args: [backup, prune, $(REPOSITORY), --keep-full, "2"]

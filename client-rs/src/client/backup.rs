@@ -141,6 +141,12 @@ impl BackupPosition {
         Self(self.pairs(other).map(|(own, other)| FeedPosition { lsn: own.lsn.min(other.lsn), ..*own }).collect())
     }
 
+    /// Returns the nodes of this position that the other one lacks.
+    #[must_use]
+    pub fn missing_in(&self, other: &Self) -> Vec<NodeId> {
+        self.nodes().into_iter().filter(|node| other.0.iter().all(|at| at.node != *node)).collect()
+    }
+
     /// Returns an upper bound of the writes that one replica has taken since an earlier position.
     #[must_use]
     pub fn writes_since(&self, earlier: &Self) -> u64 {

@@ -1,6 +1,7 @@
 //! Tests of the client with a cluster in memory and a paused clock: nodes that do not respond, refuse, or
 //! disappear.
 
+mod backups;
 mod batches;
 mod fake;
 mod gathering;

@@ -21,15 +21,18 @@ mod restore;
 mod tests;
 mod writer;
 
+use std::path::PathBuf;
 use std::slice;
 
 use indicatif::HumanBytes;
 use serde_json::json;
 use shoal_protocol::address::KeyspaceName;
 use shoal_server::os::clock::wall_time;
+use shoal_server::os::private_files;
 
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
+use crate::connection::session_file::state_dir;
 use crate::terminal::failure::{DAMAGED, Failure, INCOMPLETE};
 use crate::terminal::output::{Output, note, plural_as};
 use crate::terminal::progress;
@@ -127,13 +130,20 @@ async fn export(choice: &BackupChoice, keyspace: &KeyspaceName, out: &mut Output
     let chain = Chain::read(&repository, &id, slice::from_ref(keyspace)).await?;
     chain.verify(&repository).await?;
     for content in &chain.keyspaces {
-        let mut records = MergedRecords::start(&repository, content, std::env::temp_dir());
+        let mut records = MergedRecords::start(&repository, content, scratch_dir()?);
         while let Some(batch) = records.next().await? {
             String::from_utf8_lossy(&batch).lines().try_for_each(|line| out.line(line))?;
         }
     }
     out.flush()?;
     check_nothing_left_out(&chain.left_out)
+}
+
+/// Returns the directory for temporary files. That of the system is often in memory.
+fn scratch_dir() -> Result<PathBuf, Failure> {
+    let path = state_dir()?;
+    private_files::make_directory(&path).map_err(|error| Failure::file(&path, &error))?;
+    Ok(path)
 }
 
 /// Names the keys that a backup lacks, and fails if there are any.

@@ -307,7 +307,8 @@ impl FakeCluster {
             }
             ClientRequest::Keyspace(KeyspaceRequest::List) => Ok(ClientResponse::Keyspaces(world.keyspaces.clone())),
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
-            ClientRequest::Data(DataRequest::OperateOnCopy(_) | DataRequest::Backup(_))
+            ClientRequest::Data(DataRequest::Backup(request)) => Ok(super::backups::respond(*request)),
+            ClientRequest::Data(DataRequest::OperateOnCopy(_))
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => {

@@ -95,7 +95,8 @@ impl Need {
             | ReplicaRequest::Validate { place, .. }
             | ReplicaRequest::Mint { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(incoming.partition, place))),
-            ReplicaRequest::Scan(_) | ReplicaRequest::ChangedKeys(_) => Some(Self::Scan),
+            ReplicaRequest::ChangedKeys(request) => request.after.map(|_| Self::Scan),
+            ReplicaRequest::Scan(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Held { .. }

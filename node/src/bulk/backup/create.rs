@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use super::catalog::{BackupSummary, Catalog};
 use super::lock::{RepositoryLock, STALE_AFTER};
 use super::manifest::{BackupId, Manifest};
-use super::partition::KeyspaceBackup;
+use super::partition::{Absences, KeyspaceBackup};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
 use super::{check_nothing_left_out, print};
@@ -86,6 +86,7 @@ impl Args {
     ) -> Result<Manifest, Failure> {
         let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
         let manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
+        check_selection(client, repository, &chosen).await?;
         if !unaccepted_losses(status).is_empty() {
             note(
                 "warning: `shoal status` reports lost data, which this backup can lack; make a new one if the disks return",
@@ -96,8 +97,9 @@ impl Args {
         }
 
         let writer = Mutex::new(BackupWriter::begin(repository, lock, manifest, self.part_bytes.into()).await?);
+        let absences = Absences::default();
         for info in &chosen {
-            match self.save(client, info, &writer).await {
+            match self.save(client, info, &writer, &absences).await {
                 Ok(()) => writer.lock().await.finish_keyspace().await?,
                 Err(_) if self.keyspaces.is_empty() && is_dropped(client, info).await => {
                     note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
@@ -114,6 +116,7 @@ impl Args {
         client: &Client,
         info: &KeyspaceInfo,
         writer: &Mutex<BackupWriter<'_>>,
+        absences: &Absences,
     ) -> Result<(), Failure> {
         let keyspace = client.keyspace(info.name.as_str()).await?;
         if keyspace.info().id != info.id {
@@ -122,7 +125,7 @@ impl Args {
         let bar = progress::bytes(None).with_message(format!("of {}", info.name));
         let (r, frame_bytes) =
             (self.r.filter(|_| !info.spec.is_consistent()), FRAME_BYTES.min(self.part_bytes as usize));
-        let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, bar: &bar };
+        let backup = KeyspaceBackup { keyspace, r, frame_bytes, writer, absences, bar: &bar };
         let partitions = stream::iter(0..PARTITIONS_COUNT).map(|index| backup.save(index));
         let saved = partitions.buffer_unordered(self.jobs.into()).try_collect().await;
         bar.finish_and_clear();
@@ -169,21 +172,18 @@ impl FullSchedule {
             unfinished.filter(|it| it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok());
 
         let is_full = self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
+        let parent = repository.latest_manifest().await?.filter(|_| !is_full);
+        // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
+        if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
+            let failure = Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"));
+            return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
+        }
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));
-        } else if let Some((latest, full)) = latest.zip(chain.backups.first()).filter(|_| !is_full) {
-            let parent = repository.manifest(&latest).await?;
-            // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
-            if parent.cluster != manifest.cluster {
-                let failure = Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"));
-                return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
-            }
-            for gone in parent.keyspaces.iter().filter(|saved| keyspaces.iter().all(|info| info.name != saved.name)) {
-                note(format_args!("note: `{}` is in backup {latest}, and not in this one", gone.name));
-            }
-            if now.0.abs_diff(full.began_at) + EARLY_MS < u64::from(self.full_every) * WallTime::DAY_MS {
-                manifest.build_on(&parent);
-            }
+        } else if let Some((parent, full)) = parent.zip(chain.backups.first())
+            && now.0.abs_diff(full.began_at) + EARLY_MS < u64::from(self.full_every) * WallTime::DAY_MS
+        {
+            manifest.build_on(&parent);
         }
 
         if let Some(unfinished) = unfinished.filter(|unfinished| unfinished.parent == manifest.parent) {
@@ -193,6 +193,23 @@ impl FullSchedule {
         }
         Ok(manifest)
     }
+}
+
+/// Checks that each keyspace of the latest backup is chosen or was dropped. Otherwise pruning would delete its last backup.
+async fn check_selection(client: &Client, repository: &Repository, chosen: &[KeyspaceInfo]) -> Result<(), Failure> {
+    let earlier = repository.latest_manifest().await?.into_iter().flat_map(|manifest| manifest.keyspaces);
+    for name in earlier.map(|saved| saved.name).filter(|name| chosen.iter().all(|info| info.name != *name)) {
+        match client.show_keyspace(name.as_str()).await {
+            Err(error) if error.code() == "unknown_keyspace" => note(format_args!("note: `{name}` no longer exists")),
+            Err(error) => return Err(error.into()),
+            Ok(_) => {
+                let failure =
+                    Failure::new(BACKUP, format!("{repository} has backups of `{name}`, which this one would lack"));
+                return Err(failure.hint("use another repository for fewer keyspaces"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the cluster confirms that it no longer has a keyspace.

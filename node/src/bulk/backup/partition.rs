@@ -4,6 +4,8 @@
 //! Invariant: each replica in a stored position took part in all reads before it. A replica that fails is dropped from
 //! the position, and only a scan of the whole partition adds one.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,7 @@ use indicatif::ProgressBar;
 use shoal_client::{
     BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, RequestError, Row, View,
 };
+use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
 use tokio::sync::Mutex;
 
@@ -29,8 +32,12 @@ pub(super) struct KeyspaceBackup<'a, 'w> {
     /// Bytes of lines after which a frame ends.
     pub(super) frame_bytes: usize,
     pub(super) writer: &'a Mutex<BackupWriter<'w>>,
+    pub(super) absences: &'a Absences,
     pub(super) bar: &'a ProgressBar,
 }
+
+/// When the backup first waited for each node.
+pub(super) type Absences = RefCell<BTreeMap<NodeId, Instant>>;
 
 struct PartitionBackup<'a, 'w> {
     shared: &'a KeyspaceBackup<'a, 'w>,
@@ -64,7 +71,10 @@ impl KeyspaceBackup<'_, '_> {
             progress: PartitionProgress::default(),
         };
 
-        if let Some(cursor) = saved.cursor.filter(|_| !partition.position.is_empty()) {
+        if let Some(cursor) = saved.cursor {
+            if partition.changes(&partition.position, 0).await?.is_none() {
+                return partition.save_whole().await;
+            }
             partition.scan(Some(cursor.parse()?)).await?;
         }
         if partition.save_changes().await? { Ok(()) } else { partition.save_whole().await }
@@ -123,10 +133,7 @@ impl PartitionBackup<'_, '_> {
     async fn save_changes(&mut self) -> Result<bool, Failure> {
         for _ in 0..RUNS_MAX {
             let since = take(&mut self.position);
-            if since.is_empty() {
-                break;
-            }
-            let changes = insist(async || self.reader.changes(&since, KEYS_BYTES_MAX).await).await?;
+            let changes = self.changes(&since, KEYS_BYTES_MAX).await?;
             let Some(PartitionChanges { keys, position, finished }) = changes else { break };
             self.position = position;
             self.begin(RunKind::Changes);
@@ -134,7 +141,10 @@ impl PartitionBackup<'_, '_> {
             for keys in Vec::from_iter(keys).chunks(READS_MAX) {
                 match self.save_keys(keys).await {
                     // A scan can exceed the client's share of memory, and names an object that is too large even for that.
-                    Err(failure) if ["limit", "overloaded"].contains(&failure.code()) => return Ok(false),
+                    Err(failure) if ["limit", "overloaded"].contains(&failure.code()) => {
+                        // A cluster that also refuses a small request needs no more load.
+                        return self.reader.position().await.map(|_| false).map_err(|_| failure);
+                    }
                     saved => saved?,
                 }
                 if self.lines.len() >= self.shared.frame_bytes {
@@ -147,6 +157,33 @@ impl PartitionBackup<'_, '_> {
             }
         }
         Ok(false)
+    }
+
+    /// Lists changed keys. A replica that restarts is awaited, if the partition would be saved whole without it.
+    async fn changes(&self, since: &BackupPosition, bytes_max: usize) -> Result<Option<PartitionChanges>, Failure> {
+        let list = async || self.reader.changes(since, bytes_max).await;
+        if since.is_empty() {
+            return Ok(None);
+        }
+        if let Some(changes) = insist(&list).await? {
+            return Ok(Some(changes));
+        }
+        insist(async || self.await_replicas(since).await).await?;
+        insist(&list).await
+    }
+
+    /// Returns the present position once it has all nodes of `followed`, except those that were awaited for long enough.
+    async fn await_replicas(&self, followed: &BackupPosition) -> Result<BackupPosition, Error> {
+        let is_awaited = |node| {
+            self.shared.absences.borrow_mut().entry(node).or_insert_with(Instant::now).elapsed() < RESTART_WITHIN
+        };
+        loop {
+            let present = self.reader.position().await?;
+            if !followed.missing_in(&present).into_iter().any(is_awaited) {
+                return Ok(present);
+            }
+            tokio::time::sleep(PAUSE_STEP).await;
+        }
     }
 
     /// Reads keys at the same time, and saves each value or its absence.
@@ -185,10 +222,11 @@ impl PartitionBackup<'_, '_> {
     async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<(), Failure> {
         let is_busy = ["overloaded", "rate_limited"].contains(&error.code());
         retries.pause(error).await?;
-        if !is_busy && let Ok(present) = self.reader.position().await {
+        if !is_busy && let Ok(present) = self.await_replicas(&self.position).await {
             retries.pinned_count += 1;
             // A replica can report its position and still refuse a row. Any quorum then finishes this backup.
-            let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX;
+            let is_hopeless = retries.pinned_count >= PINNED_FAILURES_MAX
+                && retries.since.is_some_and(|since| since.elapsed() >= RETRY_FOR / 2);
             self.position = if is_hopeless { BackupPosition::default() } else { self.position.within(&present) };
         }
         Ok(())
@@ -260,5 +298,7 @@ const COMPARED_PAGES: u64 = 32;
 /// The longest time without progress. It allows for `PINNED_FAILURES_MAX` requests that run into their timeouts.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 const PINNED_FAILURES_MAX: u32 = 6;
+/// How long one backup waits for a followed node. Guess: the time of a restart.
+const RESTART_WITHIN: Duration = Duration::from_secs(30);
 /// Each pause is this much longer than the one before.
 const PAUSE_STEP: Duration = Duration::from_millis(200);

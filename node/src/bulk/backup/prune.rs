@@ -48,7 +48,7 @@ pub(super) struct Pruning {
 
 pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     let repository = args.location.open()?;
-    let pruning = args.retention.plan(Catalog::read(&repository, None).await?, wall_time());
+    let pruning = args.retention.plan(&repository, wall_time()).await?;
     if !args.dry_run {
         pruning.delete(&repository).await?;
     }
@@ -65,7 +65,15 @@ pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
 }
 
 impl Retention {
-    pub(super) fn plan(self, Catalog { backups, files }: Catalog, now: WallTime) -> Pruning {
+    pub(super) async fn plan(self, repository: &Repository, now: WallTime) -> Result<Pruning, Failure> {
+        let mut catalog = Catalog::read(repository, None).await?;
+        // Only a backup that matches its digests can replace another one.
+        if self.first_kept(&catalog.backups, now) > 0 {
+            catalog.verify(repository).await?;
+        }
+        catalog.damage().into_iter().for_each(|damage| note(format_args!("warning: {damage}")));
+
+        let Catalog { backups, files } = catalog;
         let (old, kept) = backups.split_at(self.first_kept(&backups, now));
         let named: BTreeSet<&str> = kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
 
@@ -76,10 +84,10 @@ impl Retention {
             let is_settled = |number| number < first || intact.contains(&number);
             number_of(path).is_some_and(is_settled) && !named.contains(path)
         };
-        Pruning {
+        Ok(Pruning {
             backups: old.iter().map(|backup| backup.id.clone()).collect(),
             parts: files.into_iter().filter(|(path, _)| is_garbage(path)).collect(),
-        }
+        })
     }
 
     /// Returns the index of the oldest backup that stays. All later ones stay, too.

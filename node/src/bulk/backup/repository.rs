@@ -108,6 +108,17 @@ impl Repository {
         }
     }
 
+    /// Returns the latest manifest that is not damaged.
+    pub(super) async fn latest_manifest(&self) -> Result<Option<Manifest>, Failure> {
+        for id in self.ids().await?.iter().rev() {
+            match self.manifest(id).await {
+                Err(failure) if failure.code() == DAMAGED.name() => {}
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the last checkpoint of the backup that is to follow `latest`, if it has a readable one.
     pub(super) async fn unfinished(&self, latest: Option<&BackupId>) -> Result<Option<Manifest>, Failure> {
         let manifest = self.get(CHECKPOINT).await?.and_then(|bytes| Manifest::decode(&bytes).ok());

@@ -22,7 +22,7 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out};
+use super::{BackupChoice, check_nothing_left_out, scratch_dir};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -158,11 +158,16 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 impl Args {
     /// Returns the backup to restore. An interrupted restore keeps its backup, even if the repository has a later one now.
     async fn choose(&self, connect: &Connect, client: &Client, repository: &Repository) -> Result<BackupId, Failure> {
-        if self.choice.backup.is_none() && !self.as_new {
+        if self.choice.backup.is_none() {
             let keyspaces = client.list_keyspaces().await?;
-            for id in repository.ids().await?.into_iter().rev() {
+            for (age, id) in repository.ids().await?.into_iter().rev().enumerate() {
                 let memory = self.memory(connect, &id)?;
                 if keyspaces.iter().any(|info| memory.join(info.id.to_string()).exists()) {
+                    // That restore may have been given up long ago, and the latest backup may have what it was to undo.
+                    if self.as_new && age > 0 {
+                        return Err(Failure::usage(format!("a restore of backup {id} was interrupted"))
+                            .hint("choose a backup with --backup"));
+                    }
                     return Ok(id);
                 }
             }
@@ -279,7 +284,7 @@ impl Restore<'_> {
 
     /// Counts the records, and with `--as-new` those that differ from the current data.
     async fn count(&self, saved: &KeyspaceContent, into: &KeyspaceName) -> Result<(usize, Option<u64>), Failure> {
-        let scratch = tempfile::tempdir()?;
+        let scratch = tempfile::tempdir_in(scratch_dir()?)?;
         let mut import = None;
         if self.args.as_new {
             import = Some(self.import(&self.client.keyspace(into.as_str()).await?, &scratch.path().join("ledger"))?);

@@ -88,8 +88,7 @@ impl Rig {
 
     /// Returns the numbers of the backups that were deleted.
     async fn prune(&self, keep_full: u32, keep_days: Option<u32>) -> Vec<u64> {
-        let pruning =
-            Retention { keep_full, keep_days }.plan(Catalog::read(&self.repository, None).await.unwrap(), self.now());
+        let pruning = Retention { keep_full, keep_days }.plan(&self.repository, self.now()).await.unwrap();
         pruning.delete(&self.repository).await.unwrap();
         pruning.backups.iter().map(|id| id.number).collect()
     }
@@ -254,8 +253,14 @@ async fn a_broken_full_backup_does_not_replace_an_intact_one() {
     rig.day = 7;
     rig.repository.put(&manifest_path(&rig.back_up(2).await.id), Vec::new()).await.unwrap();
     assert_eq!((rig.prune(1, None).await.len(), rig.repository.list(PARTS).await.unwrap().len()), (0, 2));
-    rig.back_up(3).await;
-    assert_eq!(rig.prune(1, None).await, [1, 2]);
+    assert_eq!(rig.plan("there", false).await.unwrap_err().code(), "backup");
+
+    let part = rig.back_up(3).await.keyspaces[0].parts.remove(0);
+    rig.repository.put(&part.path, vec![0; part.stored_bytes as usize]).await.unwrap();
+    assert!(rig.prune(1, None).await.is_empty());
+    rig.day = 14;
+    rig.back_up(4).await;
+    assert_eq!(rig.prune(1, None).await, [1, 2, 3]);
 }
 
 #[tokio::test]

@@ -46,6 +46,7 @@ fn increments_have_only_the_changes_also_while_a_node_is_down() {
     run("export app --r 3");
     assert_eq!(back_up(&["put cache/old 1", "put core/c/gone 1", "add core/c/n 1"]), [20, 0, 256]);
 
+    dev.run(&["backup", "create", "backup", "--full", "--keyspace", "app"]).fails("backup", 1);
     let expiring = ["keyspace drop cache --yes", "keyspace create cache --conflict lww --ttl-max 86400"];
     assert_eq!(back_up(&[&expiring[..], &["put cache/c/new 1", "put cache/c/gone 1"]].concat()), [0, 0, 0]);
     signal("-KILL", dev.pids()[2]);
@@ -185,7 +186,7 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let backup = dev.place.path("backup");
     let restore = ["restore", backup.to_str().unwrap()];
     let mut first = Stepped::start(other.place.command(&restore).stderr(Stdio::null()), other.address(0));
-    first.run_until(|| other.run(&["count", "app"]).ok().trim().parse::<u32>().unwrap() >= 1_000);
+    first.run_until(|| other.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 1_000);
     first.kill();
     // The restore does not go over to a later backup.
     dev.run(&create).ok();
