@@ -41,13 +41,12 @@ use rand_core::SeedableRng;
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::FeedKeys;
 use shoal_protocol::conditional::Vote;
-use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 use shoal_protocol::member::StoreLease;
-use shoal_protocol::object::{Limits, Object, floors_known, validate};
+use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Calendar, Hlc, Instant, Now, WallTime};
+use shoal_protocol::time::{Calendar, Hlc, Instant, Now};
 
 pub use self::refills::{DotFloor, RefillsError};
 pub use self::repaired::{RepairCount, Repaired};
@@ -62,7 +61,6 @@ use self::backup::KeysRequest;
 use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
-use shoal_storage::rules::Rule;
 use shoal_storage::{
     FeedId, PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
     StoreFailure, Visible, slowdown,
@@ -454,40 +452,6 @@ impl<T: Clone> Replica<T> {
             self.backpressure.push(now.instant + wait, lsn, ack);
         }
     }
-}
-
-/// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
-/// replica does not know yet, and another replica may validate it.
-fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, calendar: Calendar) -> Result<(), Refusal> {
-    check_actor(delta, calendar)?;
-    if !floors_known(current, delta, calendar.horizon) {
-        return Err(Refusal::Behind);
-    }
-    validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
-}
-
-/// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.
-fn check_date(current: &Object, delta: &Object, must_win: bool, wall: WallTime) -> Result<(), Refusal> {
-    let later = current.superseding(delta, must_win, wall).filter(|_| !Rule::PutsWin.is_broken());
-    later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
-}
-
-/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
-fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
-    // The client has read from nodes that have gone on without this one. Its floor would drop writes that only this one has.
-    if delta.purged_through() > calendar.closed() && !Rule::FloorsAreKnown.is_broken() {
-        return Err(Refusal::Behind);
-    }
-    let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
-    if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
-}
-
-/// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
-/// write to it.
-fn is_near_limit(object: &Object, limits: &Limits) -> bool {
-    let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
-    is_most(object.weight(), limits.object_bytes_max)
-        || is_most(object.context().ranges_count(), limits.session_actors_max)
 }
 
 #[derive(Debug)]

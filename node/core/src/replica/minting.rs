@@ -19,7 +19,8 @@ use shoal_storage::rules::Rule;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::{Replica, ReplicaEffect, check, check_date, is_near_limit};
+use super::validating::{check, check_date, is_near_limit};
+use super::{Replica, ReplicaEffect};
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
 #[derive(Clone, Copy)]

@@ -22,9 +22,9 @@ use super::backpressure::space::{ROW_BYTES, check_space};
 use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
 use super::scheduler::{Gate, Released, Scheduler};
-use super::validating::WriterTerms;
+use super::validating::{WriterTerms, check, check_actor, check_date};
 use super::watching::WatchEnd;
-use super::{IncomingRequest, Replica, ReplicaEffect, check, check_actor, check_date, refuse};
+use super::{IncomingRequest, Replica, ReplicaEffect, refuse};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {

@@ -7,13 +7,15 @@ use std::mem::take;
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Limits, Object, floors_known, validate};
 use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::{Calendar, WallTime};
 use shoal_storage::RowKey;
+use shoal_storage::rules::Rule;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::{Replica, ReplicaEffect, check, check_date, is_near_limit};
+use super::{Replica, ReplicaEffect};
 
 /// What the client of a bound write asks for; see `ReplicaRequest::Validate`.
 #[derive(Clone, Copy)]
@@ -65,4 +67,44 @@ impl<T: Clone> Replica<T> {
         self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
         Ok(())
     }
+}
+
+/// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
+/// replica does not know yet, and another replica may validate it.
+pub(super) fn check(
+    current: &Object,
+    delta: &Object,
+    limits: &Limits,
+    wall: WallTime,
+    calendar: Calendar,
+) -> Result<(), Refusal> {
+    check_actor(delta, calendar)?;
+    if !floors_known(current, delta, calendar.horizon) {
+        return Err(Refusal::Behind);
+    }
+    validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+}
+
+/// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.
+pub(super) fn check_date(current: &Object, delta: &Object, must_win: bool, wall: WallTime) -> Result<(), Refusal> {
+    let later = current.superseding(delta, must_win, wall).filter(|_| !Rule::PutsWin.is_broken());
+    later.map_or(Ok(()), |hlc| Err(Refusal::Request(RequestError::Superseded { hlc })))
+}
+
+/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
+pub(super) fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
+    // The client has read from nodes that have gone on without this one. Its floor would drop writes that only this one has.
+    if delta.purged_through() > calendar.closed() && !Rule::FloorsAreKnown.is_broken() {
+        return Err(Refusal::Behind);
+    }
+    let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
+    if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
+}
+
+/// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
+/// write to it.
+pub(super) fn is_near_limit(object: &Object, limits: &Limits) -> bool {
+    let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
+    is_most(object.weight(), limits.object_bytes_max)
+        || is_most(object.context().ranges_count(), limits.session_actors_max)
 }
