@@ -107,15 +107,13 @@ impl ScanPages {
             }
             ScanScope::Collection(collection) if collection.is_empty() => return bad("the collection is empty"),
             ScanScope::Collection(collection) => {
+                validate::names(collection, &scan.prefix)?;
                 Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() }
                     .partition(info.spec.class)
             }
             ScanScope::Partition(index) if *index >= PARTITIONS_COUNT => return bad("no such partition"),
             ScanScope::Partition(index) => Partition { class: info.spec.class, index: *index },
         };
-        if let ScanScope::Collection(collection) = &scan.scope {
-            validate::names(collection, &scan.prefix)?;
-        }
         validate::names(&[], &scan.prefix)?;
 
         if scan.cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {

@@ -10,9 +10,11 @@ mod voting;
 
 use shoal_protocol::causality::Dot;
 use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, Versioned, bind, merge};
+use shoal_protocol::object::{Digest, DigestKey, Mint, Object, Operation, Totals, Value, Versioned, bind, merge};
 use shoal_protocol::peer::PeerScan;
+use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{
     DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRow, ScannedRows, StoreBudget,

@@ -137,7 +137,7 @@ impl Repository {
             bar.inc(*stored_bytes);
             if digest == *blake3 { Ok(()) } else { Err(self.altered(path)) }
         };
-        stream::iter(parts).map(|part| verify(part)).buffer_unordered(VERIFIED_PARTS_MAX).try_collect().await
+        stream::iter(parts).map(verify).buffer_unordered(VERIFIED_PARTS_MAX).try_collect().await
     }
 
     /// Returns all files below a folder, in any order.

@@ -154,7 +154,7 @@ impl<'txn> Bytes<'txn> {
         &mut self,
         range: impl RangeBounds<K> + 'a,
         mut is_unwanted: F,
-    ) -> Result<ExtractIf<'_, Slice, Slice, impl for<'f> FnMut(&'f [u8], &'f [u8]) -> bool>, StorageError> {
+    ) -> Extracted<'_, impl for<'f> FnMut(&'f [u8], &'f [u8]) -> bool> {
         let changes = self.changes;
         self.table.extract_from_if(range, move |key, value| changes.removes(key, value, is_unwanted(key, value)))
     }
@@ -208,6 +208,7 @@ impl ReadableTable<Slice, Slice> for Bytes<'_> {
 }
 
 type Slice = &'static [u8];
+type Extracted<'a, F> = Result<ExtractIf<'a, Slice, Slice, F>, StorageError>;
 type Guard<'a> = AccessGuard<'a, Slice>;
 
 /// The name of the `Usage` in the table `state`.

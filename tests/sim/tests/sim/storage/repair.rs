@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Object, Operation, Value};
+use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::repair::CutId;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};

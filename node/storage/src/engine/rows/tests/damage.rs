@@ -143,7 +143,8 @@ fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
         for row in 0..ROWS_COUNT {
             match world.read(row).unwrap() {
                 RowRead::Found(stored) => assert_eq!(stored.object, world.model[&row_key(row)].encode()),
-                read => assert!(matches!(read, RowRead::Unknown) && lost.insert(row)),
+                RowRead::Unknown => assert!(lost.insert(row)),
+                RowRead::Absent | RowRead::Damaged { .. } => panic!("row {row} is not reported as unknown"),
             }
         }
         assert!(lost.len() < ROWS_COUNT / 4);
