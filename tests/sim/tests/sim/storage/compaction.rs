@@ -283,9 +283,12 @@ fn the_wal_is_kept_until_every_file_has_its_part_of_a_flush() {
 
 #[test]
 fn an_error_in_a_copy_does_not_stop_the_store() {
-    let mut files = Files::filled(&splitting());
-    assert_eq!([files.sweep(), files.sweep()], [Compaction::Wanted, Compaction::Running]);
-    files.disk.error_at(files.disk.operations() + 1);
+    let filled = Files::filled(&splitting());
+    let syncs = barriers(&filled, |files| _ = [files.sweep(), files.sweep()]);
+    let mut files = filled.crashed(0);
+    // The commit of the first chunk fails.
+    files.disk.error_at(syncs[syncs.len() - 1]);
+    files.sweep();
     assert_eq!((files.sweep(), files.names()), (Compaction::Wanted, vec!["rows.redb".into()]));
     files.compact(&[0]);
     assert_eq!(files.names(), HALVES);
