@@ -151,8 +151,12 @@ async fn a_node_of_an_earlier_version_gets_responses_that_it_knows() {
     for (file, lines) in recordings() {
         let node = Lone::start().await;
         let frames = || lines.iter().filter(|line| !line.is_client).map(|line| &line.frame);
-        let hello = frames().find(|frame| frame.kind == FrameKind::Hello).unwrap();
-        let from = codec::decode::<PeerHello>(&hello.body).unwrap().member.node;
+        // Either node of the recording may have connected first, and one has the name of this node.
+        let (from, hello) = frames()
+            .filter(|frame| matches!(frame.kind, FrameKind::Hello | FrameKind::Welcome))
+            .map(|hello| (codec::decode::<PeerHello>(&hello.body).unwrap().member.node, hello))
+            .find(|(from, _)| *from != node.server.facts().node)
+            .unwrap();
         let mut caller = Caller::peer(node.address(), Some(Role::Node(from))).await;
         caller.say_body(FrameKind::Hello, 0, &hello.body).await;
         let _: PeerHello = caller.hear(FrameKind::Welcome).await;
