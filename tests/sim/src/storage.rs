@@ -121,7 +121,15 @@ impl Rig {
             match self.store.visible(key, &mut self.out) {
                 Visible::Ready(mut visible) => return Some(visible.object().clone()),
                 Visible::Damaged | Visible::Failed => return None,
-                Visible::Loading => self.settle(),
+                Visible::Loading => {
+                    // A refusal lasts only until its range was checked, so look at once, as the replica does.
+                    self.step();
+                    let is_refused = matches!(self.store.visible(key, &mut self.out), Visible::Damaged);
+                    self.settle();
+                    if is_refused {
+                        return None;
+                    }
+                }
             }
         }
     }
