@@ -239,7 +239,7 @@ pub enum ClientResponse {
     /// The rate limit of repair that the cluster has now.
     RepairRate(RateOverride),
     /// A page of changed keys, for a backup.
-    #[cfg(not(target_family = "wasm"))]
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     ChangedKeys(crate::backup::ChangedKeys),
 }
 

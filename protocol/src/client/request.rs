@@ -56,7 +56,7 @@ pub enum DataRequest {
     #[serde(rename = "P")]
     Propose(Proposal),
     /// Read for a backup. Browsers make none.
-    #[cfg(not(target_family = "wasm"))]
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Backup(Box<crate::backup::BackupRequest>),
 }
 

@@ -45,7 +45,7 @@ impl ClientRequest {
             | Self::Keyspace(_)
             | Self::Cluster(_)
             | Self::Access(_) => false,
-            #[cfg(not(target_family = "wasm"))]
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Data(DataRequest::Backup(_)) => false,
         }
     }
@@ -61,7 +61,7 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => operate.operation.bytes_count(),
             Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
-            #[cfg(not(target_family = "wasm"))]
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) => 0,
         }
     }
@@ -69,7 +69,7 @@ impl DataRequest {
     /// Returns whether the request is for a page of a scan.
     #[must_use]
     pub fn is_scan(&self) -> bool {
-        #[cfg(not(target_family = "wasm"))]
+        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
         if let Self::Backup(request) = self {
             return matches!(**request, crate::backup::BackupRequest::Scan { .. });
         }
@@ -85,7 +85,7 @@ impl DataRequest {
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
-            #[cfg(not(target_family = "wasm"))]
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) => 0,
         }
     }
@@ -101,7 +101,7 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
             Self::Propose(proposal) if proposal.write.is_some() => at(Right::Write, &proposal.place),
             Self::Propose(proposal) => at(Right::Read, &proposal.place),
-            #[cfg(not(target_family = "wasm"))]
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(request) => Subject { right: Right::Read, keyspace: request.keyspace(), collection: None },
             Self::Scan(scan) => {
                 let collection = match &scan.scope {
