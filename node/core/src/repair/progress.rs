@@ -58,7 +58,7 @@ impl ProgressMeter {
         self.samples.retain(|(at, _)| now.since(*at) <= SPEED_WINDOW);
     }
 
-    /// Measures the speed anew, because the rate limit has changed.
+    /// Measures the speed again, because the rate limit has changed.
     pub(super) fn forget_speed(&mut self) {
         self.samples.clear();
     }

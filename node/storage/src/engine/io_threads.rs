@@ -194,7 +194,7 @@ impl<D: Disk> WalWork<D> {
     }
 }
 
-/// Flushes, ingests, drops, sweeps and mends rows.
+/// Flushes, ingests, drops, sweeps and repairs rows.
 pub struct RowsThread {
     rows: Mortal<(RowsFiles, HeldSnapshots)>,
     rest: Rest,

@@ -105,7 +105,7 @@ pub(super) struct Changes<'txn> {
 }
 
 impl Changes<'_> {
-    /// Notes that the value of `key` has changed. `None` is no entry.
+    /// Notes that the value of `key` has changed. An absent entry is given as `None`.
     pub(super) fn note(self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) {
         let bytes = |value: Option<&[u8]>| value.map_or(0, |value| (ENTRY_BYTES + key.len() + value.len()) as u64);
         self.transaction.growth.update(|sum| sum + bytes(after).cast_signed() - bytes(before).cast_signed());
