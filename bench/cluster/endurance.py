@@ -2,6 +2,8 @@
 
 The *ledger* is a file outside of the cluster. It has the finished phases, a checksum of the loaded records, and the number of
 acknowledged batches of the steady writer, from which each of its keys and values follows.
+
+The records are loaded in the order of their keys, as from a dump. The steady writes fall at random places among them.
 """
 
 import hashlib
@@ -113,7 +115,8 @@ def create_keyspaces(servers):
 
 def load(servers, ledger):
     def records(place, numbers, checksums):
-        for key, value in zip(map(orders.key, numbers), map(orders.order, numbers)):
+        for number in numbers:
+            key, value = f"{(number << 32) // ledger['records']:08x}{orders.key(number)[8:]}", orders.order(number)
             checksums.append(checksum(f"{place}/{key}", value))
             yield key, value
 
