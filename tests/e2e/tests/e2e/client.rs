@@ -256,6 +256,11 @@ async fn each_kind_of_error_has_its_own_code() {
     assert_eq!(code(one.register().add_sibling(&large).await), "limit");
     client.drop_keyspace("app").await.unwrap();
     assert_eq!(code(one.read().await), "keyspace_gone");
+    // The drop has waited only for a majority, and any node may serve the next requests.
+    for index in 0..3 {
+        let client = cluster.client_of(index).await.unwrap();
+        while client.list_keyspaces().await.unwrap().len() != 1 {}
+    }
     assert_eq!(code(client.keyspace("app").await), "unknown_keyspace");
     let names: BTreeMap<_, _> =
         client.list_keyspaces().await.unwrap().into_iter().map(|info| (info.name.to_string(), info.spec)).collect();

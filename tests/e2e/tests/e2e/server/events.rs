@@ -69,6 +69,10 @@ async fn a_node_without_its_peers_ends_its_streams_and_is_not_ready() {
     let address = cluster.address(0);
     create_keyspace(address).await;
     let mut streams = [EventLines::open(address, "app/c/").await, EventLines::open(address, "app/").await];
+    // A stream that still lists its content would end with `not_serving`.
+    for events in &mut streams {
+        events.after("event: caught_up").await;
+    }
     for peer in [1, 2] {
         cluster.cut(0, peer).await;
     }
