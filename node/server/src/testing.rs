@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use shoal_client::Client;
@@ -42,6 +42,8 @@ struct Member {
     config: ServerConfig,
     node: NodeId,
     running: Option<RunningServer>,
+    /// Holds the port while the node is down, so that the system gives it to no other socket.
+    placeholder: Option<UdpSocket>,
 }
 
 /// The errors of a test cluster.
@@ -168,7 +170,7 @@ impl Cluster {
             Server::start_on(config.clone(), sockets).await.map_err(|error| ClusterError::Start { index, error })?;
         let Facts { node, ca_pin, .. } = running.facts().clone();
         self.ca_pin = ca_pin;
-        self.nodes.push(Member { config, node, running: Some(running) });
+        self.nodes.push(Member { config, node, running: Some(running), placeholder: None });
         Ok(())
     }
 
@@ -226,6 +228,7 @@ impl Cluster {
     pub async fn kill(&mut self, index: usize) {
         if let Some(running) = self.nodes[index].running.take() {
             running.kill().await;
+            self.hold_port(index);
         }
     }
 
@@ -234,10 +237,11 @@ impl Cluster {
     /// # Errors
     /// `ClusterError::Ended`: the node ended with an error.
     pub async fn stop(&mut self, index: usize) -> Result<(), ClusterError> {
-        match self.nodes[index].running.take() {
-            Some(running) => running.shutdown().await.map_err(|error| ClusterError::Ended { index, error }),
-            None => Ok(()),
+        if let Some(running) = self.nodes[index].running.take() {
+            running.shutdown().await.map_err(|error| ClusterError::Ended { index, error })?;
+            self.hold_port(index);
         }
+        Ok(())
     }
 
     /// Starts a node that was killed or stopped, at its old address with its old data. A running node is killed first.
@@ -247,6 +251,7 @@ impl Cluster {
     pub async fn restart(&mut self, index: usize) -> Result<(), ClusterError> {
         self.kill(index).await;
         let member = &mut self.nodes[index];
+        drop(member.placeholder.take());
         let running =
             Server::start(member.config.clone()).await.map_err(|error| ClusterError::Start { index, error })?;
         member.running = Some(running);
@@ -306,6 +311,12 @@ impl Cluster {
     fn url_of(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> String {
         let addresses: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
         format!("shoal://{}/?ca={}", addresses.join(","), self.ca_pin)
+    }
+
+    fn hold_port(&mut self, index: usize) {
+        // The socket is connected to itself, so the system refuses the packets of clients as at a closed port.
+        let address = self.address(index);
+        self.nodes[index].placeholder = UdpSocket::bind(address).ok().filter(|socket| socket.connect(address).is_ok());
     }
 
     fn is_cut(&self, a: usize, b: usize) -> bool {

@@ -15,6 +15,7 @@ use shoal_server::{Server, StartError};
 use tokio::io::AsyncWriteExt;
 
 use super::caller::{Lone, config, serving};
+use super::meeting::free_address;
 use page::{Page, Session, fetch, http3, place, websocket, webtransport};
 
 /// Creates a keyspace, writes a register and reads it back.
@@ -233,7 +234,7 @@ async fn missing_files_invalid_origins_and_a_used_tcp_port_prevent_the_start() {
     let no_origin = with(WebConfig { origins: vec!["app.example".to_owned()], ..WebConfig::default() });
     assert!(matches!(Server::start(no_origin).await, Err(StartError::Config(ConfigError::BadOrigin { .. }))));
 
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = std::net::TcpListener::bind(free_address()).unwrap();
     let address = taken.local_addr().unwrap();
     let error = Server::start(ServerConfig { listen: address, ..with(WebConfig::default()) }).await.unwrap_err();
     assert_eq!(error.to_string(), format!("TCP port {} is in use on 127.0.0.1", address.port()));
