@@ -233,8 +233,9 @@ fn copy(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
+        } else if let Err(error) = fs::copy(entry.path(), target) {
+            // A running node renames a spare WAL segment once it has prepared it.
+            assert!(!entry.path().exists(), "{error}");
         }
     }
 }
