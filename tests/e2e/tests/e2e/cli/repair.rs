@@ -21,6 +21,11 @@ fn pending_handoffs(status: &Value) -> Vec<(String, String, usize, u64)> {
     status.as_array().unwrap().iter().flat_map(of).collect()
 }
 
+/// Returns how many nodes have responded. A report does not wait long for a slow one.
+fn responded_count(status: &Value) -> usize {
+    status.as_array().unwrap().iter().filter(|view| view["responded"] == true).count()
+}
+
 /// Returns the primary replicas of the key and its first fallback.
 fn preference(servers: &Servers) -> (Vec<usize>, usize) {
     let explained = servers.until_says(0, &["explain", KEY], |_| true);
@@ -54,15 +59,17 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
         pending.iter().any(|(_, to, partitions, _)| *to == name(away) && *partitions > 0)
             && pending.iter().any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
     };
-    let status = servers.until_says(via, &["repair", "status"], is_pending);
+    let status =
+        servers.until_says(via, &["repair", "status"], |status| responded_count(status) >= 3 && is_pending(status));
     let silent: Vec<&Value> = status.as_array().unwrap().iter().filter(|view| view["responded"] == false).collect();
     assert_eq!(silent.len(), 1, "{status}");
     assert!(servers.run(via, &["repair", "status"]).ok().contains("no response"));
 
-    let explained = servers.until_says(via, &["explain", KEY], |_| true);
     let states = |explained: &Value| {
         explained["replicas"].as_array().unwrap()[..3].iter().map(|one| one["state"].clone()).collect::<Vec<_>>()
     };
+    let silent_count = |explained: &Value| states(explained).iter().filter(|state| **state == "no response").count();
+    let explained = servers.until_says(via, &["explain", KEY], |it| silent_count(it) <= 1 && it["hints"] != json!([]));
     assert_eq!(states(&explained), ["complete", "complete", "no response"]);
     let hint = &explained["hints"][0];
     assert_eq!((&hint["holder"], &hint["target"]), (&json!(name(fallback)), &json!(name(away))));
@@ -83,13 +90,13 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
         view["report"]["failing"] == json!([]) && pairs.all(|pair| pair["clean_s"].is_u64())
     };
     let has_all = |status: &Value| {
-        status.as_array().unwrap().iter().filter(|view| view["responded"] == true).count() == 4
+        responded_count(status) == 4
             && pending_handoffs(status).is_empty()
             && status.as_array().unwrap().iter().all(is_compared)
     };
     servers.until_says(via, &["repair", "status"], has_all);
     assert!(servers.run(away, &["repair", "status"]).ok().contains("No pending handoffs"));
-    let explained = servers.until_says(away, &["explain", KEY], |_| true);
+    let explained = servers.until_says(away, &["explain", KEY], |it| silent_count(it) == 0);
     assert_eq!(states(&explained), ["complete"; 3], "{explained}");
     assert_eq!((&explained["hints"], &explained["pending_handoffs"]), (&json!([]), &json!([])));
 
