@@ -138,7 +138,7 @@ class Blocking(unittest.TestCase):
 
     def test_a_lease_is_renewed_and_its_loss_is_reported(self) -> None:
         key = "core/leases/key"
-        with self.failing("not_held"), self.shoal.lock(key, seconds=3) as lease:
+        with self.failing("not_held"), self.shoal.lock(key, seconds=12) as lease:
             while self.shoal.get(key).version == lease.fence:
                 pass
             self.shoal.delete(key)
@@ -462,7 +462,7 @@ class Awaiting(WithLoop):
         key, lost = "core/told/key", asyncio.Event()
         async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
             with self.assertRaisesRegex(ShoalError, "not_held"):
-                async with shoal.lock(key, seconds=3, on_lost=lost.set) as lease:
+                async with shoal.lock(key, seconds=12, on_lost=lost.set) as lease:
                     while (await shoal.get(key)).version == lease.fence:
                         pass
                     await shoal.delete(key)

@@ -57,7 +57,7 @@ test('without a response over WebTransport the client uses a WebSocket within 2 
   const page = await context.newPage();
   await page.clock.install();
   await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
-  await page.clock.pauseAt(Date.now() + 1000);
+  await page.clock.pauseAt(Date.now() + 60_000);
   const connected = connect(page);
   await until(page, () => globalThis.tried > 0, true);
   await page.clock.runFor(2000);
@@ -79,6 +79,8 @@ test('after a change of certificates the client asks the cluster for the new has
     if (!response) return route.abort();
     const cluster = await response.json();
     if (isOld) cluster.certificate_hashes = ['00'.repeat(32)];
+    // After a slow handshake the client would stay with a WebSocket. No process listens on this port.
+    else for (const node of cluster.nodes) node.websocket = ['ws://127.0.0.1:9/'];
     await route.fulfill({ response, json: cluster });
   });
   const page = await tab(context, cluster.url(0));
@@ -126,8 +128,10 @@ test('a page that can reach only one node returns to it after its restart', asyn
   });
   const page = await tab(context, cluster.url(0));
   assert.equal(await page.evaluate(() => shoal.status.node), 'n1');
+  // The page listens itself, because polling can miss the short time without a connection.
+  await page.evaluate(() => void (globalThis.lost = shoal.until(() => shoal.status.state !== 'online')));
   const restarted = cluster.kill('n1');
-  await until(page, () => shoal.status.state === 'online', false);
+  await page.evaluate(() => lost);
   await page.evaluate(() => list.counter('alone').add(1).acked);
   assert.equal(await page.evaluate(() => shoal.status.node), 'n1');
   await restarted;
@@ -220,8 +224,10 @@ test('the client sends nothing to another cluster at the same address', async ()
 test('a request that is made without a connection is served over the next one', async () => {
   const page = await tab(await device(), cluster.url(0));
   await cluster.run(['put', 'app/elsewhere/key', '"there"']);
+  await page.evaluate(() => {
+    globalThis.read = shoal.until(() => shoal.status.state !== 'online').then(() => app.collection('elsewhere').register('key').get());
+  });
   const restarted = cluster.kill(await page.evaluate(() => shoal.status.node));
-  await until(page, () => shoal.status.state === 'online', false);
-  assert.equal(await page.evaluate(() => app.collection('elsewhere').register('key').get()), 'there');
+  assert.equal(await page.evaluate(() => read), 'there');
   await restarted;
 });

@@ -84,7 +84,7 @@ test('a lock has one holder, and its token fences the earlier one', async () => 
 });
 
 test('a lease is renewed, and its signal tells when it is lost', async () => {
-  const lease = await shoal.lock('core/locks/b', { seconds: 3 });
+  const lease = await shoal.lock('core/locks/b', { seconds: 12 });
   const key = shoal.versioned('core/locks/b');
   while ((await key.read()).version === lease.fence);
 

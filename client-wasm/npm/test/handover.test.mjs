@@ -44,6 +44,8 @@ globalThis.BroadcastChannel = class extends BroadcastChannel {
 
 async function twoTabs(t) {
   isLost = () => false;
+  // No pings, because lost ones would end the term of the leading tab.
+  t.mock.method(globalThis, 'setInterval', () => {});
   const [store, tabs] = [new SharedStore(), []];
   while (tabs.length < 2) {
     const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, await discover(urls));
@@ -64,7 +66,8 @@ for (const first of ['durable', 'acked']) {
       isLost = ({ outcome }) => (outcome === 'acked' && acked(), (isDeaf ||= outcome === first));
     });
     await new Promise(setImmediate);
-    await cluster.run(['counter', 'add', 'app/handover/counter', '1']);
+    // Any replica may be the one that checks the type.
+    await cluster.run(['counter', 'add', 'app/handover/counter', '1', '--w', '3']);
     const later = list.counter('count').add(1).acked;
     const refused = (await other.keyspace('app')).collection('handover').set('counter').add('x').acked;
     leader.close();

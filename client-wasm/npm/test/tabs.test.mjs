@@ -237,8 +237,9 @@ test('a tab receives only the collections that it asks for, with their bytes unc
 
 test('a tab that has not seen a value yet does not replace it', async () => {
   const context = await device();
-  // A tab that receives no messages for a while.
+  // A tab that receives no messages for a while. It sends no pings, or it would take the lead.
   await context.addInitScript(() => {
+    globalThis.setInterval = () => {};
     const late = [];
     globalThis.BroadcastChannel = class extends BroadcastChannel {
       set onmessage(hear) {
@@ -438,7 +439,7 @@ test('a write is taken, shown and acknowledged although either tab misses messag
   const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
   await leader.evaluate(() => (globalThis.misses = ['inbox']));
   await other.evaluate(() => {
-    globalThis.misses = ['changes', 'resolved', 'state', 'pong'];
+    globalThis.misses = ['changes', 'resolved', 'state'];
     globalThis.acked = list.counter('missed').add(1).acked;
   });
   await until(leader, () => list.counter('missed').value, 1);

@@ -39,7 +39,9 @@ async function login(user, node, context) {
   await page.evaluate(async ([user, tokens]) => {
     const { connect } = await import('/shoal/index.js');
     const token = () => fetch(`${tokens}/?user=${user}`).then((response) => response.text());
-    globalThis.shoal = await connect({ token });
+    // If the first token came late, the store of the last user would open.
+    const fetched = [await token()];
+    globalThis.shoal = await connect({ token: async () => fetched.pop() ?? token() });
     globalThis.app = await shoal.keyspace('app');
     globalThis.mine = await app.collection(`user:${user}`).sync();
   }, [user, `http://127.0.0.1:${backend.address().port}`]);
