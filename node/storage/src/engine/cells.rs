@@ -8,10 +8,9 @@
 use shoal_protocol::id::Actor;
 
 use super::disk::Disk;
-use super::meta::Meta;
 use super::open::{
     META_FILE, OpenError, OpenOptions, ROWS_FILE, check_unused, clear_temporary, clear_unfinished, damaged, exists,
-    in_file, make, open_file, remove_if_there,
+    in_file, make, open_meta, remove_if_there,
 };
 use crate::cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 
@@ -63,7 +62,7 @@ fn count_made<D: Disk>(home: &D, options: &OpenOptions) -> Result<Option<u8>, Op
     if !exists(home, META_FILE)? {
         return Ok(None);
     }
-    let meta = Meta::new(open_file(home, options, META_FILE)?);
+    let meta = open_meta(home, options.cache_bytes)?;
     let identity = in_file(META_FILE, || meta.read())?.identity;
     if identity.format != super::open::FORMAT {
         return Err(OpenError::OtherFormat { found: identity.format });

@@ -12,8 +12,8 @@ use shoal_protocol::id::{ClusterId, NodeId, Partition};
 use shoal_protocol::object::Object;
 
 use super::disk::{Disk, WalMode};
-use super::meta::{Meta, MetaContent};
-use super::open::{Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_database};
+use super::meta::MetaContent;
+use super::open::{Doubt, META_FILE, OpenError, OpenOptions, WAL_FILES, damaged, exists, in_file, open_meta};
 pub use super::rows::packed;
 use super::rows::{RowsFiles, Snapshots};
 use super::wal::{self, Damage, SegmentInfo};
@@ -120,7 +120,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             let reason = "the file is missing: this is not a data directory, or its creation was interrupted";
             return Err(damaged(META_FILE, reason));
         }
-        let meta = Meta::new(open_database(disk, META_FILE, CACHE_BYTES)?);
+        let meta = open_meta(disk, CACHE_BYTES)?;
         let MetaContent { identity, leases, files, blobs, .. } = in_file(META_FILE, || meta.read())?;
         if identity.format != super::open::FORMAT {
             return Err(OpenError::OtherFormat { found: identity.format });

@@ -60,7 +60,7 @@ pub struct OpenOptions {
     pub fanout: Fanout,
     /// The space in bytes beyond which a rows file is split between its partitions.
     pub file_bytes_max: u64,
-    /// How thoroughly to check the meta file first. Each rows file is checked as its own errors demand (`Disk::doubts`).
+    /// With `Disk`, the meta file is copied first. Each rows file is checked as its own errors demand (`Disk::doubts`).
     /// With `Pages`, all of them are checked if none has had an error.
     pub doubt: Doubt,
 }
@@ -68,7 +68,7 @@ pub struct OpenOptions {
 /// How thoroughly files are checked when a store is opened, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doubt {
-    /// No check: rows and records are checked when they are read.
+    /// Only the meta file is checked. Rows and records are checked when they are read.
     #[default]
     Nothing,
     /// redb checks all pages first, on one thread and in the order of their keys. Used after damage was found.
@@ -163,7 +163,7 @@ impl<D: Disk> Engine<D> {
             rewrite(disk, META_FILE, COPY_FILE)?;
         }
 
-        let meta = Arc::new(Meta::new(open_file(disk, options, META_FILE)?));
+        let meta = Arc::new(open_meta(disk, options.cache_bytes)?);
         let MetaContent { identity, leases, wal_epoch, files, blobs } = in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
 
@@ -219,7 +219,8 @@ pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
         let copy = InMemoryBackend::new();
         copy.set_len(meta_file.len() as u64)?;
         copy.write(0, meta_file)?;
-        let database = Database::builder().create_with_backend(copy).map_err(super::failed)?;
+        let database =
+            Database::builder().set_check_integrity_on_open(true).create_with_backend(copy).map_err(super::failed)?;
         Meta::new(database).read().map(|content| content.identity.format)
     });
     match found {
@@ -393,10 +394,11 @@ pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &str) ->
     open_with(disk, name, &builder)
 }
 
-pub(super) fn open_database<D: Disk>(disk: &D, name: &str, cache_bytes: usize) -> Result<Database, OpenError> {
+/// Opens the meta file and checks all its pages, because a damaged list of freed pages makes redb abort the process.
+pub(super) fn open_meta<D: Disk>(disk: &D, cache_bytes: usize) -> Result<Meta, OpenError> {
     let mut builder = Database::builder();
-    builder.set_cache_size(cache_bytes);
-    open_with(disk, name, &builder)
+    builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
+    open_with(disk, META_FILE, &builder).map(Meta::new)
 }
 
 fn open_with<D: Disk>(disk: &D, name: &str, builder: &redb::Builder) -> Result<Database, OpenError> {

@@ -55,10 +55,8 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
     let mut outcomes = BTreeMap::new();
     let mut random = random(1);
     let count = tier::count("flipped bits in the rows", [200, 3_000, 3_000]);
-    // Padding fills most of a page with compressed rows. With small blocks, a flip in the meta file makes redb abort the
-    // process (docs/design/storage.md#failures).
-    for (file, flips, block_bytes) in [("rows.redb", count, 256), ("meta.redb", count / 10, 4096)] {
-        let used: Vec<usize> = used_bytes(&disk.bytes(file), block_bytes);
+    for (file, flips) in [("rows.redb", count), ("meta.redb", count / 10)] {
+        let used: Vec<usize> = used_bytes(&disk.bytes(file));
         for _ in 0..flips {
             let byte = used[below(&mut random, used.len() as u64) as usize];
             let copy = disk.copy();
@@ -70,8 +68,9 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
     outcomes
 }
 
-/// Returns the offsets of all bytes in blocks that are not empty.
-fn used_bytes(bytes: &[u8], block_bytes: usize) -> Vec<usize> {
+/// Returns the offsets of all bytes in blocks that are not empty. They are small, because padding fills most of a page.
+fn used_bytes(bytes: &[u8]) -> Vec<usize> {
+    let block_bytes = 256;
     let blocks = bytes.chunks(block_bytes).enumerate().filter(|(_, block)| block.iter().any(|byte| *byte != block[0]));
     blocks.flat_map(|(index, block)| index * block_bytes..index * block_bytes + block.len()).collect()
 }
