@@ -20,7 +20,7 @@ use crate::lease::StoreLeases;
 use crate::lww::LwwKeyspaces;
 use crate::maintenance::cuts::{TreeRead, TreeResult};
 use crate::maintenance::dropping::{DropId, DropRows};
-use crate::maintenance::scrubbing::{Mend, Mended, ScrubRequest};
+use crate::maintenance::scrubbing::{RangeRepair, RangesRepaired, ScrubRequest};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
@@ -78,8 +78,8 @@ pub enum RowsEffect {
     Sweep(Sweep),
     /// Hold the snapshots of these cuts, and no others. A new cut gets the present rows. `Held` follows, and returns `reads`.
     Hold { cuts: BTreeSet<CutId>, reads: Vec<TreeRead> },
-    /// Check suspect ranges, or end a quarantine. `Mended` follows.
-    Mend(Mend),
+    /// Check suspect ranges, or end a quarantine. `RangesRepaired` follows.
+    RangeRepair(RangeRepair),
 }
 
 /// Work that reads rows.
@@ -242,7 +242,7 @@ pub enum StoreDone {
     /// The estimated flush debt for the rows that a sample stands for.
     Weighed { weight: usize },
     /// Ranges were checked, or a quarantine has ended.
-    Mended(Box<Mended>),
+    RangesRepaired(Box<RangesRepaired>),
     /// The objects are in the rows, durably.
     Ingested {
         id: IngestId,

@@ -81,7 +81,7 @@ pub use maintenance::cuts::{TreeRead, TreeResult, TreeTask};
 pub use maintenance::dropping::{DropId, DropRows};
 pub use maintenance::gc::{Pass, Passed};
 pub use maintenance::row_counts::{Compaction, RowCounts, RowStats, SizedCollection};
-pub use maintenance::scrubbing::{Mend, MendTask, Mended, ScrubRequest};
+pub use maintenance::scrubbing::{RangeRepair, RangeRepairTask, RangesRepaired, ScrubRequest};
 pub use maintenance::sweeping::{LockLease, Sweep, Swept};
 pub use memory::Memory;
 pub use memtable::{Delta, Memtable, MemtableEntry};
@@ -132,7 +132,7 @@ pub struct Store {
     /// Everything up to here must be in the rows soon, even if the memtable is small.
     flush_to: Lsn,
     /// The ends of quarantines, each with the lsn that must be flushed first.
-    releases: Vec<(Lsn, Mend)>,
+    releases: Vec<(Lsn, RangeRepair)>,
 }
 
 /// Settings from the cluster metadata that affect rows.
@@ -386,7 +386,7 @@ impl Store {
                 self.memtables.add_work(weight);
                 self.flush_when_big(out);
             }
-            StoreDone::Mended(mended) => self.mended(*mended, out, events),
+            StoreDone::RangesRepaired(repaired) => self.repaired(*repaired, out, events),
             StoreDone::Repair(event) => self.pass_on(event, out, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
                 self.written.add(&written);

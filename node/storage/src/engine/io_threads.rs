@@ -254,9 +254,9 @@ impl IoThread for RowsThread {
                         held.hold(cuts, &rows.reader().snapshots()?);
                         StoreDone::Held { reads }
                     }
-                    RowsEffect::Mend(work) => {
-                        StoreDone::Mended(Box::new(rows.write(work.partition, |file| file.mend(work))?))
-                    }
+                    RowsEffect::RangeRepair(work) => StoreDone::RangesRepaired(Box::new(
+                        rows.write(work.partition, |file| file.repair_ranges(work))?,
+                    )),
                 });
             }
             done.extend(rows.new_quarantines());

@@ -1,4 +1,4 @@
-//! Finding and mending damage: steps of the scrub, checks of suspect ranges, and the end of a quarantine.
+//! Finding and repairing damage: steps of the scrub, checks of suspect ranges, and the end of a quarantine.
 //!
 //! Shape: readers only name *suspects*. The writer checks each again, and repairs the tables or quarantines the range.
 //! Source: docs/design/repair.md#damaged-ranges.
@@ -30,13 +30,13 @@ impl ScrubRequest {
 
 /// The writer's work on the damage in one partition.
 #[derive(Clone, Debug)]
-pub struct Mend {
+pub struct RangeRepair {
     pub partition: Partition,
-    pub task: MendTask,
+    pub task: RangeRepairTask,
 }
 
 #[derive(Clone, Debug)]
-pub enum MendTask {
+pub enum RangeRepairTask {
     /// Check the ranges at these positions.
     Check(Vec<Bytes>),
     /// A read was refused at this position. Check its range, unless that is in quarantine.
@@ -45,10 +45,10 @@ pub enum MendTask {
     Release(Quarantine),
 }
 
-/// The result of a `Mend`.
+/// The result of a `RangeRepair`.
 #[derive(Clone, Debug)]
-pub struct Mended {
-    pub work: Mend,
+pub struct RangesRepaired {
+    pub work: RangeRepair,
     /// The damaged rows in the checked ranges.
     pub damaged: Vec<RowKey>,
     /// Positions that are left for another check.
@@ -56,7 +56,7 @@ pub struct Mended {
 }
 
 impl Store {
-    /// Verifies about 4 MiB of a partition's rows, and mends what it can. `RepairEvent::Verified` follows.
+    /// Verifies about 4 MiB of a partition's rows, and repairs what it can. `RepairEvent::Verified` follows.
     pub fn verify(&self, request: ScrubRequest, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Scrub(Box::new(request))));
@@ -67,7 +67,7 @@ impl Store {
     /// `RepairEvent::Quarantined` if rows may be missing.
     pub fn check_ranges(&self, partition: Partition, suspects: Vec<Bytes>, out: &mut Vec<StoreEffect>) {
         if !suspects.is_empty() {
-            self.mend(Mend { partition, task: MendTask::Check(suspects) }, out);
+            self.repair_ranges(RangeRepair { partition, task: RangeRepairTask::Check(suspects) }, out);
         }
     }
 
@@ -75,29 +75,30 @@ impl Store {
     /// that fails before reports the quarantine again.
     pub fn release(&mut self, partition: Partition, rest: Quarantine, out: &mut Vec<StoreEffect>) {
         let after = self.flush_all(out);
-        self.releases.push((after, Mend { partition, task: MendTask::Release(rest) }));
+        self.releases.push((after, RangeRepair { partition, task: RangeRepairTask::Release(rest) }));
         self.release_flushed(out);
     }
 
     pub(crate) fn release_flushed(&mut self, out: &mut Vec<StoreEffect>) {
-        if !self.releases.is_empty() && self.may_mend() {
+        if !self.releases.is_empty() && self.may_repair_ranges() {
             let flushed = self.flushed_through();
             let due = self.releases.extract_if(.., |(after, _)| *after <= flushed);
-            out.extend(due.map(|(_, work)| StoreEffect::Rows(RowsEffect::Mend(work))));
+            out.extend(due.map(|(_, work)| StoreEffect::Rows(RowsEffect::RangeRepair(work))));
         }
     }
 
     /// Follows up a read that has met damage at `key`.
     pub(crate) fn refused(&self, key: &[u8], out: &mut Vec<StoreEffect>) {
         if let Some((partition, position)) = split_partition(key) {
-            self.mend(Mend { partition, task: MendTask::Refused(Bytes::copy_from_slice(position)) }, out);
+            let task = RangeRepairTask::Refused(Bytes::copy_from_slice(position));
+            self.repair_ranges(RangeRepair { partition, task }, out);
         }
     }
 
-    pub(crate) fn mended(&mut self, mended: Mended, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Mended { work, damaged, suspects } = mended;
+    pub(crate) fn repaired(&mut self, done: RangesRepaired, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let RangesRepaired { work, damaged, suspects } = done;
         // A refusal is cached only until now, because the damage may have been that of a neighbor, or be over.
-        if let MendTask::Refused(position) = &work.task {
+        if let RangeRepairTask::Refused(position) = &work.task {
             self.cache.forget(RowKey::at(work.partition, position).iter());
         }
         self.sweeper.rows_changed();
@@ -113,14 +114,14 @@ impl Store {
         }
     }
 
-    fn mend(&self, work: Mend, out: &mut Vec<StoreEffect>) {
-        if self.may_mend() {
-            out.push(StoreEffect::Rows(RowsEffect::Mend(work)));
+    fn repair_ranges(&self, work: RangeRepair, out: &mut Vec<StoreEffect>) {
+        if self.may_repair_ranges() {
+            out.push(StoreEffect::Rows(RowsEffect::RangeRepair(work)));
         }
     }
 
     /// Without free space a commit would fail, and stop the reads of all other rows.
-    fn may_mend(&self) -> bool {
+    fn may_repair_ranges(&self) -> bool {
         self.progress.serving && self.free_space < DiskSpace::None
     }
 }

@@ -3,7 +3,7 @@
 //! Shape: each row is unpacked and decoded, and must have its entries in the feed and the expiries. Each range is compared with
 //! its rows, and each higher range that begins in the step with its children. The last step compares the partition's counts.
 //! Source: docs/design/repair.md#scrub.
-//! Invariant: a step changes nothing. It names suspects, which `mend` checks again.
+//! Invariant: a step changes nothing. It names suspects, which `repair_ranges` checks again.
 
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};

@@ -37,7 +37,7 @@ use crate::effect::{FeedContent, FeedId, FeedRequest, Flush, ScanId, ScanRequest
 use crate::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
-use crate::maintenance::scrubbing::{Mend, MendTask};
+use crate::maintenance::scrubbing::{RangeRepair, RangeRepairTask};
 use crate::maintenance::sweeping::Sweep;
 use crate::memtable::{Delta, Memtable};
 use crate::row::Row;
@@ -100,7 +100,7 @@ proptest! {
             world.step(step);
             world.check();
         }
-        world.mend();
+        world.repair_ranges();
         world.release();
         world.spoiled.clear();
         world.check();

@@ -234,7 +234,7 @@ impl World {
                 StoreDone::FeedRead { .. } => 6,
                 StoreDone::Held { .. } => 7,
                 StoreDone::Ingested { .. } => 8,
-                StoreDone::Mended(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
+                StoreDone::RangesRepaired(_) | StoreDone::Repair(RepairEvent::Quarantined { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Swept(_) => 13,
                 StoreDone::Weighed { .. } => 14,

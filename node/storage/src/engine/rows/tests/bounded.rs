@@ -169,7 +169,7 @@ fn a_lost_entry_delays_a_purge_until_the_scrub_and_a_wrong_one_purges_nothing() 
     assert_eq!([6, 7].map(|horizon| world.pass(horizon)), [(0, 0), (3, 4)]);
     assert_eq!(world.pairs(EXPIRIES), []);
 
-    world.mend();
+    world.repair_ranges();
     assert_eq!(world.pass(20), (1, 0));
     world.check();
 }

@@ -6,13 +6,14 @@ use super::*;
 
 impl World {
     /// Scrubs all partitions, checks the suspects, and finishes the recounts.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn repair_ranges(&mut self) {
         for partition in self.partitions() {
             let mut report = VerifyReport::default();
             self.reader().verify(partition, &mut report).unwrap();
             let mut suspects = report.suspects;
             while !suspects.is_empty() {
-                suspects = self.writer.mend(Mend { partition, task: MendTask::Check(suspects) }).unwrap().suspects;
+                let task = RangeRepairTask::Check(suspects);
+                suspects = self.writer.repair_ranges(RangeRepair { partition, task }).unwrap().suspects;
             }
         }
         for partition in self.partitions() {
@@ -24,8 +25,8 @@ impl World {
 
     pub(super) fn release(&mut self) {
         for (partition, quarantine) in self.reader().quarantines.clone() {
-            let task = MendTask::Release(Quarantine { spans: Vec::new(), ..quarantine });
-            self.writer.mend(Mend { partition, task }).unwrap();
+            let task = RangeRepairTask::Release(Quarantine { spans: Vec::new(), ..quarantine });
+            self.writer.repair_ranges(RangeRepair { partition, task }).unwrap();
         }
     }
 
@@ -134,10 +135,10 @@ fn a_flipped_key_in_a_leaf_or_a_branch_makes_no_row_absent() {
 fn a_write_to_a_row_with_a_flipped_key_is_not_taken_for_its_whole_object() {
     for (index, mut world) in with_flipped_keys(LEAF, 61).enumerate() {
         if index % 2 == 0 {
-            world.mend();
+            world.repair_ranges();
         }
         world.step(Step::Flush((0..ROWS_COUNT).map(|row| (row, 7)).collect()));
-        world.mend();
+        world.repair_ranges();
 
         let mut lost = BTreeSet::new();
         for row in 0..ROWS_COUNT {
@@ -166,15 +167,15 @@ fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_
 
     world.add_rows(bounds);
     assert_eq!([(); 2].map(|()| world.writer.new_quarantines().len()), [1, 0]);
-    let outdated = MendTask::Release(Quarantine::default());
-    world.writer.mend(Mend { partition: partition(0), task: outdated }).unwrap();
+    let outdated = RangeRepairTask::Release(Quarantine::default());
+    world.writer.repair_ranges(RangeRepair { partition: partition(0), task: outdated }).unwrap();
     assert!((1..=ROOT_LEVEL).all(|level| world.level(level, &span)[0].hash.is_none()));
     assert!(world.reader().list_rows(partition(0), &span, 0).unwrap().is_damaged);
     assert!(matches!(world.read(lost), Ok(RowRead::Unknown)) && !world.is_absent_in_scan(lost, false));
 
     world.heal(&[lost].into());
     world.release();
-    world.mend();
+    world.repair_ranges();
     world.check();
 }
 
@@ -182,7 +183,7 @@ fn a_range_that_has_lost_a_row_is_quarantined_when_it_splits_and_equals_nothing_
 fn an_unreadable_row_equals_nothing_and_leaves_its_neighbors_in_service() {
     let mut world = World::flushed();
     world.step(Step::SpoilRow(0, 99));
-    world.mend();
+    world.repair_ranges();
     assert!(world.reader().quarantines.is_empty() && world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash.is_none());
     world.heal(&[0].into());
     world.check();
@@ -199,7 +200,7 @@ fn the_scrub_restores_each_damaged_or_missing_range_and_reports_no_lost_rows() {
         } else {
             _ = world.spoil(RANGES, key, 77)
         }
-        world.mend();
+        world.repair_ranges();
         assert!(world.reader().quarantines.values().all(|quarantine| !quarantine.has_lost_rows), "{key:?}");
         assert!(world.pairs(RANGES) == right, "{key:?}, {is_missing}");
         world.release();
@@ -212,7 +213,7 @@ fn a_row_that_is_lost_together_with_its_range_is_not_absent() {
     world.add_rows([0]);
     world.remove(ROWS, row_key(0).as_bytes());
     world.pairs(RANGES).iter().for_each(|(key, _)| _ = world.spoil(RANGES, key, 77));
-    world.mend();
+    world.repair_ranges();
     assert!(matches!(world.read(0), Ok(RowRead::Unknown)));
 }
 
@@ -228,7 +229,7 @@ fn a_full_quarantine_joins_only_its_nearest_spans() {
     let mut rest = world.reader().quarantines[&partition(0)].clone();
     rest.spans.pop();
     world.writer.new_quarantines();
-    world.writer.mend(Mend { partition: partition(0), task: MendTask::Release(rest) }).unwrap();
+    world.writer.repair_ranges(RangeRepair { partition: partition(0), task: RangeRepairTask::Release(rest) }).unwrap();
     assert!(world.writer.new_quarantines().is_empty(), "the rest of a quarantine is no new loss");
 }
 
@@ -240,7 +241,7 @@ fn a_copy_and_the_scrub_turn_a_damaged_entry_of_the_feed_into_a_gap_that_ends() 
         if is_copied {
             assert!((0..99).any(|_| !world.compact()));
         } else {
-            world.mend();
+            world.repair_ranges();
         }
         assert_eq!(world.feed(partition(1), 100).floor, Lsn(world.lsn));
     }
@@ -257,9 +258,10 @@ fn a_tree_that_is_lost_whole_is_built_again_in_bounded_steps() {
         .unwrap();
     assert_eq!(world.level(ROOT_LEVEL, &KeySpan::ALL)[0].hash, None);
 
-    let first = world.writer.mend(Mend { partition: partition(0), task: MendTask::Check(vec![Bytes::new()]) }).unwrap();
+    let task = RangeRepairTask::Check(vec![Bytes::new()]);
+    let first = world.writer.repair_ranges(RangeRepair { partition: partition(0), task }).unwrap();
     assert_eq!(first.suspects.len(), 1);
-    world.mend();
+    world.repair_ranges();
     assert!(world.pairs(RANGES) == right);
 }
 

@@ -177,7 +177,7 @@ fn a_lost_expiry_is_found_by_the_scrub_and_a_damaged_one_is_removed() {
     assert_eq!(world.sweep(204, None).next_expiry, None);
     assert!(world.has_expiring());
 
-    world.mend();
+    world.repair_ranges();
     world.sweep(204, None);
     assert!(!world.has_expiring());
 }

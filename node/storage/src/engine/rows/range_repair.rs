@@ -9,7 +9,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{RepairEvent, StoreDone, StoreFailure};
 use crate::key::RowKey;
-use crate::maintenance::scrubbing::{Mend, MendTask, Mended};
+use crate::maintenance::scrubbing::{RangeRepair, RangeRepairTask, RangesRepaired};
 use crate::tree::KeySpan;
 
 use super::flush::{RowTables, put_counts};
@@ -17,15 +17,17 @@ use super::snapshot::Snapshot;
 use super::{RowsWriter, expiries, feed, partition_counts, quarantine, recount};
 
 impl RowsWriter {
-    pub(crate) fn mend(&mut self, work: Mend) -> Result<Mended, StoreFailure> {
+    pub(crate) fn repair_ranges(&mut self, work: RangeRepair) -> Result<RangesRepaired, StoreFailure> {
         let (partition, snapshot) = (work.partition, self.reader().snapshot());
         let positions = match &work.task {
-            MendTask::Check(positions) => positions.clone(),
-            MendTask::Refused(position) if snapshot.quarantined(partition).any(|span| span.contains(position)) => {
+            RangeRepairTask::Check(positions) => positions.clone(),
+            RangeRepairTask::Refused(position)
+                if snapshot.quarantined(partition).any(|span| span.contains(position)) =>
+            {
                 Vec::new()
             }
-            MendTask::Refused(position) => vec![position.clone()],
-            MendTask::Release(rest) => {
+            RangeRepairTask::Refused(position) => vec![position.clone()],
+            RangeRepairTask::Release(rest) => {
                 if snapshot.quarantines.get(&partition).is_some_and(|quarantine| quarantine.serial == rest.serial) {
                     self.change_rows(|_, tables| quarantine::put(&mut tables.quarantine, partition, rest))?;
                     // The rest is no new loss.
@@ -36,19 +38,19 @@ impl RowsWriter {
         };
 
         let (now, later) = positions.split_at(positions.len().min(CHECKS_MAX));
-        let mut mended = Mended { work, damaged: Vec::new(), suspects: later.to_vec() };
+        let mut repaired = RangesRepaired { work, damaged: Vec::new(), suspects: later.to_vec() };
         if !now.is_empty() {
             let fanout = self.bounds.fanout;
             self.change_rows(|_, tables| {
-                mended.damaged = restore_entries(tables, &snapshot, partition, now)?;
+                repaired.damaged = restore_entries(tables, &snapshot, partition, now)?;
                 tables.tree.suspects.extend(now.iter().map(|position| (partition, KeySpan::only(position))));
                 tables.update_trees(fanout)?;
                 let unchecked = tables.tree.unchecked.drain(..).filter(|(of, _)| *of == partition);
-                mended.suspects.extend(unchecked.map(|(_, position)| position));
+                repaired.suspects.extend(unchecked.map(|(_, position)| position));
                 Ok(())
             })?;
         }
-        Ok(mended)
+        Ok(repaired)
     }
 
     /// Reports the quarantines that have begun or changed since the last call, or since the file was opened.
