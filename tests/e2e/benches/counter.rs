@@ -8,10 +8,11 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_client::{Conflict, Counter, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
+use shoal_client::{Counter, KeyspaceLayout, KeyspaceSpec};
 use shoal_e2e::requests::Outcome;
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::USUAL;
 use tokio::runtime::Builder;
 
 fn main() -> Outcome<()> {
@@ -55,14 +56,6 @@ async fn add_until(counter: Counter, end: Instant) -> Outcome<Vec<Duration>> {
     Ok(waits)
 }
 
-const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Collection,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const KEYSPACE: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
 const TASKS_COUNT: usize = 64;
 const DURATION: Duration = Duration::from_secs(5);

@@ -22,9 +22,9 @@ use std::fmt;
 use std::path::Path;
 
 use futures_util::future::{join_all, join3};
-use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, QuorumMode, ReplicationClass};
+use shoal_client::{Client, KeyspaceLayout, KeyspaceSpec, Liveness};
 use shoal_sim::cluster::dice::Dice;
-use shoal_sim::cluster::stage::CONSISTENT;
+use shoal_sim::cluster::stage::{CONSISTENT, USUAL};
 
 use self::callers::SharedCalls;
 use self::servers::Servers;
@@ -193,12 +193,4 @@ const WORKERS_COUNT: usize = 6;
 const CALLERS_COUNT: usize = 4;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Collection,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const SPEC: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use rustix::time::{ClockId, clock_gettime};
-use shoal_client::{Conflict, Key, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass, value};
+use shoal_client::{Conflict, Key, KeyspaceSpec, value};
 use shoal_protocol::object::Operation;
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::USUAL;
 
 use echo::Echo;
 use wal::Syncing;
@@ -130,13 +131,5 @@ pub fn median(metrics: impl Iterator<Item = f64>) -> f64 {
     metrics.get(metrics.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-const KEYSPACE: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Lww,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const KEYSPACE: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
 const VALUE_BYTES: usize = 256;

@@ -7,22 +7,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use shoal_client::{
-    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
-    ReplicationClass, View, Watch, WatchEvent, WatchFrom,
+    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, View, Watch,
+    WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::USUAL;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
-    let class = ReplicationClass { n: 3, r: 0, w: 0 };
-    KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    }
+    KeyspaceSpec { layout, conflict, ..USUAL }
 }
 
 /// Starts three nodes with the keyspaces `app` (siblings, collections) and `cache` (lww, keys), and connects

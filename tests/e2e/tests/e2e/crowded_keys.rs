@@ -1,8 +1,9 @@
 //! The native client with crowded keys, against real nodes.
 
-use shoal_client::{BatchResponse, Conflict, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode, ReplicationClass};
+use shoal_client::{BatchResponse, KeyspaceSpec, Operation, ReplicationClass};
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::USUAL;
 
 #[tokio::test]
 async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_once() {
@@ -12,16 +13,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     limits.disk.reserve_bytes = 1 << 20;
     let cluster = Cluster::start_with(3, limits).await.unwrap();
     let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
-    let (class, layout, conflict) = (ReplicationClass { n: 3, r: 0, w: 3 }, KeyspaceLayout::Key, Conflict::Siblings);
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { class: ReplicationClass { n: 3, r: 0, w: 3 }, ..USUAL };
     first.create_keyspace("app", spec).await.unwrap();
     let early = first.keyspace("app").await.unwrap().key("likes").unwrap();
     let app = second.keyspace("app").await.unwrap();
@@ -48,16 +40,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
 async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
     let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let (class, layout, conflict) = (ReplicationClass { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     let app = client.keyspace("app").await.unwrap();
     let keys = ["deleted", "cleared"].map(|name| app.key(name).unwrap());

@@ -11,14 +11,13 @@ use std::time::Duration;
 use shoal_client::session::{Intent, Observed, Session, Verdict};
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
-    QuorumMode,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec,
 };
-use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::object::{Conflict, Element, Operation, Value};
 
 use super::Sim;
 use super::paper::{is_at_rest, quiet};
+use super::stage::USUAL;
 use super::world::client_clock;
 
 /// Returns the costs as a table. `allocations` returns the number of allocations of this process so far.
@@ -118,15 +117,7 @@ impl Bench {
 }
 
 const HEAD: [&str; 5] = ["messages", "message bytes", "syncs", "disk bytes", "allocations"];
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Lww,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const SPEC: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
 const KEYS: u64 = 100;
 const SET_ELEMENTS: u64 = 1_000;
 /// Operations of each kind.

@@ -8,17 +8,14 @@ use std::time::Duration;
 use shoal_client::nested::observes;
 use shoal_client::session::{Intent, Observed, Session};
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate,
-    QuorumMode,
-};
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceRequest, Operate};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::ReplicationClass;
-use shoal_protocol::object::{Conflict, Object, Operation, View};
+use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
 use super::Sim;
 use super::paper::{is_at_rest, quiet};
+use super::stage::USUAL;
 use super::world::client_clock;
 
 /// A cluster with one key. All functions panic if the cluster refuses a request.
@@ -52,7 +49,7 @@ impl Crowd {
         assert!(sim.run_until(sim.world.now + PATIENCE, is_ready), "the cluster does not come to rest");
 
         let name = KeyspaceName::new("pages").expect("a name");
-        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: SPEC }));
+        let response = sim.insist(0, &ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: USUAL }));
         let Some(Ok(ClientResponse::Keyspace(keyspace))) = response else { panic!("no keyspace: {response:?}") };
         sim.run_for(Duration::from_secs(5));
         let place = Place { keyspace: keyspace.id, collection: "".into(), key: "likes".into() };
@@ -72,7 +69,7 @@ impl Crowd {
         }
 
         let place = self.place.clone();
-        let intent = Intent { place: &place, spec: &SPEC, operation, observed: &observed, w: None, quorum: None };
+        let intent = Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None };
         let bound = Session::new(grant).bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
         match self.request(DataRequest::Write(bound.request_with_fallback(true))) {
             Ok(_) => self.exact_count += 1,
@@ -89,7 +86,7 @@ impl Crowd {
     pub fn look(&mut self) -> Crowding {
         let Got { object, context, .. } = self.read();
         Crowding {
-            view: Object::decode(&object).expect("an object").view(SPEC.conflict, WallTime(0)),
+            view: Object::decode(&object).expect("an object").view(USUAL.conflict, WallTime(0)),
             exact_count: self.exact_count,
             object_bytes: object.len(),
             context_bytes: context.0.len(),
@@ -109,14 +106,5 @@ impl Crowd {
 }
 
 const NODES_COUNT: usize = 5;
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
 /// Longest time to wait for a condition.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -19,11 +19,11 @@ use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate,
-    QuorumMode, Status, Written,
+    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode, Status,
+    Written,
 };
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ReplicationClass};
-use shoal_protocol::object::{Conflict, Limits, Operation, Value};
+use shoal_protocol::object::{Limits, Operation, Value};
 use shoal_protocol::peer::PeerResponse;
 
 use super::Sim;
@@ -33,6 +33,7 @@ use super::ending::metric;
 use super::faults::Act;
 use super::history::History;
 use super::scenario::{FaultProfile, NetworkProfile, Scenario, StorageProfile};
+use super::stage::USUAL;
 use super::trace::Trace;
 use super::world::{Overheard, World};
 
@@ -250,15 +251,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig)
 /// The year of the Dynamo paper.
 const SEED: u64 = 2007;
 const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: CLASS,
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Sloppy,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const SPEC: KeyspaceSpec = KeyspaceSpec { class: CLASS, quorum: QuorumMode::Sloppy, ..USUAL };
 /// Number of keys to try. One of them is in a suitable partition.
 const KEYS_MAX: usize = 10_000;
 /// Time in which all consequences of a request have happened.

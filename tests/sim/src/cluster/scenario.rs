@@ -13,6 +13,7 @@ use shoal_protocol::object::{Conflict, Limits};
 
 use super::dice::Dice;
 use super::faults::Act;
+use super::stage::USUAL;
 
 /// One history's setting.
 #[derive(Clone, Debug)]
@@ -257,15 +258,7 @@ fn keyspaces(dice: &mut Dice, nodes: usize) -> Vec<(KeyspaceName, KeyspaceSpec)>
     };
     let spec = |dice: &mut Dice, layout, conflict| {
         let (n, r, w) = dice.pick(classes);
-        KeyspaceSpec {
-            class: ReplicationClass { n, r, w },
-            layout,
-            conflict,
-            quorum: QuorumMode::Strict,
-            ttl_s: None,
-            ttl_max_s: None,
-            no_dictionary: false,
-        }
+        KeyspaceSpec { class: ReplicationClass { n, r, w }, layout, conflict, ..USUAL }
     };
     let name = |name: &str| KeyspaceName::new(name).expect("lower-case letters are a name");
     vec![

@@ -9,17 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
-use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate,
-    QuorumMode, Written,
-};
-use shoal_protocol::id::ReplicationClass;
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Get, KeyspaceRequest, Operate, Written};
 use shoal_protocol::object::{Conflict, Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
 use super::Sim;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet};
+use super::stage::USUAL;
 
 /// The results of the additions.
 #[derive(Debug)]
@@ -45,7 +42,7 @@ pub fn add_past_silent_replicas() -> Adds {
 
     let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
         name: KeyspaceName::new("app").expect("a name"),
-        spec: SPEC,
+        spec: USUAL,
     });
     let response = sim.insist(COORDINATOR, &create);
     let Some(Ok(ClientResponse::Keyspace(made))) = response else { panic!("no keyspace: {response:?}") };
@@ -114,15 +111,6 @@ fn rest(sim: &mut Sim) {
 const NODES: usize = 5;
 /// The node that clients ask.
 const COORDINATOR: usize = 0;
-const SPEC: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
 /// Number of keys to try. A node does not hold two of five keys.
 const KEYS_MAX: usize = 100;
 /// Longest time to wait for a condition.

@@ -1,8 +1,9 @@
 //! Three nodes that find each other, lose contact, and find each other again.
 
-use shoal_client::{Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
+use shoal_client::{KeyspaceLayout, KeyspaceSpec};
 use shoal_server::config::limits::ServerLimits;
 use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::USUAL;
 
 #[tokio::test]
 async fn three_nodes_form_a_cluster_and_survive_the_loss_of_one() {
@@ -80,12 +81,4 @@ async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
     assert_eq!(count.read().await.unwrap(), 20);
 }
 
-pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 3, r: 0, w: 0 },
-    layout: KeyspaceLayout::Collection,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };

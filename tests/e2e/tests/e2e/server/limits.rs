@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceLayout, KeyspaceRequest,
-    KeyspaceSpec, QuorumMode,
+    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceRequest, KeyspaceSpec,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
-use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::Conflict;
 use shoal_server::config::ServerConfig;
 use shoal_server::config::limits::{LinkLimits, ServerLimits};
 use shoal_server::{RunningServer, Server};
+use shoal_sim::cluster::stage::USUAL;
 
 use super::caller::{Caller, Lone, config, serving};
 
@@ -105,18 +105,7 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 }
 
 fn creation() -> ClientRequest {
-    let class = ReplicationClass { n: 3, r: 0, w: 0 };
-    let layout = KeyspaceLayout::Key;
-    let conflict = Conflict::Lww;
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { conflict: Conflict::Lww, ..USUAL };
     ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
 }
 

@@ -3,15 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-use shoal_client::{
-    Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, MemberView, QuorumMode, ReplicationClass,
-};
+use shoal_client::{Client, KeyspaceSpec, Liveness, MemberView, ReplicationClass};
 use shoal_protocol::client::Status;
 use shoal_protocol::id::NodeId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::ServerConfig;
 use shoal_server::testing::Cluster;
 use shoal_server::{Facts, RunningServer, Server};
+use shoal_sim::cluster::stage::USUAL;
 
 use super::caller::{config, secret};
 use super::meeting::{free_address, status_when, warns};
@@ -240,12 +239,4 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-const ON_BOTH: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 2, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const ON_BOTH: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass { n: 2, r: 0, w: 0 }, ..USUAL };

@@ -5,13 +5,13 @@ mod any_request;
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode,
-    Scan, ScanScope,
+    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate, Scan, ScanScope,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, PARTITIONS_COUNT, ReplicationClass};
-use shoal_protocol::object::{Conflict, Operation, Value};
+use shoal_protocol::object::{Operation, Value};
+use shoal_sim::cluster::stage::USUAL;
 
 use super::caller::{Caller, Lone};
 
@@ -27,11 +27,7 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: 
 }
 
 async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
-    let layout = KeyspaceLayout::Collection;
-    let conflict = Conflict::Siblings;
-    let quorum = QuorumMode::Strict;
-    let spec =
-        KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None, ttl_max_s: None, no_dictionary: false };
+    let spec = KeyspaceSpec { class: CLASS, layout: KeyspaceLayout::Collection, ..USUAL };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = send_request(caller, creation).await else { panic!("no keyspace") };
     keyspace.id

@@ -2,12 +2,13 @@
 
 use std::fs;
 
-use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
+use shoal_client::{Client, KeyspaceSpec, ReplicationClass};
 use shoal_protocol::id::ClusterId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::{ConfigError, ServerConfig};
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_server::{Facts, RunningServer, Server, StartError};
+use shoal_sim::cluster::stage::USUAL;
 use shoal_storage::engine::OpenError;
 use shoal_storage::engine::inspect::StoppedStore;
 
@@ -160,12 +161,4 @@ async fn client_of(server: &RunningServer) -> Client {
     Client::connect(&format!("shoal://{local_address}/?ca={ca_pin}")).await.unwrap()
 }
 
-const BY_KEY: KeyspaceSpec = KeyspaceSpec {
-    class: ReplicationClass { n: 1, r: 0, w: 0 },
-    layout: KeyspaceLayout::Key,
-    conflict: Conflict::Siblings,
-    quorum: QuorumMode::Strict,
-    ttl_s: None,
-    ttl_max_s: None,
-    no_dictionary: false,
-};
+const BY_KEY: KeyspaceSpec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 0, w: 0 }, ..USUAL };

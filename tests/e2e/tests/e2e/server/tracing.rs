@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use shoal_client::{Client, Conflict, KeyspaceLayout, KeyspaceSpec, QuorumMode, ReplicationClass};
+use shoal_client::{Client, KeyspaceLayout, KeyspaceSpec};
 use shoal_server::Server;
 use shoal_server::config::ServerConfig;
 use shoal_server::config::traces::TraceConfig;
+use shoal_sim::cluster::stage::USUAL;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::TcpListener;
 
@@ -104,18 +105,7 @@ async fn a_request_and_all_its_replica_requests_share_one_trace() {
     }
     let facts = servers[0].facts();
     let client = Client::connect(&format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin)).await.unwrap();
-    let class = ReplicationClass { n: 3, r: 0, w: 0 };
-    let layout = KeyspaceLayout::Collection;
-    let conflict = Conflict::Siblings;
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     let people = client.keyspace("app").await.unwrap().collection("people").unwrap();
     people.counter("visits").unwrap().add(1).await.unwrap();

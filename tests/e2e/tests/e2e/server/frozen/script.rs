@@ -5,14 +5,15 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use futures_util::StreamExt;
 use shoal_client::{
-    Address, Client, Conflict, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
-    ReplicationClass, Value, WatchFrom,
+    Address, Client, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, ReplicationClass, Value,
+    WatchFrom,
 };
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::ServerConfig;
 use shoal_server::{RunningServer, Server};
+use shoal_sim::cluster::stage::USUAL;
 use shoal_testkit::ports::Ports;
 
 use super::super::caller::{config, secret};
@@ -82,17 +83,7 @@ pub(super) async fn record() -> Vec<Line> {
 
 async fn use_everything(client: &Client) {
     let class = ReplicationClass { n: 2, r: 0, w: 0 };
-    let layout = KeyspaceLayout::Collection;
-    let conflict = Conflict::Siblings;
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { class, layout: KeyspaceLayout::Collection, ..USUAL };
     client.create_keyspace("app", spec).await.unwrap();
     client.set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() }).await.unwrap();
     client.show_keyspace("app").await.unwrap();

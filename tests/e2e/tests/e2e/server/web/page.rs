@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
-    PROTOCOL_VERSIONS, QuorumMode, Status, Welcome,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest, KeyspaceSpec, PROTOCOL_VERSIONS,
+    Status, Welcome,
 };
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
@@ -19,6 +19,7 @@ use shoal_protocol::frame::{Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX,
 use shoal_protocol::id::{ReplicationClass, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_server::tls::{ALPN_WEB, ClusterCa, client_config};
+use shoal_sim::cluster::stage::USUAL;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -90,18 +91,7 @@ impl Page {
 
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
-    let class = ReplicationClass { n: 1, r: 0, w: 0 };
-    let layout = KeyspaceLayout::Key;
-    let conflict = Conflict::Lww;
-    let spec = KeyspaceSpec {
-        class,
-        layout,
-        conflict,
-        quorum: QuorumMode::Strict,
-        ttl_s: None,
-        ttl_max_s: None,
-        no_dictionary: false,
-    };
+    let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 0, w: 0 }, conflict: Conflict::Lww, ..USUAL };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = page.send_request(creation).await else { panic!("no keyspace") };
     Place { keyspace: keyspace.id, collection: "".into(), key: "ada".into() }
