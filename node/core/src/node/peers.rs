@@ -98,7 +98,7 @@ impl Node {
             PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
                 cx.work.push_back(refused(requester, Refusal::Overloaded));
             }
-            PeerRequest::Repair(request) => self.on_anti_entropy_request(cx, requester, request),
+            PeerRequest::Repair(request) => self.on_anti_entropy_request(cx, peer.from, requester, request),
             PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
         }
     }

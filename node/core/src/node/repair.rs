@@ -156,6 +156,7 @@ impl Node {
     pub(super) fn on_anti_entropy_request(
         &mut self,
         cx: &mut StepContext<'_>,
+        node: NodeId,
         from: Requester,
         request: RepairRequest,
     ) {
@@ -174,7 +175,7 @@ impl Node {
         // A store that is catching up may have had its only source in an old copy that was not recognized yet.
         let is_synced = self.rebalancing.is_synced(&view);
         let complete = shown.intersection(self.tombstone_gc.complete()).copied().filter(|_| is_synced).collect();
-        let walking = self.repairs.anti_entropy.walks().map(|(partition, ..)| partition).collect();
+        let walking = self.repairs.anti_entropy.walking(node);
         let shown = Shown { shown, complete, walking, is_purging: self.tombstone_gc.is_purging() };
         cx.work.extend(
             self.repairs.server.handle_request(cx.now.instant, from, request, shown).into_iter().map(Work::Serve),
@@ -309,7 +310,7 @@ impl Node {
         let from = Requester::Repair(request_id);
         let request = match request {
             PeerRequest::Replica(request) => request,
-            PeerRequest::Repair(request) => return self.on_anti_entropy_request(cx, from, request),
+            PeerRequest::Repair(request) => return self.on_anti_entropy_request(cx, self.config.node, from, request),
             // Repair asks about data only.
             PeerRequest::Node(_) => return,
         };

@@ -100,7 +100,9 @@ impl Node {
         match query {
             NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report(cx.now.instant))),
             NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
-            NodeQuery::Sizes => self.on_anti_entropy_request(cx, requester, RepairRequest::Sizes { flushes: true }),
+            NodeQuery::Sizes => {
+                self.on_anti_entropy_request(cx, self.config.node, requester, RepairRequest::Sizes { flushes: true })
+            }
             NodeQuery::Object(request) => self.serve(cx, requester, deadline, request),
         }
     }

@@ -70,6 +70,9 @@ impl Repair {
         }
 
         for (partition, verdict, _) in &exchange.verdicts {
+            if *verdict == PartitionVerdict::BackedOff {
+                continue;
+            }
             let pair = (*partition, peer);
             if matches!(verdict, PartitionVerdict::Clean | PartitionVerdict::Failed(_)) {
                 exhausted.remove(&pair);

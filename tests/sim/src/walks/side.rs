@@ -177,7 +177,7 @@ impl Side {
                 self.pages_count += u64::from(from.0 != self.index && matches!(request, RepairRequest::Page(_)));
                 let all_if = |is_so: bool| request.partitions().iter().copied().filter(|_| is_so).collect();
                 let (shown, complete) = (all_if(from.0 == self.index || !is_catching_up), all_if(!is_incomplete));
-                let walking = self.repair.walks().map(|(partition, ..)| partition).collect();
+                let walking = self.repair.walking(NodeId(from.0 as u64));
                 let effects =
                     self.server.handle_request(self.now, from, request, Shown { shown, complete, walking, is_purging });
                 effects.into_iter().for_each(|effect| self.serve(effect));

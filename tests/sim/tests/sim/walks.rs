@@ -102,6 +102,23 @@ fn the_bytes_that_a_walk_reads_and_sends_follow_the_differences() {
 }
 
 #[test]
+fn two_replicas_that_begin_at_once_repair_each_difference_once() {
+    let mut replicas = holding(&[10_000, 10_000]);
+    for key in rows((0..10_000).step_by(500)) {
+        replicas.sides[1].write(&key, &value(&mut replicas.dice, Day(9), 16));
+    }
+    replicas.sides[1].settle();
+    for (side, peer) in [(0, NodeId(1)), (1, NodeId(0))] {
+        replicas.connect(side);
+        replicas.sides[side].tell(RepairInput::AntiEntropy([(peer, [partition()].into())].into()));
+    }
+    replicas.run();
+    let walked_count = replicas.sides.iter().filter(|side| side.pages_count > 0).count();
+    assert_eq!((walked_count, received_count(&replicas, 0)), (1, 20));
+    assert!(replicas.sides.iter().all(|side| side.repair.never_clean_count() == 0));
+}
+
+#[test]
 fn writes_after_a_cut_are_no_differences_although_only_one_side_has_flushed_them() {
     let mut replicas = holding(&[1_999, 2_000]);
     replicas.connect(0);

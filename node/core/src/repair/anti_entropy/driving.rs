@@ -1,5 +1,7 @@
 //! Drives the exchanges of `Repair`: begins them, sends their requests within the budget, and reports their verdicts.
 
+use std::collections::BTreeSet;
+
 use shoal_protocol::codec;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
@@ -15,6 +17,13 @@ impl Repair {
     pub fn walks(&self) -> impl Iterator<Item = (Partition, NodeId)> {
         let exchanges = self.exchanges.iter();
         exchanges.flat_map(|(peer, exchange)| exchange.walks().map(|partition| (partition, *peer)))
+    }
+
+    /// Returns the partitions that this node is walking with any peer, or is about to walk with `requester`.
+    #[must_use]
+    pub fn walking(&self, requester: NodeId) -> BTreeSet<Partition> {
+        let planned = self.exchanges.get(&requester).into_iter().flat_map(Exchange::unfinished);
+        self.walks().map(|(partition, _)| partition).chain(planned).collect()
     }
 
     /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.

@@ -52,6 +52,8 @@ pub(crate) struct Plan {
     pub(crate) leftovers: BTreeSet<Partition>,
     /// Partitions that can wait for the next period.
     pub(crate) optional: BTreeSet<Partition>,
+    /// Partitions that have backed off too often to do so again.
+    pub(crate) overdue: BTreeSet<Partition>,
 }
 
 #[derive(Debug, Default)]
@@ -294,12 +296,15 @@ impl Exchange {
         let there = there.ok_or(PartitionVerdict::Absent)?;
 
         let may_wait = !is_behind && !self.walks.contains_key(&partition);
+        let may_leave_to_peer = may_wait && self.plan.mutual.contains(&partition);
         if here.hash.is_some() && here.hash == there.hash {
             Err(PartitionVerdict::Clean)
         } else if may_wait && is_purging && self.plan.optional.contains(&partition) {
             Err(PartitionVerdict::Postponed)
-        } else if may_wait && self.plan.mutual.contains(&partition) && fills_itself(&there, &here) {
+        } else if may_leave_to_peer && fills_itself(&there, &here) {
             Err(PartitionVerdict::Fills)
+        } else if may_leave_to_peer && !self.plan.overdue.contains(&partition) && backs_off(&here, &there) {
+            Err(PartitionVerdict::BackedOff)
         } else {
             Ok([here, there])
         }
@@ -312,5 +317,12 @@ const fn fills_itself(one: &Root, other: &Root) -> bool {
     other.rows.saturating_sub(one.rows) >= FILLED_MIN && (one.rows < other.rows / 2 || one.is_walking)
 }
 
+/// Whether to wait for the peer's walk. If the requests for roots have crossed, both sides back off, for random times.
+const fn backs_off(here: &Root, there: &Root) -> bool {
+    there.is_walking && here.rows >= BACKOFF_ROWS_MIN && !fills_itself(here, there)
+}
+
+/// Guess: with fewer rows, a second walk costs less than another cut.
+const BACKOFF_ROWS_MIN: u64 = 10_000;
 /// Fewer rows are sent object by object.
 const FILLED_MIN: u64 = 64;

@@ -66,6 +66,7 @@ impl Repair {
                 && !Rule::CopiesNothingBack.is_broken()
         };
         let leftovers = partitions.iter().copied().filter(is_leftover).collect();
-        Plan { todo: partitions, mutual, leftovers, behind, optional: self.schedule.take_optional(node) }
+        let (optional, overdue) = (self.schedule.take_optional(node), self.schedule.overdue(node));
+        Plan { todo: partitions, mutual, leftovers, behind, optional, overdue }
     }
 }

@@ -52,6 +52,8 @@ struct PeerSchedule {
     returned_at: Instant,
     /// See `take_optional`.
     optional: BTreeSet<Partition>,
+    /// How often each partition has backed off since it was last clean.
+    backoffs: BTreeMap<Partition, u32>,
 }
 
 /// When a partition was last equal on this node and on a peer.
@@ -208,6 +210,12 @@ impl Schedule {
         self.peers.get_mut(&node).map(|peer| std::mem::take(&mut peer.optional)).unwrap_or_default()
     }
 
+    /// Returns the partitions that no longer wait for the walks of a peer, which may never stop.
+    pub(crate) fn overdue(&self, node: NodeId) -> BTreeSet<Partition> {
+        let backoffs = self.peers.get(&node).into_iter().flat_map(|peer| &peer.backoffs);
+        backoffs.filter(|(_, count)| **count >= BACKOFFS_MAX).map(|(partition, _)| *partition).collect()
+    }
+
     /// Handles the verdict on a partition. Returns whether a pull is done by it.
     pub(crate) fn record_verdict(
         &mut self,
@@ -223,7 +231,12 @@ impl Schedule {
             peer.rests_until = now + (now.since(began) * REST_FACTOR).min(REST_MAX);
         }
         let is_again = match verdict {
+            PartitionVerdict::BackedOff => {
+                *peer.backoffs.entry(partition).or_default() += 1;
+                true
+            }
             PartitionVerdict::Clean => {
+                peer.backoffs.remove(&partition);
                 peer.failures_count = 0;
                 if let Some(clean) = peer.shared.get_mut(&partition) {
                     clean.at = Some(now);
@@ -302,6 +315,8 @@ impl PeerSchedule {
 const RETRY: Duration = Duration::from_secs(1);
 /// Most doublings of `RETRY`.
 const FAILURES_MAX: u32 = 5;
+/// Most backoffs of a partition in a row. With the doublings of `RETRY`, they take about three minutes.
+const BACKOFFS_MAX: u32 = 8;
 /// Least time between two exchanges with a peer whose connection is lost again and again.
 const GAP_MIN: Duration = Duration::from_secs(2);
 /// Delay before the first exchange of a partition is tried again, if the peer was still catching up.

@@ -92,6 +92,8 @@ pub(crate) enum PartitionVerdict {
     },
     /// The peer lacks much of the partition, and fetches it itself.
     Fills,
+    /// The peer is walking this large partition itself. A second walk would find the same differences.
+    BackedOff,
     /// One side is still purging tombstones, which would look like differences.
     Postponed,
     Failed(WalkFailure),
