@@ -41,14 +41,11 @@ pub(crate) const MINTERS: [Actor; 3] = [Actor::session(20_000, 1), Actor::sessio
 /// Returns the configuration of all laws: the same cases in every run, unless the environment asks for others.
 pub(crate) fn config() -> ProptestConfig {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
-    match config.rng_seed {
-        RngSeed::Random => ProptestConfig {
-            rng_seed: RngSeed::Fixed(1),
-            cases: config.cases.max(tier::count("cases", CASES)),
-            ..config
-        },
-        RngSeed::Fixed(_) => config,
-    }
+    let rng_seed = match config.rng_seed {
+        RngSeed::Random => RngSeed::Fixed(1),
+        RngSeed::Fixed(seed) => RngSeed::Fixed(seed),
+    };
+    ProptestConfig { rng_seed, cases: config.cases.max(tier::count("cases", CASES)), ..config }
 }
 
 pub(crate) fn history() -> impl Strategy<Value = History> {
