@@ -306,6 +306,9 @@ test('a transfer shows its bytes and time left, and a stalled repair its cause a
   await page.locator('#running', { hasText: 'Stalled for 4 min with n9 in partition 17: n9 does not respond in time' }).waitFor();
   await page.waitForSelector('#health a[href="#/runbooks/stalled-repair"]');
   await pictures(page, 'nodes-transfer');
+  await follow(page, 'Overview');
+  await page.locator('#health', { hasText: `${own.name} receives data: 25 %.` }).waitFor();
+  await page.locator('#members', { hasText: 'receiving, 25 %' }).waitFor();
 });
 
 test('the console has every runbook', async (t) => {

@@ -4,7 +4,7 @@
 //! are served. `--wait` waits for that, and shows the progress. Source: docs/cli.md#members.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -103,8 +103,13 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     let client = connect.open().await?;
     let (change, waits) = match command {
         Command::Status => return print(&client, &client.layouts().await?, out).await,
-        Command::Plan => return plan(&client.layouts_weighed().await?, out),
-        Command::Join(args) => (set(&client, &args, Some(false)).await?, args.wait.wait),
+        Command::Plan => return plan(&client, out).await,
+        Command::Join(args) => {
+            if args.wait.wait {
+                until_known(&client, &args.node).await;
+            }
+            (set(&client, &args, Some(false)).await?, args.wait.wait)
+        }
         Command::Set(args) => (set(&client, &args, None).await?, args.wait.wait),
         Command::Leave(args) => {
             // Salvage files do not move with the data, and their warning leaves with the node.
@@ -122,6 +127,13 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
     };
 
+    let named = if let LayoutChange::Set { node, .. } = &change {
+        vec![*node]
+    } else if waits && matches!(change, LayoutChange::Commit) {
+        client.layouts().await?.nodes.iter().filter(|one| one.staged.is_some()).map(|one| one.node).collect()
+    } else {
+        Vec::new()
+    };
     let mut layouts = client.change_layout(change).await.map_err(|error| match Failure::from(error) {
         failure if failure.code() == "unknown" => {
             failure.hint("`shoal cluster status` shows whether the change was made")
@@ -129,7 +141,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         failure => failure,
     })?;
     if waits {
-        layouts = settled(&client).await?;
+        layouts = settled(&client, &named).await?;
     }
     print(&client, &layouts, out).await
 }
@@ -162,7 +174,7 @@ pub(crate) async fn let_go(client: &Client, name: &str, is_running: bool) -> Res
         until_down(client, node).await?;
         client.change_layout(LayoutChange::Remove { node, accept_data_loss: false }).await?;
     }
-    settled(client).await.map(drop)
+    settled(client, &[]).await.map(drop)
 }
 
 /// Waits until a new node is in the layout. A node serves some seconds before that.
@@ -198,7 +210,21 @@ pub(crate) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failur
     // A node that was restarted does not know the names of members that are down, but an id follows from its name.
     let named = node_id(status.cluster, wanted);
     let found = known.find(|(node, name)| name == wanted || *node == named || node.to_string() == wanted);
-    found.map(|(node, _)| node).ok_or_else(|| Failure::new(NOT_FOUND, format!("node `{wanted}` not found")))
+    let hint = "`shoal members` lists the nodes; a new one appears some seconds after it has reached a seed";
+    found.map(|(node, _)| node).ok_or_else(|| Failure::new(NOT_FOUND, format!("node `{wanted}` not found")).hint(hint))
+}
+
+/// Gives a node that was just started time to reach its seeds.
+async fn until_known(client: &Client, wanted: &str) {
+    let (began, mut is_first) = (Instant::now(), true);
+    while began.elapsed() < JOINED_WITHIN
+        && find(client, wanted).await.is_err_and(|failure| failure.code() == NOT_FOUND.name())
+    {
+        if std::mem::take(&mut is_first) {
+            note(format_args!("waiting for {wanted}, which the cluster does not know yet"));
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
 }
 
 /// Gives gossip time to find out that a silent node is down, because only such a node can be removed.
@@ -263,11 +289,17 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
     Ok(())
 }
 
-fn plan(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
+async fn plan(client: &Client, out: &mut Output) -> Result<(), Failure> {
+    let layouts = &client.layouts_weighed().await?;
     if out.is_json() {
         return out.document(&reports::layouts(layouts));
     }
     if layouts.nodes.iter().all(|node| node.staged.is_none()) && layouts.active.len() < 2 {
+        // The older layout ends as soon as a quorum has the data.
+        let transfer = reports::total_progress(&client.repair().await?);
+        if transfer.left > 0 {
+            return out.line(format_args!("no change is staged, but data is still moving: {}", line(&transfer, false)));
+        }
         return out.line("no change is staged or running");
     }
     out.table(&table(layouts))?;

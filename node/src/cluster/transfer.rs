@@ -18,8 +18,8 @@ pub(crate) fn line(progress: &RepairProgress, with_bar: bool) -> String {
     let percent = bytes_done * 100 / (bytes_done + bytes_left);
     let filled = usize::try_from(percent).unwrap_or_default() * BAR_CHARS / 100;
     let bar = if with_bar { format!("{:░<BAR_CHARS$} ", "█".repeat(filled)) } else { String::new() };
-    let (rest, speed) = (HumanBytes(bytes_left), HumanBytes(bytes_per_s));
-    format!("{bar}{done} done ({percent}%), {rest} left in {partitions}, {time} at {speed}/s")
+    let speed = seconds_left.map_or_else(String::new, |_| format!(" at {}/s", HumanBytes(bytes_per_s)));
+    format!("{bar}{done} done ({percent}%), {} left, {time}{speed}", HumanBytes(bytes_left))
 }
 
 const BAR_CHARS: usize = 20;
@@ -50,12 +50,13 @@ mod tests {
     fn the_slowest_node_determines_the_estimated_time() {
         let silent = RepairView { report: None, ..node(9, None) };
         let all = total_progress(&[node(548, Some(55)), node(1_500, Some(150)), silent]);
-        assert_eq!(line(&all, false), "2.00 KiB done (50%), 2.00 KiB left in 4 partitions, about 2 min at 20 B/s");
+        assert_eq!(line(&all, false), "2.00 KiB done (50%), 2.00 KiB left, about 2 min at 20 B/s");
         assert!(line(&all, true).starts_with(&format!("{}{} 2", "█".repeat(10), "░".repeat(10))));
     }
 
     #[test]
     fn there_is_no_estimate_while_a_node_does_not_advance() {
-        assert_eq!(total_progress(&[node(10, Some(1)), node(10, None)]).seconds_left, None);
+        let all = total_progress(&[node(10, Some(1)), node(10, None)]);
+        assert_eq!(line(&all, false), "2.00 KiB done (99%), 20 B left, time unknown");
     }
 }

@@ -15,7 +15,7 @@ use shoal_protocol::time::Instant;
 
 use super::anti_entropy::step::{PartitionVerdict, Tag, WalkFailure};
 use super::calls::{CallPurpose, RepairCall};
-use super::progress::{OpenSource, ProgressMeter, SourceNeed};
+use super::progress::{OpenSource, ProgressMeter, SourceNeed, within_limit};
 use super::stalls::{FailedStep, FailedStepKind, ReplicaPair, SILENT, Stalls};
 use super::{CALL_MAX, Repair, RepairEffect};
 
@@ -53,7 +53,7 @@ impl Repair {
     /// Returns the progress of the partitions that this node receives or repairs.
     #[must_use]
     pub fn progress(&self) -> RepairProgress {
-        self.monitor.meter.progress(&self.open_sources())
+        within_limit(self.monitor.meter.progress(&self.open_sources()), self.budget.rate().bytes)
     }
 
     /// Returns the exchanges with reachable peers whose last attempt has failed.

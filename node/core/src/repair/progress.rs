@@ -112,6 +112,12 @@ impl ProgressMeter {
     }
 }
 
+/// Caps the speed at the rate limit. Pages that were requested under a higher limit arrive in a burst.
+pub(super) fn within_limit(progress: RepairProgress, bytes_per_s: u64) -> RepairProgress {
+    let seconds_left = progress.seconds_left.map(|seconds| seconds.max(progress.bytes_left.div_ceil(bytes_per_s)));
+    RepairProgress { bytes_per_s: progress.bytes_per_s.min(bytes_per_s), seconds_left, ..progress }
+}
+
 /// Guess: longer than the pauses for flushes, and short enough to follow the load of clients.
 const SPEED_WINDOW: Duration = Duration::from_mins(1);
 
@@ -147,6 +153,14 @@ mod tests {
         assert_eq!(at(10, [100, 0], &sources[2..]), (100, 900, Some(90)));
         assert_eq!(at(70, [100, 0], &sources[2..]), (100, 900, None));
         assert_eq!(at(80, [100, 450], &sources[2..]), (550, 450, Some(10)));
+    }
+
+    #[test]
+    fn the_estimate_is_never_faster_than_the_rate_limit() {
+        let burst =
+            RepairProgress { bytes_left: 6_000, bytes_per_s: 750, seconds_left: Some(8), ..RepairProgress::default() };
+        assert_eq!(within_limit(burst, 20), RepairProgress { bytes_per_s: 20, seconds_left: Some(300), ..burst });
+        assert_eq!(within_limit(burst, 1_000), burst);
     }
 
     #[test]

@@ -74,5 +74,8 @@ export function span(seconds) {
 export function progressText({ left, bytes_done, bytes_left, bytes_per_s, seconds_left }) {
   const time = seconds_left === null ? 'time unknown' : `about ${span(seconds_left)}`;
   if (bytes_left === 0) return `${bytes(bytes_done)} done, ${counted(left, 'partition')} left to compare, ${time}`;
-  return `${bytes(bytes_done)} done, ${bytes(bytes_left)} left, ${time} at ${bytes(bytes_per_s)}/s`;
+  const speed = seconds_left === null ? '' : ` at ${bytes(bytes_per_s)}/s`;
+  return `${bytes(bytes_done)} done, ${bytes(bytes_left)} left, ${time}${speed}`;
 }
+
+export const percentDone = ({ bytes_done, bytes_left }) => Math.floor((100 * bytes_done) / (bytes_done + bytes_left));

@@ -1,6 +1,6 @@
 // Judges the state of the cluster: which nodes there are, whether all is well, and what to do if not.
 
-import { byName, counted, progressText, sentence, total } from './dom.js';
+import { byName, counted, percentDone, progressText, sentence, total } from './dom.js';
 
 const LEVELS = ['bad', 'warn', 'good'];
 // The runbook for a warning of the node, by a phrase in the warning.
@@ -20,7 +20,9 @@ export function nodesOf({ status, views, layouts, repair }) {
     const holdsData = place ? place.partitions_before + place.partitions_after > 0 : member.in_layout;
     const url = member?.addresses[0] && `${location.protocol}//${member.addresses[0]}/console/`;
     const responds = isReachable && view?.responded !== false;
-    return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, isOwn, isDown, responds, holdsData, url };
+    const progress = repairing?.report?.progress;
+    const transfer = progress?.is_transfer && progress.bytes_left > 0 ? progress : undefined;
+    return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, transfer, isOwn, isDown, responds, holdsData, url };
   };
   const ids = new Set([...status.members, ...placed].map(({ node }) => node));
   return [...ids].map(describe).filter((node) => node.holdsData || node.responds).sort(byName);
@@ -80,7 +82,8 @@ function ofRepair({ nodes }) {
   const damaged = nodes.filter((node) => node.report?.damaged_rows > 0);
   const rows = counted(total(damaged, (node) => node.report.damaged_rows), 'damaged row');
   const pending = nodes.flatMap((node) => node.report?.pending_handoffs ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
-  const failing = nodes.filter((node) => node.report?.failing.some((one) => !one.stalled));
+  // Retries are a normal part of a transfer. If it stalls, the node warns.
+  const failing = nodes.filter((node) => !node.report?.progress.is_transfer && node.report?.failing.some((one) => !one.stalled));
   const behind = nodes.filter((node) => node.responds && (node.member.catching_up || pending.some(({ to }) => to === node.name)));
   return [
     damaged.length > 0 && { level: 'bad', title: `${subject(damaged, 'has', 'have')} ${rows}.`, advice: 'The other replicas restore them, but the disk may be failing.', runbook: 'damaged-disk' },
@@ -89,14 +92,16 @@ function ofRepair({ nodes }) {
   ];
 }
 
-function ofMovement({ layouts }) {
+function ofMovement({ layouts, nodes }) {
   if (!layouts) return [];
   const isReceiving = layouts.transfer.bytes_left > 0;
   const progress = isReceiving ? `${progressText(layouts.transfer)}. ` : '';
   const isMoving = isReceiving || layouts.active.length > 1 || layouts.parting.length > 0;
+  const receivers = nodes.filter((node) => node.transfer);
+  const title = isReceiving && receivers.length > 0 ? `${subject(receivers, 'receives', 'receive')} data: ${percentDone(layouts.transfer)} %.` : 'Data is moving between nodes.';
   const isStaged = layouts.nodes.some((node) => node.staged);
   return [
-    isMoving && { level: 'warn', title: 'Data is moving between nodes.', advice: `${progress}Requests are served meanwhile.`, runbook: 'growing' },
+    isMoving && { level: 'warn', title, advice: `${progress}Requests are served meanwhile.`, runbook: 'growing' },
     isStaged && { level: 'warn', title: 'A change of the nodes is staged.', advice: 'It waits for shoal cluster commit.', runbook: 'growing' },
   ];
 }

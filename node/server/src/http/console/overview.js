@@ -1,7 +1,7 @@
 // The first page: this node's last hour, and the members.
 
 import { chart } from './chart.js';
-import { badge, bytes, card, faint, link, make, number, remark, table, total, update } from './dom.js';
+import { badge, bytes, card, faint, link, make, number, percentDone, remark, table, total, update } from './dom.js';
 
 const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Response time'];
 
@@ -49,8 +49,11 @@ export function overviewPage(page) {
 
 const name = (node) => (node.isOwn ? [make('b', {}, node.name), faint(' this node')] : node.url && node.responds ? link(node.url, node.name) : node.name);
 
-function health({ responds, isDown, member, place, holdsData }) {
+const bar = (percent, kind = '') => make('span', { class: `bar ${kind}` }, make('i', { style: `width: ${percent}%` }));
+
+function health({ responds, isDown, member, place, holdsData, transfer }) {
   if (!responds) return isDown ? badge('down', 'bad') : badge('no response', 'warn');
+  if (transfer) return [badge(`receiving, ${percentDone(transfer)} %`, 'warn'), ' ', bar(percentDone(transfer))];
   if (member.catching_up) return badge('catching up', 'warn');
   if (place?.role?.state === 'leaving') return holdsData ? badge('leaving', 'warn') : badge('has left');
   return holdsData ? badge('up', 'good') : badge('waits to join', 'warn');
@@ -60,8 +63,8 @@ function share({ place, responds, holdsData }, all) {
   if (!place || !holdsData) return faint(holdsData ? '–' : 'none');
   const { partitions_before: before, partitions_after: after, staged } = place;
   const percent = (count) => `${number((100 * count) / Math.max(1, all))} %`;
-  const bar = make('span', { class: `bar ${responds ? '' : 'absent'}` }, make('i', { style: `width: ${(100 * after) / Math.max(1, all)}%` }));
-  return [bar, before === after ? percent(after) : `${percent(before)} → ${percent(after)}`, staged && faint(' staged')];
+  const filled = bar((100 * after) / Math.max(1, all), responds ? '' : 'absent');
+  return [filled, before === after ? percent(after) : `${percent(before)} → ${percent(after)}`, staged && faint(' staged')];
 }
 
 // Returns the rate of a replica's responses between two readings of the metrics, and their mean time.
