@@ -92,7 +92,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Create(args) => create::run(args, connect, out).await,
         Command::List(location) => list(&location.open()?, out).await,
         Command::Verify { choice, all } => verify(&choice, all, out).await,
-        Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await,
+        Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await.map_err(hint_at_intact),
         Command::Prune(args) => prune::run(args, out).await,
         Command::Unlock(location) => lock::remove_all(&location.open()?).await,
     }
@@ -102,7 +102,25 @@ async fn list(repository: &Repository, out: &mut Output) -> Result<(), Failure> 
     let Catalog { mut backups, .. } = Catalog::read(repository, None).await?;
     let unfinished = repository.unfinished(backups.last().map(|latest| &latest.id)).await?;
     backups.extend(unfinished.map(|manifest| BackupSummary { is_unfinished: true, ..BackupSummary::of(&manifest) }));
-    print(&backups, out)
+    if backups.is_empty() {
+        note(format_args!("note: {repository} contains no backups"));
+    }
+    print(&backups, out)?;
+    note_damage(&backups);
+    Ok(())
+}
+
+fn note_damage(backups: &[BackupSummary]) {
+    for BackupSummary { id, damage, .. } in backups {
+        if let Some(damage) = damage {
+            note(format_args!("note: backup {id} is broken: {damage}"));
+        }
+    }
+}
+
+/// Adds to a failure that proves damage how to find another backup.
+fn hint_at_intact(failure: Failure) -> Failure {
+    if failure.code() == DAMAGED.name() { failure.or_hint(CHOOSE_INTACT) } else { failure }
 }
 
 async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<(), Failure> {
@@ -111,10 +129,15 @@ async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<()
     let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
     catalog.verify(&repository).await?;
     if let Some(damage) = catalog.damage() {
-        for backup in catalog.backups.iter().filter(|backup| backup.damage.is_some()) {
-            note(format_args!("note: backup {} is broken", backup.id));
-        }
-        return Err(Failure::new(DAMAGED, damage).hint("`shoal backup create --full` begins a new chain"));
+        note_damage(&catalog.backups);
+        let hint = if choice.backup.is_some() {
+            CHOOSE_INTACT
+        } else if catalog.backups.last().is_some_and(|latest| latest.damage.is_none()) {
+            "the latest backup is intact; `shoal backup prune` deletes old chains"
+        } else {
+            "`shoal backup create --full` begins a new chain"
+        };
+        return Err(Failure::new(DAMAGED, damage).hint(hint));
     }
 
     print(&catalog.backups, out)?;
@@ -180,3 +203,6 @@ fn print(backups: &[BackupSummary], out: &mut Output) -> Result<(), Failure> {
     }
     out.flush()
 }
+
+const CHOOSE_INTACT: &str =
+    "run `shoal backup verify --all`, then choose with --backup one that `shoal backup list` shows as complete";

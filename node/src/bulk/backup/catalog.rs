@@ -8,8 +8,9 @@ use serde::Serialize;
 use shoal_protocol::address::KeyspaceName;
 
 use super::manifest::{BackupId, Manifest, Part, RecordCounts, Saved};
-use super::repository::{PARTS, Repository, manifest_path};
+use super::repository::{PARTS, Repository, manifest_path, marker_path};
 use crate::terminal::failure::{DAMAGED, Failure};
+use crate::terminal::output::note;
 use crate::terminal::progress;
 
 pub(super) struct Catalog {
@@ -23,6 +24,8 @@ pub(super) struct Catalog {
 #[derive(Debug, Default)]
 pub(super) struct BackupSummary {
     pub(super) id: BackupId,
+    /// `None` if the manifest cannot be read.
+    pub(super) cluster: Option<String>,
     pub(super) parent: Option<BackupId>,
     pub(super) began_at: u64,
     pub(super) ended_at: u64,
@@ -38,11 +41,11 @@ pub(super) struct BackupSummary {
 
 #[derive(Debug, Serialize)]
 pub(super) struct KeyspaceSummary {
-    keyspace: KeyspaceName,
+    pub(super) keyspace: KeyspaceName,
     #[serde(flatten)]
     pub(super) counts: RecordCounts,
     stored_bytes: u64,
-    whole_partitions: usize,
+    pub(super) whole_partitions: usize,
 }
 
 impl Catalog {
@@ -82,20 +85,30 @@ impl Catalog {
         self.backups.iter().find_map(|backup| backup.damage.as_deref())
     }
 
-    /// Checks that the parts of a manifest are present with their sizes.
+    /// Checks that the parts of a manifest are present with their sizes, and have no damage markers.
     pub(super) fn check_sizes(&self, repository: &Repository, manifest: &Manifest) -> Result<(), Failure> {
         manifest.parts().try_for_each(|part| match self.files.get(&part.path) {
             None => Err(repository.missing(&part.path)),
-            Some(bytes) if *bytes != part.stored_bytes => Err(repository.altered(&part.path)),
+            Some(bytes) if *bytes != part.stored_bytes || self.files.contains_key(&marker_path(&part.path)) => {
+                Err(repository.altered(&part.path))
+            }
             Some(_) => Ok(()),
         })
     }
 
-    /// Reads all parts, and notes the damage that their digests show.
+    /// Reads all parts, and notes the damage that their digests show. Removes the markers of repaired backups.
     pub(super) async fn verify(&mut self, repository: &Repository) -> Result<(), Failure> {
         let bar = progress::bytes(Some(self.backups.iter().map(|backup| backup.stored_bytes).sum()));
-        for backup in self.backups.iter_mut().filter(|backup| backup.damage.is_none()) {
+        for backup in self.backups.iter_mut().filter(|backup| backup.cluster.is_some()) {
             backup.damage = repository.verify(&backup.parts, &bar).await.err().map(damage_of).transpose()?;
+            for marker in backup.parts.iter().map(|part| marker_path(&part.path)) {
+                if backup.damage.is_none()
+                    && self.files.contains_key(&marker)
+                    && let Err(failure) = repository.delete(&marker).await
+                {
+                    note(format_args!("warning: cannot remove an outdated damage marker: {}", failure.message()));
+                }
+            }
         }
         bar.finish_and_clear();
         self.inherit_damage(repository);
@@ -125,6 +138,7 @@ impl BackupSummary {
         };
         Self {
             id: manifest.id.clone(),
+            cluster: Some(manifest.cluster.clone()),
             parent: manifest.parent.clone(),
             began_at: manifest.began_at,
             ended_at: manifest.ended_at,

@@ -74,6 +74,10 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
     let backup = BackupSummary::of(&created?);
     print(slice::from_ref(&backup), out)?;
+    for saved in backup.keyspaces.iter().filter(|saved| backup.parent.is_some() && saved.whole_partitions > 0) {
+        let (partitions, keyspace) = (plural(saved.whole_partitions, "partition"), &saved.keyspace);
+        note(format_args!("note: saved {partitions} of `{keyspace}` whole; {WHY_WHOLE}"));
+    }
     check_nothing_left_out(&backup.left_out)
 }
 
@@ -171,12 +175,19 @@ impl FullSchedule {
         let unfinished =
             unfinished.filter(|it| it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok());
 
+        if latest.is_none() && unfinished.is_none() {
+            note(format_args!("note: {repository} is a new repository"));
+        }
+
         let is_full = self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
         let parent = repository.latest_manifest().await?.filter(|_| !is_full);
         // A scheduled job would otherwise bury the backups of a lost cluster under those of its empty successor.
         if parent.as_ref().is_some_and(|parent| parent.cluster != manifest.cluster) {
             let failure = Failure::new(BACKUP, format!("{repository} contains the backups of another cluster"));
             return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
+        }
+        if chain.backups.iter().filter_map(|it| it.cluster.as_ref()).any(|other| *other != manifest.cluster) {
+            note("warning: the earlier backups are of another cluster; `prune` will delete them like any old chain");
         }
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));
@@ -217,6 +228,7 @@ async fn is_dropped(client: &Client, keyspace: &KeyspaceInfo) -> bool {
     client.list_keyspaces().await.is_ok_and(|all| all.iter().all(|info| info.id != keyspace.id))
 }
 
+const WHY_WHOLE: &str = "usual causes: replicas were moved, replaced or down, heavy writes, or a new keyspace";
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";
 /// A part is written and verified in memory, and uploaded with one request.
 const PART_BYTES: u32 = 64 << 20;

@@ -24,6 +24,7 @@ use super::writer::{BackupWriter, PartitionProgress, RunKind, compress};
 use crate::bulk::import::may_pass;
 use crate::bulk::whole_scan::{WholeScan, is_saved, name_of};
 use crate::terminal::failure::Failure;
+use crate::terminal::output::note;
 
 /// What the partitions of one keyspace share.
 pub(super) struct KeyspaceBackup<'a, 'w> {
@@ -174,12 +175,22 @@ impl PartitionBackup<'_, '_> {
 
     /// Returns the present position once it has all nodes of `followed`, except those that were awaited for long enough.
     async fn await_replicas(&self, followed: &BackupPosition) -> Result<BackupPosition, Error> {
+        let begin_waiting = |node: &NodeId| {
+            let seconds = RESTART_WITHIN.as_secs();
+            self.shared
+                .bar
+                .suspend(|| note(format_args!("note: waiting up to {seconds} s for a replica on node {node}")));
+            Instant::now()
+        };
         let is_awaited = |node| {
-            self.shared.absences.borrow_mut().entry(node).or_insert_with(Instant::now).elapsed() < RESTART_WITHIN
+            self.shared.absences.borrow_mut().entry(node).or_insert_with_key(begin_waiting).elapsed() < RESTART_WITHIN
         };
         loop {
             let present = self.reader.position().await?;
-            if !followed.missing_in(&present).into_iter().any(is_awaited) {
+            // If all replicas respond, the partition has moved away from a missing node, which will not return.
+            let replicas_count = present.missing_in(&BackupPosition::default()).len();
+            let has_all = replicas_count >= usize::from(self.shared.keyspace.info().spec.class.n);
+            if has_all || !followed.missing_in(&present).into_iter().any(is_awaited) {
                 return Ok(present);
             }
             tokio::time::sleep(PAUSE_STEP).await;

@@ -75,6 +75,12 @@ impl Retention {
 
         let Catalog { backups, files } = catalog;
         let (old, kept) = backups.split_at(self.first_kept(&backups, now));
+        let clusters: BTreeSet<_> = old.iter().filter_map(|backup| backup.cluster.as_ref()).collect();
+        for cluster in clusters {
+            if kept.iter().all(|backup| backup.cluster.as_ref() != Some(cluster)) {
+                note(format_args!("warning: pruning leaves no backup of the earlier cluster {cluster}"));
+            }
+        }
         let named: BTreeSet<&str> = kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
 
         // The parts of a manifest that is damaged or missing can still be of use, until their chain is old.
@@ -120,7 +126,7 @@ impl Pruning {
     }
 }
 
-/// Returns the number of the backup that has written a file; `None` if it is no part, finished or not.
+/// Returns the number of the backup that has written a file; `None` unless it is a part, finished or not, or its marker.
 fn number_of(path: &str) -> Option<u64> {
     let (number, name) = path.strip_prefix(PARTS)?.strip_prefix('/')?.split_once('/')?;
     number.parse().ok().filter(|_| name.contains(".ndjson.zst"))

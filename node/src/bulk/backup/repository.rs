@@ -22,6 +22,7 @@ use shoal_server::os::private_files;
 
 use super::manifest::{BackupId, Manifest, Part, Unreadable};
 use crate::terminal::failure::{BACKUP, CONFIG, DAMAGED, Failure, IO, SYSTEM};
+use crate::terminal::output::note;
 
 /// Where a repository is.
 #[derive(Debug, clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Location {
     /// A directory, or s3://BUCKET/PREFIX. S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL from the environment.
     #[arg(value_parser = directory_or_s3)]
-    repository: String,
+    pub(super) repository: String,
 }
 
 #[derive(Clone)]
@@ -41,11 +42,16 @@ pub(super) struct Repository {
 }
 
 impl Location {
-    /// Opens the repository, and creates its directory if that is missing.
+    /// Opens the repository, and creates its directory if that is missing. The parent directory must exist.
     pub(super) fn create(&self) -> Result<Repository, Failure> {
         if !self.repository.starts_with(S3_SCHEME) {
             let path = Path::new(&self.repository);
-            make_durable_directory(&std::path::absolute(path)?).map_err(|error| Failure::file(path, &error))?;
+            let directory = std::path::absolute(path)?;
+            if let Some(parent) = directory.parent().filter(|parent| matches!(parent.try_exists(), Ok(false))) {
+                let failure = Failure::new(BACKUP, format!("{} does not exist", parent.display()));
+                return Err(failure.hint("mount its disk, or create the directory"));
+            }
+            make_durable_directory(&directory).map_err(|error| Failure::file(path, &error))?;
         }
         self.open()
     }
@@ -66,6 +72,10 @@ impl Location {
         let directory = std::path::absolute(name)?;
         if !directory.try_exists().map_err(|error| Failure::file(&directory, &error))? {
             return Err(Failure::new(BACKUP, format!("{name} does not exist")));
+        }
+        if !is_repository_or_empty(&directory).map_err(|error| Failure::file(&directory, &error))? {
+            let failure = Failure::new(BACKUP, format!("{name} is not a backup repository"));
+            return Err(failure.hint("it contains other files; a new repository needs an empty directory"));
         }
         let store = LocalFileSystem::new_with_prefix(&directory).map_err(unusable)?.with_automatic_cleanup(true);
         Ok(Repository { directory: Some(directory), ..Repository::new(store, name) })
@@ -125,7 +135,7 @@ impl Repository {
         Ok(manifest.filter(|manifest| manifest.id.number == BackupId::number_after(latest)))
     }
 
-    /// Reads parts, and compares them with their digests.
+    /// Reads parts, and compares them with their digests. A part that differs gets a damage marker.
     pub(super) async fn verify<'a>(
         &self,
         parts: impl IntoIterator<Item = &'a Part>,
@@ -135,7 +145,11 @@ impl Repository {
             let bytes = self.get(path).await?.ok_or_else(|| self.missing(path))?;
             let digest = in_thread(move || Ok(blake3::hash(&bytes).to_string())).await?;
             bar.inc(*stored_bytes);
-            if digest == *blake3 { Ok(()) } else { Err(self.altered(path)) }
+            if digest == *blake3 {
+                return Ok(());
+            }
+            self.mark_damaged(path).await;
+            Err(self.altered(path))
         };
         stream::iter(parts).map(verify).buffer_unordered(VERIFIED_PARTS_MAX).try_collect().await
     }
@@ -182,6 +196,15 @@ impl Repository {
         Failure::new(DAMAGED, format!("{self}/{path} does not match its digest"))
     }
 
+    async fn mark_damaged(&self, part: &str) {
+        // A directory of version 1 has no such folder, and is only read.
+        if Path::new(part).starts_with(PARTS)
+            && let Err(failure) = self.put(&marker_path(part), Vec::new()).await
+        {
+            note(format_args!("warning: cannot record the damage for `list` and `create`: {}", failure.message()));
+        }
+    }
+
     fn if_found<T>(&self, path: &str, result: object_store::Result<T>) -> Result<Option<T>, Failure> {
         match result {
             Ok(found) => Ok(Some(found)),
@@ -205,6 +228,22 @@ impl fmt::Display for Repository {
 
 pub(super) fn manifest_path(id: &BackupId) -> String {
     if id.is_of_version_1() { MANIFEST_OF_VERSION_1.to_owned() } else { format!("{MANIFESTS}/{id}.json.zst") }
+}
+
+/// Returns the path of the empty file which records that a part did not match its digest.
+pub(super) fn marker_path(part: &str) -> String {
+    format!("{part}.damaged")
+}
+
+/// Returns whether a directory has files of a repository, or only what a new file system has.
+fn is_repository_or_empty(directory: &Path) -> io::Result<bool> {
+    let names_in = |path: &Path| -> io::Result<Vec<String>> {
+        path.read_dir()?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    };
+    let (names, manifests) = (names_in(directory)?, directory.join(MANIFESTS));
+    Ok(names.iter().all(|name| name == "lost+found" || name.starts_with('.'))
+        || names.iter().any(|name| name == PARTS || name == MANIFEST_OF_VERSION_1 || name.starts_with(CHECKPOINT))
+        || manifests.is_dir() && names_in(&manifests)?.iter().any(|name| name.contains(".json.zst")))
 }
 
 /// Returns a name that no other process chooses.

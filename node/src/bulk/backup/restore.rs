@@ -22,7 +22,7 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out, scratch_dir};
+use super::{BackupChoice, check_nothing_left_out, hint_at_intact, scratch_dir};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -98,14 +98,14 @@ struct Restore<'a> {
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let (repository, client) = (args.choice.location.open()?, connect.open().await?);
     let id = args.choose(connect, &client, &repository).await?;
-    let chain = Chain::read(&repository, &id, &args.keyspaces).await?;
+    let chain = Chain::read(&repository, &id, &args.keyspaces).await.map_err(hint_at_intact)?;
     if args.into.is_some() && chain.keyspaces.len() != 1 {
         return Err(Failure::usage("--into needs exactly one keyspace; choose it with --keyspace"));
     }
     note(format_args!("using backup {id}"));
 
     // Check all files and all target keyspaces before anything is written.
-    chain.verify(&repository).await?;
+    chain.verify(&repository).await.map_err(hint_at_intact)?;
     let memory = args.memory(connect, &id)?;
     let restore = Restore { args: &args, connect, client, repository, saved_at: chain.began_at, memory };
     let mut targets = Vec::new();

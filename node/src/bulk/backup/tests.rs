@@ -188,6 +188,35 @@ async fn a_missing_or_altered_file_breaks_its_backup_and_the_later_ones_of_its_c
 }
 
 #[tokio::test]
+async fn found_damage_is_remembered_until_the_part_verifies_again() {
+    let rig = Rig::new().await;
+    let [first, second] = [rig.back_up(1).await, rig.back_up(2).await];
+    let path = &first.keyspaces[0].parts[0].path;
+    let intact = rig.repository.get(path).await.unwrap().unwrap().to_vec();
+    rig.repository.put(path, vec![0; intact.len()]).await.unwrap();
+    assert_eq!(rig.verified().await, ["broken"; 2]);
+    assert_eq!(rig.prune(1, None).await, [0; 0]);
+    assert_eq!(Catalog::read(&rig.repository, None).await.unwrap().backups[1].status(), "broken");
+    assert_eq!(rig.plan("here", false).await.unwrap().parent, None);
+
+    rig.repository.put(path, intact).await.unwrap();
+    assert_eq!(rig.verified().await, ["complete"; 2]);
+    assert_eq!(rig.plan("here", false).await.unwrap().parent, Some(second.id));
+}
+
+#[tokio::test]
+async fn a_new_repository_needs_an_existing_parent_and_an_empty_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let at = |path: &str| Location { repository: root.path().join(path).display().to_string() };
+    assert!(at("unmounted/a").create().is_err());
+    std::fs::create_dir_all(root.path().join("backups/lost+found")).unwrap();
+    at("backups").create().unwrap().put("backups/000001-0.json.zst", Vec::new()).await.unwrap();
+    assert!(at("backups").open().is_ok());
+    assert!(at("backups/backups").open().is_err());
+    assert!(at("").create().is_err());
+}
+
+#[tokio::test]
 async fn a_backup_that_has_lost_a_part_or_its_parent_is_not_published() {
     let rig = Rig::new().await;
     let writer = rig.begin_with(1).await;
