@@ -150,7 +150,7 @@ pub struct Root {
     /// Whether the replica has every write of the actors that ended by the horizon. A replica that is behind may take
     /// over from it (docs/design/tombstone-gc.md#taking-over).
     pub is_complete: bool,
-    /// Whether the replica's node is walking this partition itself, with any peer.
+    /// Whether the replica's node is walking this partition with any peer, or is about to with the requester.
     pub is_walking: bool,
 }
 
