@@ -63,8 +63,17 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
 fn may_be_lost(world: &World, record: &Key) -> Context {
     let mut lost = Context::default();
     if world.is_risky() {
-        let unknown = record.writes.iter().filter(|write| matches!(write.fate, Fate::Open | Fate::Unknown));
-        unknown.filter_map(|write| write.bound.as_ref()).for_each(|(dot, _)| lost.insert(*dot));
+        let mut settled = Context::default();
+        for write in &record.writes {
+            let Some((dot, delta)) = &write.bound else { continue };
+            // A delta also covers the numbers that its session has used for other keys.
+            if matches!(write.fate, Fate::Open | Fate::Unknown) {
+                lost.join(delta.context());
+            } else {
+                settled.insert(*dot);
+            }
+        }
+        lost = lost.minus(&settled);
         if record.kind.is_loose() {
             lost.join(&record.shown);
         }
