@@ -309,6 +309,7 @@ test('a transfer shows its bytes and time left, and a stalled repair its cause a
   await follow(page, 'Overview');
   await page.locator('#health', { hasText: `${own.name} receives data: 25 %.` }).waitFor();
   await page.locator('#members', { hasText: 'receiving, 25 %' }).waitFor();
+  await pictures(page, 'overview-transfer');
 });
 
 test('the console has every runbook', async (t) => {
