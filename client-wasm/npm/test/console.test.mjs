@@ -255,11 +255,13 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
   assert.deepEqual(sent, [['"7"', undefined, undefined], [undefined, '*', undefined]]);
 });
 
-test('collections are listed with their sizes', async (t) => {
+test('collections are listed with their sizes, also from short responses', async (t) => {
   const path = '/v1/keyspaces/app/collections';
   const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
-  const page = await tab(t, 'data/app', { responses: { [path]: () => ({ json: { collections, cursor: 'more', complete: true } }) } });
+  const part = (request) => (request.url().includes('cursor=') ? { collections: [collections[1]] } : { collections: [collections[0]], cursor: 'more' });
+  const page = await tab(t, 'data/app', { responses: { [path]: (request) => ({ json: { ...part(request), complete: true } }) } });
   await sees(page, '1,000,000');
+  await sees(page, /^2 collections$/);
   await pictures(page, 'collections');
 });
 

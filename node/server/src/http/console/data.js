@@ -7,6 +7,8 @@ import { keyPage } from './key.js';
 import { summary } from './values.js';
 
 const PAGE_ROWS = 50;
+// Most requests for a page that already shows something. Listing collections reads their content.
+const PAGE_REQUESTS_MAX = 30;
 const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', refuse: 'refused (consistent)' };
 
 const href = (parts) => `#/data/${parts.join('/')}`;
@@ -92,13 +94,16 @@ function pagedList({ noun, heads, parts, fetchPage }) {
       const [before, hadFocus] = [body.rows.length, foot.contains(document.activeElement)];
       update(foot, faint('Loading…'));
       try {
-        // A page can be empty and still have a successor.
+        // A response can be short or empty and still have a successor.
+        let [added, requests] = [0, 0];
         do {
-          const next = await fetchPage({ prefix, cursor, limit: PAGE_ROWS });
+          const next = await fetchPage({ prefix, cursor, limit: PAGE_ROWS - added });
           body.append(...next.rows.map((cells) => row(heads, cells)));
           cursor = next.cursor;
           isComplete &&= next.complete;
-        } while (cursor && body.rows.length === before && foot.isConnected);
+          added += next.rows.length;
+          if (added > 0) requests++;
+        } while (cursor && added < PAGE_ROWS && requests < PAGE_REQUESTS_MAX && foot.isConnected);
       } catch (error) {
         update(foot, problem(error), button('Try again', () => more(cursor), { class: 'quiet' }));
         return;
