@@ -49,11 +49,20 @@ const follow = (page, name) => page.getByRole('link', { name, exact: true }).fir
 const sees = (page, text) => page.getByText(text).first().waitFor();
 const firstLine = () => document.querySelector('#health strong').textContent;
 const rowsCount = () => document.querySelectorAll('#rows tbody tr').length;
+const keys = () => [...document.querySelectorAll('#rows a')].map((link) => link.textContent);
+const cells = () => [...document.querySelectorAll('#rows tr')].map((row) => [...row.cells].map((cell) => cell.textContent));
 const get = (address) => cluster.run(['get', address]);
 
 async function save(page, text) {
   await page.fill('textarea', text);
   await press(page, 'Save');
+}
+
+async function filter(page, path, label, operand) {
+  await page.fill('input[name=path]', path);
+  await page.selectOption('select', { label });
+  if (operand) await page.fill('input[name=operand]', operand);
+  await press(page, 'Filter');
 }
 
 test('the first line says that all is well, and the charts show the requests', async (t) => {
@@ -221,6 +230,83 @@ test('a search by prefix reaches every key, page by page', async (t) => {
   await page.fill('input[name=prefix]', 'c');
   await press(page, 'Search');
   await sees(page, 'No key begins with “c”.');
+});
+
+test('documents are filtered and sorted by their columns, and the page names the index', async (t) => {
+  const order = (at) => ({ status: at % 2 ? 'open' : 'shipped', cents: 900 - 100 * at, customer: { city: ['Oslo', 'Turin', 'Zürich'][at % 3] }, tags: ['gift'] });
+  await batch(Array.from({ length: 6 }, (_, at) => ({ at: `docs/orders/o${at}`, document: order(at) })));
+  await cluster.run(['index', 'create', 'docs/orders', 'cents', '--name', 'price', '--wait']);
+  const page = await tab(t, 'data/docs/orders');
+  await filter(page, 'status', '=', 'open');
+  await until(page, keys, ['o1', 'o3', 'o5']);
+  await sees(page, '6 rows examined without an index');
+  assert.deepEqual((await page.evaluate(cells)).slice(0, 2), [['Key', 'cents', 'customer.city', 'status', 'tags'], ['o1', '800', 'Turin', 'open', '["gift"]']]);
+
+  await press(page, 'cents');
+  await until(page, keys, ['o5', 'o3', 'o1']);
+  await sees(page, 'examined with the index price');
+  await press(page, 'cents');
+  await filter(page, 'customer.city', 'is one of', 'Zürich, "Oslo"');
+  await page.reload();
+  await until(page, keys, ['o3', 'o5']);
+  await press(page, 'Remove status = "open"');
+  await until(page, keys, ['o0', 'o2', 'o3', 'o5']);
+  await page.locator('#indexes tr', { hasText: /price.*ready/ }).waitFor();
+  await pictures(page, 'documents');
+
+  await follow(page, 'docs');
+  await follow(page, 'All keys');
+  await filter(page, 'cents', '<', '600');
+  await until(page, keys, ['orders / o5', 'orders / o4']);
+});
+
+test('the table keeps large numbers exact, and shows siblings and values that are no objects', async (t) => {
+  await cluster.run(['put', 'app/odd/a', '{"i.d":9007199254740992,"text":"12"}']);
+  await cluster.run(['put', 'app/odd/b', '{"i.d":9007199254740993,"text":"<b>"}']);
+  await call('/v1/data/app/odd/c', { method: 'PUT', headers: { 'shoal-context': 'none', 'content-type': 'text/plain' }, body: 'plain' });
+  await batch([1, 2].map((put) => ({ at: 'app/odd/d', put })));
+  const page = await tab(t, 'data/app/odd');
+  await sees(page, '2 siblings');
+  const expected = [['Key', 'i\\.d', 'text', 'Value'], ['a', '9007199254740992', '"12"', ''], ['b', '9007199254740993', '<b>', ''], ['c', '', '', 'plain']];
+  assert.deepEqual((await page.evaluate(cells)).slice(0, 4), expected);
+  await filter(page, 'i\\.d', '=', '9007199254740993');
+  await until(page, keys, ['b']);
+  await filter(page, 'text', 'is missing');
+  await sees(page, 'No key matches.');
+  await filter(page, 'text', '<', '[1]');
+  await sees(page, /Bad query at `where.text/);
+});
+
+test('a query that needs an index shows its command, the build shows its progress, and a long search pauses', async (t) => {
+  const index = { name: 'due', path: 'due', collection: 'big', across: false, ready: false, progress: 0.4 };
+  const command = 'shoal index create docs/big due';
+  const empty = { rows: [], cursor: 'more', complete: true, index: 'due', examined: 60000 };
+  const responses = {
+    '/v1/keyspaces/docs/indexes': () => ({ json: [index, { ...index, collection: 'bi' }] }),
+    '/v1/query/docs/big': () => (index.ready ? { json: empty } : { status: 400, json: { code: 'needs_index', command } }),
+  };
+  const page = await tab(t, 'data/docs/big?order=due', { responses });
+  await sees(page, command);
+  await sees(page, 'building, 40 %');
+  await pictures(page, 'needs-index');
+  index.ready = true;
+  await until(page, () => [...document.querySelectorAll('#indexes td:last-child')].map((cell) => cell.textContent), ['ready']);
+  await press(page, 'Run again');
+  await sees(page, '120,000 rows examined with the index due');
+  await sees(page, '0 keys so far');
+});
+
+test('where a delete wins, a new key is a document, and an edit does not revive it', async (t) => {
+  const page = await tab(t, 'data/docs/notes/first');
+  await save(page, '{"title":"Milk"}');
+  await sees(page, 'Document of 1 field');
+  await page.waitForSelector('.lineage');
+  await pictures(page, 'document');
+  await call('/v1/data/docs/notes/first?as=document', { method: 'DELETE' });
+  await press(page, 'Edit');
+  await save(page, '"Tea"');
+  await sees(page, /This key does not exist|Nothing was changed/);
+  await assert.rejects(get('docs/notes/first'), /: 3$/);
 });
 
 test('a token that may only read one keyspace sees its keys and changes nothing', async (t) => {

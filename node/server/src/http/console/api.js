@@ -10,9 +10,9 @@ export const logOut = () => sessionStorage.removeItem(TOKEN);
 
 // A request that failed. The status is 0 if the node did not respond.
 export class Refusal extends Error {
-  constructor(status, { code, detail }) {
+  constructor(status, { code, detail, command }) {
     super(detail);
-    Object.assign(this, { status, code });
+    Object.assign(this, { status, code, command });
   }
 }
 
@@ -51,6 +51,9 @@ export function readable(part) {
     return part;
   }
 }
+
+// Returns the link to the page of encoded parts.
+export const dataHref = (parts) => `#/data/${parts.join('/')}`;
 
 // Joins encoded parts. Browsers resolve `.` and `..` in a path, so an address with such a part is encoded once more.
 export function address(parts) {

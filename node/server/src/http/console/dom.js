@@ -31,10 +31,15 @@ export const faint = (...text) => make('span', { class: 'faint' }, text);
 export const remark = (...text) => make('p', { class: 'faint' }, text);
 export const badge = (text, kind = '') => make('span', { class: `badge ${kind}` }, text);
 export const card = (title, ...children) => make('section', { class: 'card' }, title && make('h2', {}, title), children);
-export const problem = (error) => make('p', { class: 'problem', role: 'alert' }, sentence(error.message));
 export const button = (text, click, attributes = {}) => make('button', { type: 'button', click, ...attributes }, text);
 export const input = (name, label, attributes = {}) =>
   make('input', { name, 'aria-label': label, placeholder: label, autocomplete: 'off', autocapitalize: 'off', ...attributes });
+
+// Shows an error. That of a query that needs an index has a command, which one click selects.
+export function problem({ message, command }) {
+  const remedy = command && ['There are too many keys to sort without an index. Create it with this command, and run the query again when it is ready.', make('code', {}, command)];
+  return make('p', { class: 'problem', role: 'alert' }, remedy || sentence(message));
+}
 
 // Returns a form. `submit` gets its fields by name.
 export function form(submit, ...children) {
@@ -46,7 +51,7 @@ export function form(submit, ...children) {
 }
 
 // Returns a row of a table. On a phone, each cell is shown with the head of its column.
-export const row = (heads, cells) => make('tr', {}, cells.map((cell, at) => make('td', { 'data-head': heads[at] }, make('div', {}, cell))));
+const row = (heads, cells) => make('tr', {}, cells.map((cell, at) => make('td', { 'data-head': heads[at] }, make('div', {}, cell))));
 
 export function table(heads, rows, attributes = {}) {
   const head = make('thead', {}, make('tr', {}, heads.map((text) => make('th', { scope: 'col' }, text))));

@@ -52,7 +52,7 @@ export function contents(record) {
 }
 
 // Returns `{json}` with the text of a JSON value, or `{contentType, bytes, text}`. Binary data has no `text`.
-function registerValue(value) {
+export function registerValue(value) {
   const expiresAt = member(value, 'expires_at');
   if (value.members.has('json')) return { json: value.members.get('json').source, expiresAt };
   const contentType = member(value, 'content_type') ?? 'application/octet-stream';

@@ -19,7 +19,7 @@ export async function keyPage(page, keyspace, parts) {
 
   async function show() {
     const record = await send(`/v1/data/${place}`).then(parse, (error) => (error.code === 'not_found' ? undefined : Promise.reject(error)));
-    const key = { ...changes(place, record, isConsistent), attempt, onlyRegisters: isConsistent };
+    const key = { ...changes(place, record, isConsistent), attempt, onlyRegisters: isConsistent, prefersDocuments: keyspace.conflict === 'delete_wins' };
     value.replaceChildren(record ? present(record, key, short(parts.map(readable).join('/'), 200)) : card('This key does not exist', creation(key)));
     // The dots of a consistent key are ballots, which tell a person nothing.
     if (isConsistent) return;

@@ -22,30 +22,24 @@ function title({ type, values, elements, fields }) {
   if (values?.length > 1) return `${values.length} siblings`;
   if (values) return values[0].json ? 'JSON' : values[0].contentType;
   if (elements) return `Set of ${counted(elements.length, 'element')}`;
-  return fields ? `Map of ${counted(fields.length, 'field')}` : { counter: 'Counter', flag: 'Flag' }[type];
+  return fields ? `Document of ${counted(fields.length, 'field')}` : { counter: 'Counter', flag: 'Flag' }[type];
 }
 
-// Returns the content in one line.
-export function summary({ type, values, elements, fields, source }) {
-  if (values) return values.map((value) => short(value.json ?? value.text ?? binary(value), 120)).join(' | ');
-  if (elements) return `{${elements.slice(0, 30).join(', ')}}`;
-  if (fields) return `{${fields.slice(0, 30).map(([name, all]) => `${name}: ${all.map(summary).join(' | ')}`).join(', ')}}`;
-  return type === 'flag' ? (source === 'true' ? 'on' : 'off') : source;
-}
-
-const binary = (value) => `${bytes(value.bytes.length)} of ${value.contentType}`;
+export const binary = (value) => `${bytes(value.bytes.length)} of ${value.contentType}`;
 const textOf = (value) => (value.json ? pretty(value.json) : value.text);
 
 // Returns the controls that give an absent key, or a new field, its first content.
 export function creation(key, path) {
-  const types = key.onlyRegisters ? ['JSON', 'text'] : ['JSON', ...(path ? [] : ['text']), 'counter', 'set', 'flag', ...(path ? [] : ['map'])];
+  const types = key.onlyRegisters ? ['JSON', 'text'] : ['JSON', ...(path ? [] : ['document', 'text']), 'counter', 'set', 'flag'];
   const place = make('div');
   const show = (type) => {
-    const empty = { counter: { source: '0' }, set: { elements: [] }, flag: { source: 'false' }, map: { fields: [] } }[type];
-    place.replaceChildren(empty ? make('div', {}, VIEWS[type](empty, key, path ?? [])) : editor(type === 'JSON' ? {} : { contentType: TEXT }, '', key, path));
+    const empty = { counter: { source: '0' }, set: { elements: [] }, flag: { source: 'false' } }[type];
+    const writer = type === 'document' ? { ...key, put: ({ json }) => key.operate('document', json) } : key;
+    place.replaceChildren(empty ? make('div', {}, VIEWS[type](empty, key, path ?? [])) : editor(type === 'text' ? { contentType: TEXT } : {}, '', writer, path));
   };
-  show(types[0]);
-  const choice = make('select', { change: ({ target }) => show(target.value) }, types.map((type) => make('option', {}, type)));
+  const first = key.prefersDocuments && !path ? 'document' : 'JSON';
+  show(first);
+  const choice = make('select', { change: ({ target }) => show(target.value) }, types.map((type) => make('option', { selected: type === first }, type)));
   return make('div', { class: 'stack' }, make('label', {}, 'Create it as ', choice), place);
 }
 
