@@ -1,34 +1,28 @@
-"""Tests the Python client against three real nodes. SHOAL_PROGRAM is the `shoal` to start."""
+"""Tests the Python client against three real nodes."""
 
 import asyncio
 import gc
 import inspect
+import io
 import itertools
 import multiprocessing
-import os
-import pathlib
 import pickle
 import re
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, redirect_stdout, suppress
 from typing import Any
 
 import httpx
+import orders
+from cluster import ROOT, TIMEOUT, start
 from shoal_client import Address, AsyncClient, Client, Entry, Operation, PendingWrite, ShoalError, UnknownOutcome, Written
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "bench"))
-from servers import Servers  # type: ignore[import-not-found]
-
-#: Long enough for a busy machine. No test waits for it.
-TIMEOUT = 300
 servers: Any
 token: str
 urls: list[str]
@@ -36,16 +30,8 @@ urls: list[str]
 
 def setUpModule() -> None:
     global servers, token, urls
-    directory = tempfile.TemporaryDirectory()
-    unittest.addModuleCleanup(directory.cleanup)
-    # A node refuses variables that look like settings and are none.
-    servers = Servers(pathlib.Path(os.environ.pop("SHOAL_PROGRAM")).resolve(), pathlib.Path(directory.name), 3)
-    unittest.addModuleCleanup(servers.stop)
-    servers.start_all()
-    deadline = time.monotonic() + TIMEOUT
-    while (created := servers.run("token", "create", "tests", "--grant", "admin:*")) is None:
-        assert time.monotonic() < deadline, "the nodes do not serve"
-    token, urls = created[0]["token"], [f"http://127.0.0.1:{port}" for port in servers.ports]
+    servers, token, urls = start()
+    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "docs", "--conflict", "delete-wins") is not None
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings") is not None
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "brief", "--conflict", "lww", "--ttl-max", 86400) is not None
@@ -97,6 +83,85 @@ class Blocking(unittest.TestCase):
     def test_the_examples_of_the_readme_run(self) -> None:
         for example in re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL):
             exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
+
+    def test_the_order_service_answers_its_questions(self) -> None:
+        orders.Orders(self.shoal).set_up()
+        with redirect_stdout(io.StringIO()) as printed:
+            orders.main(self.shoal)
+        monday, tuesday = "  2026-03-02 ada shipped paid 0 of 3000", "  2026-03-03 ada open paid 3000 of 3000"
+        wednesday, thursday = "  2026-03-04 bob open paid 0 of 3000", "  2026-03-05 ada open paid 0 of 3000"
+        expected = ["Orders since Tuesday:", tuesday, wednesday, thursday, "Open orders of Ada:", tuesday, thursday]
+        self.assertEqual(printed.getvalue().splitlines(), [*expected, "History of Ada:", thursday, tuesday, "Next page:", monday])
+
+    def document(self, key: str) -> Any:
+        read = self.shoal.get_document(key)
+        return read and read.value
+
+    def test_documents_come_back_as_they_were_written(self) -> None:
+        values: list[dict[str, Any]] = [{"id": 2**63 + 1, "a.b": None, "ü": {"list": [{"x": 1.5}], "empty": {}}}, {"ü": 1}, {}]
+        for key in (self.key, "docs/whole/key", "core/whole/key"):
+            for value in values:
+                self.shoal.put_document(key, value)
+                self.assertEqual(self.document(key), value, key)
+            self.shoal.delete(key, after=self.shoal.get_document(key))
+            self.assertIsNone(self.document(key))
+
+    def test_patches_count_once_if_their_responses_are_lost(self) -> None:
+        losses = itertools.cycle([True, False])
+        lossy = self.connect(transport=Lossy(lambda: next(losses)))
+        for key in (self.key, "docs/lost/key"):
+            lossy.put_document(key, {"note": "x", "stats": "none yet", "kept": 1})
+            for tag in ("a", "b"):
+                stats = {"edits": Operation.counter_add(1), "last": tag}
+                lossy.patch(key, {"note": None, "stats": stats, "tags": Operation.set_add(tag), "null": Operation.put(None)})
+            lossy.patch(key, {"tags": [Operation.set_remove("a"), Operation.set_add("b")]})
+            # `get` would raise `siblings` if a repetition had left any.
+            self.assertEqual(self.shoal.get(key).value, {"kept": 1, "stats": {"edits": 2, "last": "b"}, "tags": {"b"}, "null": None})
+
+            lossy.put_document(key, {**self.document(key), "kept": 2})
+            lossy.patch(key, {"stats": Operation.counter_add(1).at("edits")})
+            self.assertEqual(self.document(key), {"kept": 2, "stats": {"edits": 3, "last": "b"}, "tags": ["b"], "null": None})
+
+    def test_patches_after_the_same_read_conflict_until_a_later_one(self) -> None:
+        self.shoal.put_document(self.key, {"city": "Paris"})
+        read = self.shoal.get_document(self.key)
+        for city in ("London", "Turin"):
+            self.connect().patch(self.key, {"city": city}, after=read)
+        [row] = self.shoal.find(self.collection, where={"city": "London"})
+        self.assertCountEqual(row.conflicts["city"], ["London", "Turin"])
+        self.shoal.patch(self.key, {"city": "Oslo"})
+        self.assertEqual([(row.value, row.conflicts) for row in self.shoal.find(self.collection)], [({"city": "Oslo"}, {})])
+
+    def test_a_patch_does_not_revive_a_deleted_document(self) -> None:
+        key = "docs/deleted/key"
+        self.shoal.put_document(key, {"title": "x"})
+        self.shoal.delete(key)
+        with self.failing("not_found"):
+            self.shoal.patch(key, {"votes": Operation.counter_add(1)})
+        self.assertEqual((self.document(key), self.shoal.count("docs/deleted")), (None, 0))
+
+    def test_a_conditional_patch_succeeds_once(self) -> None:
+        key, losses = "core/patched/key", itertools.cycle([True, False])
+        with self.failing("absent"):
+            self.shoal.patch(key, {"status": "paid"}, where={"status": "open"})
+        self.shoal.put_document(key, {"status": "open", "cents": 5})
+        read = self.shoal.get_document(key)
+        self.connect(transport=Lossy(lambda: next(losses))).patch(key, {"status": "paid"}, where={"status": "open"})
+        with self.failing("unmatched"):
+            self.shoal.patch(key, {"status": "cancelled"}, where={"status": "open"})
+        with self.failing("changed"):
+            self.shoal.patch(key, {"cents": 6}, after=read)
+        self.assertEqual(self.document(key), {"status": "paid", "cents": 5})
+
+    def test_another_client_continues_a_range_from_its_cursor(self) -> None:
+        keys = ["a", "b +&", "c", "\uffff", "\U0001f41f"]
+        for key in keys:
+            self.shoal.put(f"{self.collection}/{key}", 1)
+        for reverse in (False, True):
+            page = self.shoal.scan_page(self.collection, from_=keys[1], to=keys[4], reverse=reverse, limit=2)
+            [last] = self.connect().scan(self.collection, from_=keys[1], to=keys[4], reverse=reverse, cursor=page.cursor)
+            self.assertEqual([entry.key for entry in [*page.rows, last]], sorted(keys[1:4], reverse=reverse))
+        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection, limit=2)], keys[:2])
 
     def test_a_consistent_key_refuses_writes_that_have_not_seen_its_value(self) -> None:
         key = "core/seen/key"
@@ -352,6 +417,11 @@ class Blocking(unittest.TestCase):
         for code, call in [
             ("wrong_type", lambda: self.shoal.apply(self.key, Operation.flag(True))),
             ("value", lambda: self.shoal.put(self.key, float("nan"))),
+            ("value", lambda: self.shoal.patch(self.key, {"list": [1, Operation.counter_add(1)]})),
+            ("bad_query", lambda: self.shoal.count(self.collection, where={"due": {"lte": 1}})),
+            ("bad_request", lambda: self.shoal.patch(self.key, {"a": 1}, where={"a": 0})),
+            ("not_found", lambda: self.shoal.drop_index("app", "none")),
+            ("config", lambda: self.shoal.find_page(self.collection, limit=0)),
             ("config", lambda: self.shoal.get("app//key")),
             ("config", lambda: Client("shoal://n1:7400")),
             ("config", lambda: Client(urls, token="secret\nnote")),
@@ -571,7 +641,17 @@ class EveryMethod(WithLoop):
             "repeat": [PendingWrite("POST", f"data/{key}", {}, {"Shoal-Session": "none"}, b"{}")],
             "get": [key],
             "get_many": [[key, f"{scope}/none"]],
+            "put_document": [f"{scope}/document", {"a": 1}],
+            "patch": [f"{scope}/document", {"b": 2}],
+            "get_document": [key],
             "scan": [scope],
+            "scan_page": [scope],
+            "create_index": [name, "a"],
+            "indexes": [name],
+            "find": [scope],
+            "find_page": [scope],
+            "count": [scope],
+            "drop_index": [name, "a"],
             "watch": [scope],
             "collections": [name],
             "delete": [key],
@@ -590,7 +670,7 @@ class EveryMethod(WithLoop):
                         raise one
                     if isinstance(one, Written):
                         self.assertEqual((one.acks >= 2, one.version is None), (True, settings["conflict"] != "refuse"), method)
-                self.assertTrue(not result.is_absent if method == "get" else result != [], method)
+                self.assertTrue(not result.is_absent if method == "get" else result not in ([], 0), method)
             except ShoalError as error:
                 failures[method] = error.code
 
@@ -618,6 +698,8 @@ class EveryMethod(WithLoop):
         codes = {"replace": "changed"} if settings["conflict"] == "refuse" else dict.fromkeys(self.CONDITIONAL, "bad_request")
         if settings["conflict"] == "refuse" or "ttl_max" in settings:
             codes["apply"] = "bad_request"
+        if "ttl_max" in settings:
+            codes["put_document"] = codes["patch"] = "bad_request"
         if settings.get("layout") == "key":
             codes["collections"] = "bad_request"
         return {**codes, "repeat": "unknown"}
@@ -654,7 +736,7 @@ class EveryMethod(WithLoop):
             if request.url.path == "/healthz" or "Accept" in request.headers:
                 return real.handle_request(request)
             is_batch_write = "batch" in request.url.path and b'"get"' not in request.content
-            if is_batch_write or request.method != "GET" and "keyspaces" in request.url.path:
+            if is_batch_write or request.method == "DELETE" or request.method == "PUT" and b"conflict" in request.content:
                 real.handle_request(request).read()
                 number = next(unrepeated) % len(foreign)
             elif (number := next(counts.setdefault((request.url.path, request.content), itertools.count()))) >= len(foreign):
@@ -662,7 +744,7 @@ class EveryMethod(WithLoop):
             status, content_type, body = foreign[number]
             return httpx.Response(status, headers={"Content-Type": content_type}, content=body)
 
-        unknown = dict.fromkeys(["create_keyspace", "apply_many", "clear", "drop_keyspace"], "unknown")
+        unknown = dict.fromkeys(["create_keyspace", "apply_many", "drop_index", "clear", "drop_keyspace"], "unknown")
         for conflict in ("siblings", "refuse"):
             # With so many URLs the client does not pause.
             shoal = Client([urls[0]] * 20, token=token, timeout=TIMEOUT, transport=httpx.MockTransport(respond))

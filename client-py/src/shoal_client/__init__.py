@@ -2,8 +2,10 @@
 
 from ._client import AsyncClient, Client
 from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
+from ._documents import Document, Index
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 from ._lease import Lease
+from ._pages import Page
 
 __all__ = [
     "Address",
@@ -12,10 +14,13 @@ __all__ = [
     "Client",
     "CollectionSize",
     "Content",
+    "Document",
     "Entry",
+    "Index",
     "Keyspace",
     "Lease",
     "Operation",
+    "Page",
     "PendingWrite",
     "ShoalError",
     "UnknownOutcome",

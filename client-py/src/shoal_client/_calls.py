@@ -19,7 +19,7 @@ from typing import Any, Literal, TypeVar
 
 import httpx
 
-from ._data import Document, Keyspace, Written, decode_json
+from ._data import Json, Keyspace, Written, decode_json
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 
 T = TypeVar("T")
@@ -29,7 +29,7 @@ RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
-UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced"}
+UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced", "unmatched", "not_json"}
 #: The errors of reading a document that does not have the expected shape.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
@@ -140,7 +140,7 @@ class Cluster:
         self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
         self.timeout = timeout
         self.node = random.randrange(len(self.urls))
-        self.settings: dict[str, tuple[float, Document]] = {}
+        self.settings: dict[str, tuple[float, Json]] = {}
         self.restart()
 
     def restart(self) -> None:
@@ -218,19 +218,21 @@ class Cluster:
 
     def attempt(self, request: Request, node: int, seconds: float, read: Callable[[Any], T]) -> Call[T | Failure]:
         """Sends a request once. `read` gets the JSON of a success or of `not_found`; if it fails, the response is not Shoal's."""
-        if request.path.startswith(("data/", "batch")):
+        if request.path.startswith(("data/", "query/", "batch")):
             request = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
         response = yield Send(self.prepare(request, node, seconds))
         if failure := Failure.of(response):
             return failure
         try:
             document = decode_json(response.content)
+            if request.path.startswith("query/") and not document["complete"]:
+                return Failure(ShoalError("unavailable", "too few replicas responded, so rows may be missing"))
             context = response.headers.get("Shoal-Context")
             return read({**document, "context": context} if context else document)
         except MALFORMED:
             return Failure.foreign(response)
 
-    def settings_of(self, path: str, deadline: float) -> Call[Document]:
+    def settings_of(self, path: str, deadline: float) -> Call[Json]:
         """Returns the settings of the keyspace that an address begins with."""
         name = path.split("/")[0]
         if self.settings.get(name, (0, {}))[0] <= time.monotonic():
@@ -353,7 +355,7 @@ class Failure:
         return Failure(ShoalError("protocol", detail), True)
 
 
-def error_of(problem: Document) -> ShoalError:
+def error_of(problem: Json) -> ShoalError:
     """Returns the error for a problem of the API."""
     if not re.fullmatch("[a-z_]+", problem["code"]):
         raise ValueError("not an error code")

@@ -18,15 +18,12 @@ import httpx
 
 from ._calls import Call, Cluster, Send, Sleep, Start, Step
 from ._connections import AsyncConnections, Connections, pool_options
-from ._data import Address, Change, Entry
+from ._data import Address, Change
 from ._lease import Lease
 from ._methods import Methods
 from ._watch import Watch, is_stream
 
 T = TypeVar("T")
-
-#: Most rows that one request of a scan asks for.
-PAGE_ROWS = 1000
 
 
 class Client(Methods):
@@ -61,13 +58,6 @@ class Client(Methods):
         self._follow_fork()
         _join_releases(self._keepers)
         self._http.close()
-
-    def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> Generator[Entry, None, None]:
-        """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
-        parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
-        while parameters.get("cursor", True):
-            entries, parameters["cursor"] = self._run(self._page(address, parameters))
-            yield from entries
 
     def watch(self, address: Address | str, *, position: str | None = None) -> Generator[Change, None, None]:
         """Yields the content of a collection or a keyspace, and then every change.
@@ -216,14 +206,6 @@ class AsyncClient(Methods):
         for task in self._started:
             task.cancel()
         await self._http.aclose()
-
-    async def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> AsyncGenerator[Entry, None]:
-        """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
-        parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
-        while parameters.get("cursor", True):
-            entries, parameters["cursor"] = await self._run(self._page(address, parameters))
-            for entry in entries:
-                yield entry
 
     async def watch(self, address: Address | str, *, position: str | None = None) -> AsyncGenerator[Change, None]:
         """The same as `Client.watch`, for `async for`."""

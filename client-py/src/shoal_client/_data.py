@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from urllib.parse import quote
 
 from ._errors import ShoalError
 
+if TYPE_CHECKING:
+    from ._documents import Document
+
+T = TypeVar("T")
 Element = str | int | bytes
-Document = dict[str, Any]
+Json = dict[str, Any]
 
 
 @dataclass(frozen=True, init=False)
@@ -44,7 +48,7 @@ class Address:
 class Operation:
     """A change of one key. A removal takes away what its replica holds, or with `after` only what a read has seen."""
 
-    document: Document
+    document: Json
 
     @staticmethod
     def put(value: Any) -> Operation:
@@ -90,7 +94,7 @@ class Operation:
         """Returns the operation for a field of a map: `Operation.counter_add(1).at("milk", "wanted")`."""
         return Operation({**self.document, "path": [*self.document.get("path", []), field, *inner]})
 
-    def after(self, read: Entry) -> Operation:
+    def after(self, read: Entry | Document) -> Operation:
         """Returns the operation that replaces or removes only what `read` has seen.
 
         It raises `counter_changed` if it would remove a counter that may have changed since; read again, or subtract. In an expiring
@@ -107,7 +111,7 @@ class Content:
     """The content of a key or of a map field."""
 
     #: One document for each type. Only concurrent writes leave several.
-    documents: Sequence[Document]
+    documents: Sequence[Json]
 
     @property
     def is_absent(self) -> bool:
@@ -142,7 +146,7 @@ class Content:
             return values[0]
         value = self.documents[0]["value"]
         if self.type == "set":
-            return {_decode_name(element) for element in value["json"]}
+            return {decode_name(element) for element in value["json"]}
         return {name: self.at(name).value for name in value} if self.type == "map" else value
 
     @property
@@ -179,14 +183,14 @@ class Entry(Content):
     version: int | None = None
 
     @staticmethod
-    def of(record: Document) -> Entry:
+    def of(record: Json) -> Entry:
         """Reads a record, or the problem `not_found`."""
         documents = record.get("conflict", [record] if "type" in record else [])
-        names = [_decode_name(record.get(name)) for name in ("collection", "key")]
+        names = [decode_name(record.get(name)) for name in ("collection", "key")]
         return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False), record.get("version"))
 
     @staticmethod
-    def of_response(document: Document) -> Entry:
+    def of_response(document: Json) -> Entry:
         """The same as `of`, but no other document passes for an absent key."""
         if "key" not in document and document["code"] != "not_found":
             raise ValueError("not a record")
@@ -208,7 +212,7 @@ class Written:
     version: int | None = None
 
     @staticmethod
-    def of(document: Document) -> Written:
+    def of(document: Json) -> Written:
         """Reads an acknowledgement."""
         return Written(document["acks"], document["fallbacks"], document["weak"], document.get("at_least_once", False))
 
@@ -234,10 +238,10 @@ class Keyspace:
     """A keyspace with its settings (docs/modelling.md)."""
 
     name: str
-    settings: Document
+    settings: Json
 
     @staticmethod
-    def of(document: Document) -> Keyspace:
+    def of(document: Json) -> Keyspace:
         """Reads a keyspace."""
         if not document.keys() >= {"conflict", "n"}:
             raise ValueError("not a keyspace")
@@ -257,9 +261,16 @@ class CollectionSize:
     weak: bool
 
     @staticmethod
-    def of(document: Document) -> CollectionSize:
+    def of(document: Json) -> CollectionSize:
         """Reads a collection of a page."""
-        return CollectionSize(_decode_name(document["collection"]), document["keys"], document["bytes"], weak=False)
+        return CollectionSize(decode_name(document["collection"]), document["keys"], document["bytes"], weak=False)
+
+
+def each(documents: object, read: Callable[[Json], T]) -> list[T]:
+    """Reads a list in a response."""
+    if not isinstance(documents, list):
+        raise TypeError("not a list")
+    return [read(document) for document in documents]
 
 
 def encode_json(value: Any) -> bytes:
@@ -274,7 +285,8 @@ def _encode_name(name: Element) -> Any:
     return {"base64": base64.b64encode(name).decode()} if isinstance(name, bytes) else name
 
 
-def _decode_name(name: Any) -> Any:
+def decode_name(name: Any) -> Any:
+    """Reads a name or an element, which is in base64 if it is not UTF-8."""
     return base64.b64decode(name["base64"]) if isinstance(name, dict) else name
 
 

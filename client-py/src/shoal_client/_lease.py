@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from ._calls import RETRYABLE, Call, Cluster, Failure, Request, Sleep, Start
-from ._data import Address, Document, encode_json
+from ._data import Address, Json, encode_json
 from ._errors import ShoalError
 
 #: A lease is renewed after this part of it.
@@ -148,6 +148,6 @@ class Lease:
     def _seconds_until(self, part: float) -> float:
         return self._since + self._seconds * part - time.monotonic()
 
-    def _apply(self, operation: Document) -> Call[int]:
+    def _apply(self, operation: Json) -> Call[int]:
         request = Request("POST", self._path, body=encode_json(operation), lease_seconds=self._seconds)
         return self._cluster.decide(request, min(self._cluster.deadline(), time.monotonic() + self._seconds), itemgetter("version"))

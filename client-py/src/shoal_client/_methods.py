@@ -4,57 +4,77 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import wraps
 from operator import itemgetter
-from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Literal, TypeVar
 
-from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Cluster, Request, Sleep, error_of, hold
-from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, encode_json
+from ._binding import method
+from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, error_of, hold
+from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, each, encode_json
+from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
+from ._pages import Pages, key_range, scanning
+from ._queries import Queries
 
-if TYPE_CHECKING:
-    from ._client import AsyncClient, Client
-
-P = ParamSpec("P")
 T = TypeVar("T")
+Conflict = Literal["siblings", "lww", "delete_wins", "refuse"]
 Quorum = Literal["strict", "sloppy"]
 
 #: Longest pause before `update` reads a consistent key again.
 UPDATE_PAUSE_SECONDS = 0.05
+#: Most keys that `clear` deletes with one request.
+CLEAR_KEYS_MAX = 500
 
 
-class method(Generic[P, T]):
-    """Makes a call into a method that returns its result for `Client`, and a coroutine for `AsyncClient`."""
-
-    def __init__(self, begin: Callable[Concatenate[Methods, P], Call[T]]) -> None:
-        @wraps(begin)
-        def blocking(client: Any, /, *args: P.args, **named: P.kwargs) -> Any:
-            return client._run(begin(client, *args, **named))
-
-        @wraps(begin)
-        async def awaiting(client: Any, /, *args: P.args, **named: P.kwargs) -> Any:
-            return await client._run(begin(client, *args, **named))
-
-        self.blocking, self.awaiting, self.__doc__ = blocking, awaiting, begin.__doc__
-
-    @overload
-    def __get__(self, client: Client, owner: object) -> Callable[P, T]: ...
-    @overload
-    def __get__(self, client: AsyncClient, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
-    def __get__(self, client: Any, owner: Any) -> Any:
-        function = self.awaiting if owner._awaits else self.blocking
-        return function if client is None else MethodType(function, client)
-
-
-class Methods:
+class Methods(Queries):
     """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds."""
 
-    _cluster: Cluster
     _awaits = False
+
+    @method
+    def get_document(self, address: Address | str, *, r: int | None = None) -> Call[Document | None]:
+        """Reads a key as plain JSON; `None` if it is absent."""
+
+        def read(row: Json) -> Document | None:
+            return None if row.get("code") == "not_found" else Document.of(row)
+
+        request = Request("GET", f"data/{Address.path_of(address)}", {"as": "document", "r": r})
+        return self._cluster.request(request, self._cluster.deadline(), read)
+
+    @method
+    def put_document(
+        self, address: Address | str, value: Json, *, after: Document | None = None, w: int | None = None, fence: int | None = None
+    ) -> Call[Written]:
+        """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
+
+        Later patches can add to its integers and lists. In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+        """
+        return self._change(address, Operation({"document": value}), after, w, fence)
+
+    @method
+    def patch(
+        self,
+        address: Address | str,
+        changes: Json,
+        *,
+        where: Json | None = None,
+        after: Document | None = None,
+        w: int | None = None,
+        fence: int | None = None,
+    ) -> Call[Written]:
+        """Changes up to 256 fields of a document in one write, which counts once as that of `apply` does.
+
+        `changes` is a JSON merge patch (RFC 7396): a dict changes inner fields, `None` removes, and other values replace. A value can
+        also be an `Operation`, or a list of them for a set: `{"edits": Operation.counter_add(1), "note": Operation.put(None)}`.
+        A patch creates an absent document; under `delete_wins` it raises `not_found`. A plain value, as `put` writes it, is `wrong_type`.
+
+        A consistent keyspace takes no `Operation`, but conditions: `after` and `fence` as for `put`, and `where` as for `find`,
+        which raises `unmatched` or `absent`.
+        """
+        condition = {} if where is None else {"where": where}
+        return self._change(address, Operation({"patch": encode_patch(changes), **condition}), after, w, fence)
 
     @method
     def get(self, address: Address | str, *, r: int | None = None) -> Call[Entry]:
@@ -111,16 +131,12 @@ class Methods:
             yield Sleep(random.uniform(0, UPDATE_PAUSE_SECONDS))
 
     @method
-    def delete(self, address: Address | str, *, after: Entry | None = None, fence: int | None = None) -> Call[Written]:
+    def delete(self, address: Address | str, *, after: Entry | Document | None = None, fence: int | None = None) -> Call[Written]:
         """Removes what the read `after` has seen (but see `Operation.after`), or else all that a read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        deadline = yield from self._wait_for_key(address)
-        is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
-        operation = Operation.delete().after(after) if after and not is_consistent else Operation.delete()
-        request = _with_terms(_post(address, operation, {}), after if is_consistent else None, fence)
-        return (yield from self._cluster.write(request, deadline))
+        return self._change(address, Operation.delete(), after, None, fence)
 
     @method
     def create(self, address: Address | str, value: Any) -> Call[int]:
@@ -190,16 +206,16 @@ class Methods:
     @method
     def keyspaces(self) -> Call[list[Keyspace]]:
         """Lists the keyspaces."""
-        return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: _each(listed, Keyspace.of))
+        return self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline(), lambda listed: each(listed, Keyspace.of))
 
     @method
     def collections(self, keyspace: str, *, prefix: str | None = None) -> Call[list[CollectionSize]]:
         """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content."""
         path = f"keyspaces/{Address.path_of(Address(keyspace))}/collections"
-        parameters: Document = {"prefix": prefix, "limit": 1000}
+        parameters: Json = {"prefix": prefix, "limit": 1000}
 
-        def read(page: Document) -> tuple[list[CollectionSize], bool, str | None]:
-            return _each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")
+        def read(page: Json) -> tuple[list[CollectionSize], bool, str | None]:
+            return each(page["collections"], CollectionSize.of), page["complete"], page.get("cursor")
 
         sizes, weak = [], False
         while parameters.get("cursor", True):
@@ -216,18 +232,18 @@ class Methods:
         After an error some keys may be deleted; call it again to delete the rest.
         """
         keyspace = Address.path_of(address).split("/")[0]
-        parameters: Document = {"prefix": prefix, "limit": 500, "keys": "true"}
+        pages = Pages(self._cluster, scanning(address, keys=True, **key_range(prefix, None, None)), Entry.of_response, None, None)
         count = 0
-        while parameters.get("cursor", True):
-            entries, parameters["cursor"] = yield from self._page(address, parameters)
-            if any(entry.weak for entry in entries):
+        while pages.has_more:
+            page = yield from pages.next(CLEAR_KEYS_MAX)
+            if not page.complete:
                 raise ShoalError("unavailable", "too few replicas responded, so keys may be missing")
-            count += len(entries)
-            keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in entries]
+            count += len(page.rows)
+            keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in page.rows]
             yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys])
         return count
 
-    def _delete_all(self, items: list[Document]) -> Call[None]:
+    def _delete_all(self, items: list[Json]) -> Call[None]:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
@@ -243,7 +259,7 @@ class Methods:
                 yield Sleep(PAUSE_MAX_SECONDS)
 
     @method
-    def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww", "refuse"], **settings: Any) -> Call[None]:
+    def create_keyspace(self, /, name: str, *, conflict: Conflict, **settings: Any) -> Call[None]:
         """Creates a keyspace, or raises `keyspace_exists`. With `refuse` it is consistent.
 
         The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl`, `ttl_max` and `no_dictionary`.
@@ -261,10 +277,19 @@ class Methods:
         yield from hold(f"data/{Address.path_of(address)}", deadline)
         return deadline
 
+    def _change(
+        self, address: Address | str, operation: Operation, after: Entry | Document | None, w: int | None, fence: int | None
+    ) -> Call[Written]:
+        """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
+        deadline = yield from self._wait_for_key(address)
+        if after and (yield from self._conflict_at(address, deadline)) != "refuse":
+            operation, after = operation.after(after), None
+        return (yield from self._cluster.write(_with_terms(_post(address, operation, {"w": w}), after, fence), deadline))
+
     def _conflict_at(self, address: Address | str, deadline: float) -> Call[str]:
         return str((yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"])
 
-    def _decide(self, address: Address | str, operation: Document, wanted: str, **optional: Any) -> Call[int]:
+    def _decide(self, address: Address | str, operation: Json, wanted: str, **optional: Any) -> Call[int]:
         """Applies an operation to a consistent key, and returns one member of the response."""
         operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
         return self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline(), itemgetter(wanted))
@@ -272,22 +297,10 @@ class Methods:
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
         return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline, Entry.of_response)
 
-    def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
-        """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
-        if isinstance(parameters["prefix"], bytes):
-            raise ShoalError("config", "a prefix must be text")
-
-        def read(page: Document) -> tuple[list[Entry], str | None]:
-            # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
-            weak = not page["complete"]
-            return _each(page["rows"], lambda row: Entry.of_response({"weak": weak, **row})), page.get("cursor")
-
-        return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}/", parameters), self._cluster.deadline(), read)
-
     def _batch(
-        self, items: list[Document], repeat: Literal["reads", "counts_again"], read: Callable[[Document], T]
+        self, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T]
     ) -> Call[list[T | ShoalError]]:
-        def read_all(responses: list[Document]) -> list[T | ShoalError]:
+        def read_all(responses: list[Json]) -> list[T | ShoalError]:
             pairs = zip(items, responses, strict=True)
             return [read(one) if one.get("code") in (None, "not_found") else error_of(one) for _, one in pairs]
 
@@ -300,26 +313,20 @@ class Methods:
         self._cluster.settings[name] = (0, {})
 
 
-def _each(documents: object, read: Callable[[Document], T]) -> list[T]:
-    if not isinstance(documents, list):
-        raise TypeError("not a list")
-    return [read(document) for document in documents]
-
-
-def _written(response: Document) -> Written:
+def _written(response: Json) -> Written:
     """Reads the response to a write in a batch. That of a consistent keyspace does not count its acks, so this assumes the fewest."""
     return Written.decided(response["version"], 1) if "version" in response else Written.of(response)
 
 
-def _expiry(expires_in: int | None, expires_at: float | None) -> Document:
+def _expiry(expires_in: int | None, expires_at: float | None) -> Json:
     return {"expires_in": expires_in, "expires_at": None if expires_at is None else f"{expires_at * 1000:.0f}"}
 
 
-def _post(address: Address | str, operation: Operation, parameters: Document) -> Request:
+def _post(address: Address | str, operation: Operation, parameters: Json) -> Request:
     return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation.document))
 
 
-def _with_terms(request: Request, unchanged: Entry | None, fence: int | None = None) -> Request:
+def _with_terms(request: Request, unchanged: Entry | Document | None, fence: int | None = None) -> Request:
     """Adds the conditions that a key is still as it was read, and has seen no greater fencing token."""
     headers = {"Shoal-Fence": str(fence)} if fence is not None else {}
     if unchanged:
@@ -327,7 +334,7 @@ def _with_terms(request: Request, unchanged: Entry | None, fence: int | None = N
     return replace(request, headers={**request.headers, **headers})
 
 
-def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Document) -> Request:
+def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Json) -> Request:
     if not isinstance(value, (bytes, bytearray, memoryview)):
         return _post(address, Operation.put(value).after(seen), parameters)
     headers = {"Content-Type": content_type, "Shoal-Context": seen.context}

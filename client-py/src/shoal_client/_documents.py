@@ -1,0 +1,84 @@
+"""Documents, patches and indexes, and their forms in the JSON API (docs/documents.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from ._data import Json, Operation, decode_name
+from ._errors import ShoalError
+
+
+@dataclass(frozen=True)
+class Document:
+    """A document or a JSON value, as it was read."""
+
+    #: The names are bytes if they are not UTF-8. `collection` is `None` under the layout `key`.
+    collection: str | bytes | None
+    key: str | bytes
+    #: Plain JSON. A counter is a number, a set a list, and a flag `True`.
+    value: Any
+    #: All concurrent values of each path that has several. `value` shows the last one. The path `""` is the whole key.
+    conflicts: dict[str, list[Any]]
+    #: The same as in an `Entry`.
+    context: str = field(repr=False)
+    version: int | None
+
+    @staticmethod
+    def of(row: Json) -> Document:
+        """Reads a row."""
+        collection, key = decode_name(row.get("collection")), decode_name(row["key"])
+        return Document(collection, key, row["value"], row.get("conflicts", {}), row.get("context", "none"), row.get("version"))
+
+
+@dataclass(frozen=True)
+class Index:
+    """A secondary index."""
+
+    name: str
+    path: str
+    #: The index covers this collection and those below it; `None`: the whole keyspace.
+    collection: str | bytes | None
+    #: Whether it serves queries of the whole keyspace.
+    across: bool
+    #: Whether it is built, and how much of it is, from 0 to 1.
+    ready: bool
+    progress: float
+
+    @staticmethod
+    def of(index: Json) -> Index:
+        """Reads an index."""
+        return Index(index["name"], index["path"], decode_name(index.get("collection")), index["across"], index["ready"], index["progress"])
+
+
+def encode_patch(changes: Json) -> Json | list[Json]:
+    """Returns a merge patch as it is, and one with an `Operation` as a list of parts. Raises `value` for anything else."""
+    if not isinstance(changes, dict):
+        raise ShoalError("value", f"a patch must be a dict, not a {type(changes).__name__}")
+    try:
+        leaves = list(_leaves([], changes))
+    except RecursionError as error:
+        raise ShoalError("value", "the patch is nested too deeply") from error
+    if not any(isinstance(change, Operation) for _, change in leaves):
+        return changes
+    return [_part(path, change) for path, change in leaves]
+
+
+def _leaves(path: list[str], change: Any) -> Iterator[tuple[list[str], Any]]:
+    if isinstance(change, dict):
+        for name, inner in change.items():
+            yield from _leaves([*path, name], inner)
+    elif isinstance(change, list) and change and all(isinstance(one, Operation) for one in change):
+        yield from ((path, one) for one in change)
+    else:
+        yield path, change
+
+
+def _part(path: list[str], change: Any) -> Json:
+    if not isinstance(change, Operation):
+        change = Operation.delete() if change is None else Operation.put(change)
+    part = {**change.document, "path": [*path, *change.document.get("path", [])]}
+    if part.pop("context", "none") != "none":
+        raise ShoalError("value", "an operation in a patch cannot have its own `after`; pass that to `patch`")
+    return part

@@ -1,0 +1,164 @@
+"""The methods for scans, queries and indexes."""
+
+from __future__ import annotations
+
+import re
+from operator import index
+from urllib.parse import unquote
+
+from ._binding import generator, method
+from ._calls import Call, Cluster, Request, Sleep
+from ._data import Address, Entry, Json, each, encode_json
+from ._documents import Document, Index
+from ._errors import ShoalError
+from ._pages import Page, Pages, key_range, querying, scanning
+
+#: The pause between two looks at an index that is being built.
+BUILD_PAUSE_SECONDS = 0.25
+
+
+class Queries:
+    """Each `address` is a collection or a keyspace. The client's timeout applies to each request."""
+
+    _cluster: Cluster
+
+    @generator
+    def scan(
+        self,
+        address: Address | str,
+        *,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        cursor: str | None = None,
+    ) -> Pages[Entry]:
+        """Yields up to `limit` entries, ordered by the bytes of their collections and keys.
+
+        Their keys begin with `prefix`, and `from_ <= key < to`, also with `reverse`. With the `cursor` of a page, they follow that page.
+        """
+        request = scanning(address, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Entry.of_response, limit, cursor)
+
+    @method
+    def scan_page(
+        self,
+        address: Address | str,
+        *,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Call[Page[Entry]]:
+        """Returns the entries of `scan` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
+        request = scanning(address, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Entry.of_response, limit, cursor).fill()
+
+    @generator
+    def find(
+        self,
+        address: Address | str,
+        *,
+        where: Json | None = None,
+        order: str | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        cursor: str | None = None,
+    ) -> Pages[Document]:
+        """Yields the documents and JSON values that meet all conditions of `where`, as fresh as a quorum read (docs/documents.md).
+
+        `where` has up to 16 conditions, such as `{"done": False, "due": {"ge": 1, "lt": 20}, "customer.city": {"in": ["Oslo"]}}`.
+        The operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a path; rows without it are left
+        out. Its default is the only path with a range condition, or else the key. The other arguments are those of `scan`.
+
+        Raises `bad_query`, `unavailable` if rows could be missing, and `needs_index` if there are too many rows to sort.
+        """
+        request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Document.of, limit, cursor)
+
+    @method
+    def find_page(
+        self,
+        address: Address | str,
+        *,
+        where: Json | None = None,
+        order: str | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+        reverse: bool = False,
+        limit: int = 100,
+        cursor: str | None = None,
+    ) -> Call[Page[Document]]:
+        """Returns the rows of `find` with a cursor. The page is short only at the end, or if the timeout passed while it was filled."""
+        request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
+        return Pages(self._cluster, request, Document.of, limit, cursor).fill()
+
+    @method
+    def count(
+        self,
+        address: Address | str,
+        *,
+        where: Json | None = None,
+        prefix: str | None = None,
+        from_: str | None = None,
+        to: str | None = None,
+    ) -> Call[int]:
+        """Returns the number of rows that `find` would yield. The nodes read them, so its time grows with their number."""
+        request = querying(address, where=where, count=True, **key_range(prefix, from_, to))
+        paging: Json = {}
+        total = 0
+        while paging.get("cursor", True):
+            count, paging["cursor"] = yield from self._cluster.request(
+                request(paging), self._cluster.deadline(), lambda page: (index(page["count"]), page.get("cursor"))
+            )
+            total += count
+        return total
+
+    @method
+    def create_index(
+        self, address: Address | str, path: str, *, name: str | None = None, across: bool = False, wait: bool = False
+    ) -> Call[Index]:
+        """Creates an index of the field at `path`, unless the same one exists. It needs the grant `admin`; a ninth one raises `limit`.
+
+        The index serves queries of each collection at or below `address`, or with `across` those of the whole keyspace. The default
+        `name` is made from the collection and the path. With `wait` the call returns when the index is built, however long that takes.
+        """
+        keyspace, _, collection = map(unquote, Address.path_of(address).partition("/"))
+        if name is None:
+            name = re.sub(r"[^A-Za-z0-9_.-]", "_", path)[:64]
+        definition = encode_json({"path": path, "across": across, **({"collection": collection} if collection else {})})
+        request = Request("PUT", _indexes(keyspace, name), body=definition, repeat="counts_once")
+        created = yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
+
+        while wait and not created.ready:
+            yield Sleep(BUILD_PAUSE_SECONDS)
+            listed = {one.name: one for one in (yield from self._list_indexes(keyspace))}
+            if name not in listed:
+                raise ShoalError("not_found", f"the index {name} was dropped before it was built")
+            created = listed[name]
+        return created
+
+    @method
+    def indexes(self, keyspace: str) -> Call[list[Index]]:
+        """Lists the indexes of a keyspace with their progress, as far as the token may read what they cover."""
+        return self._list_indexes(keyspace)
+
+    @method
+    def drop_index(self, keyspace: str, name: str) -> Call[None]:
+        """Removes an index, or raises `not_found`."""
+        request = Request("DELETE", _indexes(keyspace, name), repeat="counts_again")
+        yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
+
+    def _list_indexes(self, keyspace: str) -> Call[list[Index]]:
+        return self._cluster.request(Request("GET", _indexes(keyspace)), self._cluster.deadline(), lambda listed: each(listed, Index.of))
+
+
+def _indexes(keyspace: str, *name: str) -> str:
+    return Address.path_of(Address("keyspaces", keyspace, "indexes", *name))

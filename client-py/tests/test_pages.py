@@ -1,0 +1,42 @@
+"""Tests how the client follows cursors, with responses that real nodes give only for large data or after failures."""
+
+import json
+import unittest
+from typing import Any
+
+import httpx
+from shoal_client import Client, ShoalError
+
+
+def page(keys: str, cursor: str | None, complete: bool = True) -> dict[str, Any]:
+    rows = [{"key": key, "value": 1} for key in keys]
+    return {"rows": rows, "count": len(rows), "cursor": cursor, "complete": complete, "index": "due", "examined": 10}
+
+
+class Paging(unittest.TestCase):
+    def connect(self, *pages: dict[str, Any]) -> Client:
+        self.asked: list[tuple[str | None, int | None]] = []
+
+        def respond(request: httpx.Request) -> httpx.Response:
+            query = json.loads(request.content or "{}")
+            self.asked.append((query.get("cursor"), query.get("limit")))
+            return httpx.Response(200, json=pages[len(self.asked) - 1])
+
+        return Client("http://n1,http://n2", timeout=300, transport=httpx.MockTransport(respond))
+
+    def test_a_page_is_filled_from_short_and_empty_responses(self) -> None:
+        found = self.connect(page("a", "1"), page("", "2"), page("bc", "3")).find_page("app", limit=3, cursor="0")
+        self.assertEqual(([row.key for row in found.rows], found.cursor, found.index, found.examined), (["a", "b", "c"], "3", "due", 30))
+        self.assertEqual(self.asked, [("0", 3), ("1", 2), ("2", 2)])
+
+    def test_find_and_count_ask_again_for_an_incomplete_page(self) -> None:
+        pages = [page("", "1"), page("b", "2", complete=False), page("ab", "2"), page("c", None)]
+        self.assertEqual([row.key for row in self.connect(*pages).find("app")], ["a", "b", "c"])
+        self.assertEqual(self.connect(*pages).count("app"), 3)
+        self.assertEqual([cursor for cursor, _ in self.asked], [None, "1", "1", "2"])
+
+    def test_an_incomplete_response_to_a_scan_is_reported_also_if_it_is_empty(self) -> None:
+        pages = [page("", "1", complete=False), page("a", None)]
+        self.assertFalse(self.connect(*pages).scan_page("app").complete)
+        with self.assertRaisesRegex(ShoalError, "unavailable"):
+            self.connect(*pages).clear("app", dry_run=True)
