@@ -1,0 +1,194 @@
+"""Random queries on real data, and the rows that SQLite finds for them. `scripts/setup datasets` installs the data.
+
+The SQL expresses the rules of docs/documents.md, and shares no code with Shoal: SQLite parses the JSON, compares and sorts.
+As a program, `random_queries.py COUNT` prints `[{"name", "rows", "queries": [{"query", "keys", "count"}]}]` for other clients.
+"""
+
+import itertools
+import json
+import pathlib
+import random
+import sqlite3
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+Json = dict[str, Any]
+
+DATA = pathlib.Path(__file__).resolve().parents[2] / "target/vega-datasets/data"
+ROWS_COUNT = 60
+RANGES = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
+#: The place of a JSON type in the order of terms. Objects and arrays have none.
+KIND = "CASE type WHEN 'null' THEN 1 WHEN 'false' THEN 2 WHEN 'true' THEN 2 WHEN 'integer' THEN 3 WHEN 'real' THEN 3 WHEN 'text' THEN 4 END"
+#: All that each path reaches. An array stands for its elements, unless it is an element itself.
+FIELDS = rf"""
+    CREATE TABLE fields AS
+    WITH RECURSIVE reached(id, path, type, value, is_element) AS (
+        SELECT rowid, '', 'object', json, false FROM documents
+        UNION ALL
+        SELECT up.id, up.path || iif(up.type = 'array', '', '.' || replace(replace(down.key, '\', '\\'), '.', '\.')),
+            down.type, down.value, up.type = 'array'
+        FROM reached up, json_each(iif(up.type = 'object' OR up.type = 'array' AND NOT up.is_element, up.value, '[]')) down
+    )
+    SELECT id, substr(path, 2) AS path, {KIND} AS kind, coalesce(value, 0) AS term FROM reached;
+    CREATE INDEX by_path ON fields(path, id);
+"""
+
+
+class Oracle:
+    """Answers queries with SQLite."""
+
+    def __init__(self, collections: dict[str, dict[str, Json]]) -> None:
+        self.database = sqlite3.connect(":memory:")
+        self.database.execute("CREATE TABLE documents(collection TEXT, key TEXT, json TEXT)")
+        rows = [(name, key, json.dumps(value)) for name, values in collections.items() for key, value in values.items()]
+        self.database.executemany("INSERT INTO documents VALUES (?, ?, ?)", rows)
+        self.database.executescript(FIELDS)
+
+    def find(self, query: Json) -> list[tuple[str, str]]:
+        """Returns the collection and key of all rows in order, whatever the limit."""
+        return self.database.execute(sql_of(query)).fetchall()
+
+
+def sql_of(query: Json) -> str:
+    where = {path: tests if isinstance(tests, dict) else {"eq": tests} for path, tests in query.get("where", {}).items()}
+    bounds = {"from": "key >= {}", "to": "key < {}", "prefix": "instr(key, {}) = 1"}
+    conditions = ["true", *(bound.format(quoted(query[name])) for name, bound in bounds.items() if name in query)]
+    for path, tests in where.items():
+        if "exists" in tests:
+            conditions.append(f"EXISTS (SELECT 1 {reached(path)}) = {tests['exists']}")
+        if "ne" in tests:
+            conditions.append(f"NOT EXISTS (SELECT 1 {terms(path, {'eq': tests['ne']})})")
+        if tests.keys() - {"exists", "ne"}:
+            conditions.append(f"EXISTS (SELECT 1 {terms(path, tests)})")
+
+    direction, columns = "DESC" if query.get("reverse") else "ASC", ["collection", "key"]
+    ranged = [path for path, tests in where.items() if tests.keys() & {*RANGES, "prefix"}]
+    if order := query.get("order", ranged[0] if len(ranged) == 1 else None):
+        first = f"{terms(order, where.get(order, {}))} ORDER BY kind {direction}, term {direction} LIMIT 1"
+        conditions.append(f"EXISTS (SELECT 1 {first})")
+        columns[:0] = [f"(SELECT kind {first})", f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 128), term) {first})"]
+    ordering = ", ".join(f"{column} {direction}" for column in columns)
+    return f"SELECT collection, key FROM documents WHERE {' AND '.join(conditions)} ORDER BY {ordering}"
+
+
+def reached(path: str) -> str:
+    return f"FROM fields WHERE id = documents.rowid AND path = {quoted(path)}"
+
+
+def terms(path: str, tests: Json) -> str:
+    """Selects the terms of a document that meet all comparisons on their path."""
+
+    def operands(values: list[Any], columns: str = f"{KIND}, coalesce(value, 0)") -> str:
+        return f"(SELECT {columns} FROM json_each({quoted(json.dumps(values))}))"
+
+    conditions = [reached(path), "kind IS NOT NULL"]
+    for operator, operand in tests.items():
+        if operator in ("eq", "in"):
+            conditions.append(f"(kind, term) IN {operands(operand if operator == 'in' else [operand])}")
+        elif operator in RANGES:
+            conditions.append(f"kind = {operands([operand], KIND)} AND (kind, term) {RANGES[operator]} {operands([operand])}")
+        elif operator == "prefix":
+            conditions.append(f"kind = 4 AND instr(term, {quoted(operand)}) = 1")
+    return " AND ".join(conditions)
+
+
+def quoted(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+class Dataset:
+    """A sample of rows, whose keys are made from the field `title`. Queries prefer the paths in `indexed`."""
+
+    def __init__(self, name: str, rows: list[Json], title: str, indexed: list[str], seed: int) -> None:
+        self.name, self.indexed, self.random = name, indexed, random.Random(f"{name} {seed}")
+
+        # The sample has three rows of each rare form, such as a title that is a number.
+        self.random.shuffle(rows)
+        forms: dict[object, list[int]] = {}
+        for at, row in enumerate(rows):
+            for form in dict.fromkeys((path, type(value), not isinstance(value, str) or value.isascii()) for path, value in walk(row)):
+                forms.setdefault(form, []).append(at)
+        chosen = dict.fromkeys([*(at for all_of_form in forms.values() for at in all_of_form[:3]), *range(len(rows))])
+        self.rows = {f"{rows[at].get(title, '')} {at}": rows[at] for at in itertools.islice(chosen, ROWS_COUNT)}
+
+        self.fields = {key: list(walk(row)) for key, row in self.rows.items()}
+        self.operands: dict[str, list[Any]] = {"no.such\\.field": [None]}
+        for path, value in itertools.chain(*self.fields.values()):
+            self.operands.setdefault(path, [None]).extend([] if isinstance(value, (dict, list)) else [value])
+
+    def query(self) -> Json:
+        """Returns a query. Most of its conditions fit one row, so that few results are empty."""
+        chance, key = self.random.random, self.random.choice(list(self.rows))
+        paths = [self.path(key) for _ in range(self.random.choice([0, 1, 1, 1, 1, 2, 2, 3]))]
+        query: Json = {"where": {path: self.tests(key, path) for path in paths}}
+        if chance() < 0.5:
+            query["order"] = self.random.choice([*paths, self.path(key)])
+        keys = [key, *self.random.choices(list(self.rows), k=2)]
+        query |= {name: bound for name, bound in [("from", min(keys)), ("to", max(keys)), ("prefix", key[:1])] if chance() < 0.1}
+        if chance() < 0.5:
+            query["limit"] = self.random.randint(1, 20)
+        return {**query, "reverse": chance() < 0.4}
+
+    def path(self, key: str) -> str:
+        own = [path for path, _ in self.fields[key]]
+        [paths] = self.random.choices([[path for path in self.indexed if path in own] or own, own, list(self.operands)], [7, 2, 1])
+        return self.random.choice(paths)
+
+    def tests(self, key: str, path: str) -> Any:
+        choice, chance = self.random.choice, self.random.random
+        own = choice([value for at, value in self.fields[key] if at == path and not isinstance(value, (dict, list))] or [None])
+        others = self.random.choices(self.operands[path], k=3)
+        if chance() < 0.1:
+            near = [float(own), own + 0.5, -own] if isinstance(own, (int, float)) else [f"{own}é", str(own)[:128]]
+            own = choice([*near, str(own), None, False, True, 0, ""])
+        alike = sorted([own, *(other for other in others if other is not None and type(other) is type(own))])
+
+        lower, upper = {choice(["gt", "ge"]): alike[0]}, {choice(["lt", "le"]): alike[-1]}
+        tests: list[Json] = [{"eq": own}, {"ne": others[0]}, {"in": [own, *others]}, {"exists": chance() < 0.7}, lower, upper, lower | upper]
+        if isinstance(own, str):
+            tests.append({"prefix": own[: choice([0, 1, 3, 130])]})
+        return own if chance() < 0.15 else choice(tests) | (choice(tests) if chance() < 0.2 else {})
+
+
+def walk(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """Yields all that lies inside a value, with its path."""
+    if path:
+        yield path[1:], value
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from walk(inner, f"{path}.{name}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from walk(inner, path)
+
+
+def datasets(seed: int) -> list[Dataset]:
+    def read(name: str) -> Any:
+        return json.loads((DATA / f"{name}.json").read_bytes())
+
+    days = itertools.groupby(read("football")[:100], lambda match: match["date"])
+    mixed = [{"id": date, "matches": list(matches)} for date, matches in days]
+    mixed += read("monarchs") + read("weekly-weather") + read("londonBoroughs")["objects"]["boroughs"]["geometries"][:10]
+    return [
+        # Nulls, integers among fractions, and titles that are numbers or not ASCII.
+        Dataset("movies", read("movies"), "Title", ["Title", "IMDB Rating", "Major Genre"], seed),
+        # Nested objects, and arrays of numbers with either sign.
+        Dataset("quakes", read("earthquakes")["features"], "id", ["geometry.coordinates", "properties.mag", "properties.felt"], seed),
+        # Arrays of texts, empty arrays, and texts of more than 128 bytes.
+        Dataset("gallery", read("gallery-examples"), "example_name", ["datasets", "description", "spec_url"], seed),
+        # Missing fields, booleans, and arrays of objects and of arrays.
+        Dataset("mixed", mixed, "id", ["id", "matches.home_team", "matches.home_score"], seed),
+    ]
+
+
+def sample(dataset: Dataset, count: int) -> Json:
+    oracle = Oracle({"": dataset.rows})
+    found = [(query := dataset.query(), [key for _, key in oracle.find(query)]) for _ in range(count)]
+    queries = [{"query": query, "keys": keys[: query.get("limit")], "count": len(keys)} for query, keys in found]
+    return {"name": dataset.name, "rows": dataset.rows, "queries": queries}
+
+
+if __name__ == "__main__":
+    chosen = datasets(0)
+    json.dump([sample(dataset, int(sys.argv[1]) // len(chosen)) for dataset in chosen], sys.stdout)
