@@ -173,6 +173,8 @@ pub fn exit_code(code: &str) -> u8 {
 /// All error codes with their exit codes.
 pub const EXIT_CODES: &[(&str, u8)] = &[
     ("bad_request", 2),
+    ("bad_query", 2),
+    ("needs_index", 2),
     ("unknown_keyspace", 3),
     ("layout_refused", 5),
     ("keyspace_gone", 3),

@@ -217,6 +217,20 @@ pub enum RequestError {
     /// changed. Read again, or subtract the value that was read.
     #[error("a counter may have changed since it was read; read it again, or subtract the value that was read")]
     CounterChanged,
+    /// The query is invalid. Nothing was read.
+    #[error("bad query at `{place}`: {reason}")]
+    BadQuery {
+        /// The member of the query's JSON form, such as `where.due.lt`.
+        place: String,
+        /// The mistake and its remedy.
+        reason: String,
+    },
+    /// The query sorts more rows than one page may examine. Create the index, or narrow the range of keys.
+    #[error("too many rows to sort without an index; create one: {command}")]
+    NeedsIndex {
+        /// The command that creates the index.
+        command: String,
+    },
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -278,6 +292,8 @@ impl RequestError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::BadRequest { .. } => "bad_request",
+            Self::BadQuery { .. } => "bad_query",
+            Self::NeedsIndex { .. } => "needs_index",
             Self::UnknownKeyspace { .. } => "unknown_keyspace",
             Self::KeyspaceGone { .. } => "keyspace_gone",
             Self::KeyspaceExists { .. } => "keyspace_exists",

@@ -12,5 +12,6 @@ mod laws {
     mod memory;
     mod merging;
     mod numbered;
+    mod queries;
     mod removing;
 }

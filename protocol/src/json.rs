@@ -1,0 +1,120 @@
+//! Reads the parts of a JSON text without building a tree, which can take a hundred times the memory of the text.
+//!
+//! Invariant: parts are slices of the text, so numbers keep their digits.
+
+use std::fmt;
+
+use serde::de::{Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::Deserializer;
+use serde_json::value::RawValue;
+
+/// Checks a JSON text, and removes the white space between its tokens.
+///
+/// # Errors
+/// The text is not JSON.
+pub fn compact(text: &str) -> serde_json::Result<String> {
+    // Some programs on Windows begin a text with a byte order mark.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    serde_json::from_str::<IgnoredAny>(text)?;
+    let mut in_string = false;
+    let mut escaped = false;
+    let keep = |c: &char| {
+        let ends = in_string && *c == '"' && !escaped;
+        let begins = !in_string && *c == '"';
+        escaped = in_string && *c == '\\' && !escaped;
+        if ends || begins {
+            in_string = begins;
+        }
+        in_string || !c.is_ascii_whitespace()
+    };
+    Ok(text.chars().filter(keep).collect())
+}
+
+/// Returns the members of an object in the order of the text, with duplicates. Fails beyond `count_max` of them.
+pub(crate) fn members(text: &str, count_max: usize) -> serde_json::Result<Vec<(String, &str)>> {
+    let mut reader = Deserializer::from_str(text);
+    let members = reader.deserialize_map(MemberList { count_max })?;
+    reader.end().map(|()| members)
+}
+
+/// Calls `visit` with each element of an array.
+pub(crate) fn each_element<'a>(text: &'a str, visit: &mut dyn FnMut(&'a str)) -> serde_json::Result<()> {
+    let mut reader = Deserializer::from_str(text);
+    reader.deserialize_seq(EachElement(visit))?;
+    reader.end()
+}
+
+/// Returns a text as a JSON string.
+pub(crate) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+/// Returns the array of these JSON texts.
+pub(crate) fn array(elements: impl IntoIterator<Item = String>) -> String {
+    format!("[{}]", elements.into_iter().collect::<Vec<_>>().join(","))
+}
+
+/// Returns the object of these names and JSON texts.
+pub(crate) fn object(members: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>) -> String {
+    let mut text = String::from("{");
+    for (name, json) in members {
+        let separator = if text.len() > 1 { "," } else { "" };
+        text.extend([separator, &quoted(name.as_ref()), ":", json.as_ref()]);
+    }
+    text + "}"
+}
+
+struct MemberList {
+    count_max: usize,
+}
+
+impl<'a> Visitor<'a> for MemberList {
+    type Value = Vec<(String, &'a str)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut members = Vec::new();
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            if members.len() == self.count_max {
+                return Err(A::Error::custom(format_args!("an object has more than {} members", self.count_max)));
+            }
+            members.push((name, value.get()));
+        }
+        Ok(members)
+    }
+}
+
+struct EachElement<'a, 'v>(&'v mut dyn FnMut(&'a str));
+
+impl<'a> Visitor<'a> for EachElement<'a, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(self, mut elements: A) -> Result<(), A::Error> {
+        while let Some(element) = elements.next_element::<&RawValue>()? {
+            self.0(element.get());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_loses_white_space_and_nothing_else() {
+        let text =
+            "\u{feff} { \"b\" : [ 1.50 , 2e3 ],\r\n \"a\": \"x \\\" y\\\\\" , \"n\" : 123456789012345678901 } \n";
+        assert_eq!(compact(text).unwrap(), r#"{"b":[1.50,2e3],"a":"x \" y\\","n":123456789012345678901}"#);
+        for wrong in ["", "1 2", "milk"] {
+            assert!(compact(wrong).is_err(), "{wrong}");
+        }
+    }
+}

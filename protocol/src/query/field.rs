@@ -1,0 +1,200 @@
+//! Finds the terms of a field, in an object or in a JSON text.
+//!
+//! Shape: a path leads through maps, and on into each JSON value on its way. There an array stands for each of its
+//! elements, unless it lies directly in another array. Of two members with one name the last counts, as in browsers.
+//! Invariant: a JSON value is read in one pass, and the field in one more. No tree is built.
+
+use std::fmt;
+
+use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::{FieldPath, Term, TermKey};
+use crate::json;
+use crate::object::{ContentType, Element, FieldContent, Object, View};
+
+/// The terms under which an index lists a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IndexTerms {
+    /// Up to `INDEX_TERMS_MAX` keys, ascending and distinct.
+    Terms(Vec<TermKey>),
+    /// The field has too many terms, or a counter, whose sum after a merge can be any number. Every query must read the row.
+    Wild,
+}
+
+impl IndexTerms {
+    /// Returns the terms of a field of an object or delta. They include values that have expired, have lost or are
+    /// hidden, so they depend on neither the clock nor the keyspace.
+    #[must_use]
+    pub fn of(object: &Object, path: &FieldPath) -> Self {
+        let (mut keys, mut is_wild) = (Vec::new(), false);
+        object.each_content_at(path.fields(), &mut |content| {
+            is_wild |= matches!(content, FieldContent::Counter(_));
+            if is_wild {
+                return;
+            }
+            each_term(content, &mut |term| {
+                if !is_wild {
+                    let key = term.key();
+                    if let Err(at) = keys.binary_search(&key) {
+                        keys.insert(at, key);
+                    }
+                    is_wild = keys.len() > INDEX_TERMS_MAX;
+                }
+            });
+        });
+        if is_wild { Self::Wild } else { Self::Terms(keys) }
+    }
+
+    /// Returns the keys of the row's entries; `TermKey::WILD` alone for a wild row.
+    #[must_use]
+    pub fn into_keys(self) -> Vec<TermKey> {
+        match self {
+            Self::Terms(keys) => keys,
+            Self::Wild => vec![TermKey::WILD],
+        }
+    }
+}
+
+/// What a query is checked against.
+#[derive(Clone, Copy)]
+pub(super) enum TermSource<'a> {
+    Shown(&'a View),
+    Json(&'a [u8]),
+}
+
+impl TermSource<'_> {
+    /// Calls `visit` with each term of a field. Returns whether the field exists.
+    pub(super) fn each_term(self, path: &FieldPath, visit: &mut dyn FnMut(Term)) -> bool {
+        match self {
+            Self::Json(json) => each_json_term(json, path.fields(), visit),
+            Self::Shown(view) => {
+                let mut exists = false;
+                view.each_content_at(path.fields(), &mut |content| exists |= each_term(content, visit));
+                exists
+            }
+        }
+    }
+}
+
+/// Calls `visit` with each term of one piece of content. Returns whether the piece has the field.
+fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
+    match content {
+        FieldContent::Value { value, rest } => {
+            let is_found = value.content_type == ContentType::Json && each_json_term(&value.bytes, rest, visit);
+            return is_found || rest.is_empty();
+        }
+        FieldContent::Flag => visit(true.into()),
+        FieldContent::Counter(number) | FieldContent::Element(&Element::Int(number)) => visit(number.into()),
+        FieldContent::Element(Element::Text(text)) => visit(text.as_str().into()),
+        FieldContent::Element(Element::Bytes(_)) | FieldContent::Map => {}
+    }
+    true
+}
+
+/// Does the same for a JSON text. An invalid text has no fields.
+fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> bool {
+    let Ok(json) = str::from_utf8(json) else { return false };
+    let (mut reader, mut found) = (serde_json::Deserializer::from_str(json), Vec::new());
+    let search = FieldSearch { path, is_element: false, found: &mut found };
+    if search.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
+        return false;
+    }
+
+    let mut scalar = |json: &str| Term::from_valid_json(json).into_iter().for_each(&mut *visit);
+    for value in &found {
+        if value.starts_with('[') {
+            // The search has found the array to be valid.
+            _ = json::each_element(value, &mut scalar);
+        } else {
+            scalar(value);
+        }
+    }
+    !found.is_empty()
+}
+
+/// Collects the values at a path below one JSON value.
+struct FieldSearch<'a, 'json> {
+    path: &'a [String],
+    /// Whether the value is an element of an array.
+    is_element: bool,
+    found: &'a mut Vec<&'json str>,
+}
+
+impl<'json> DeserializeSeed<'json> for FieldSearch<'_, 'json> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'json>>(self, value: D) -> Result<(), D::Error> {
+        if self.path.is_empty() {
+            <&RawValue>::deserialize(value).map(|value| self.found.push(value.get()))
+        } else {
+            value.deserialize_any(self)
+        }
+    }
+}
+
+macro_rules! without_fields {
+    ($($visit:ident($($scalar:ty)?)),+) => {$(
+        fn $visit<E>(self $(, _: $scalar)?) -> Result<(), E> {
+            Ok(())
+        }
+    )+};
+}
+
+impl<'json> Visitor<'json> for FieldSearch<'_, 'json> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    fn visit_map<A: MapAccess<'json>>(self, mut members: A) -> Result<(), A::Error> {
+        let count_before = self.found.len();
+        while let Some(is_wanted) = members.next_key_seed(IsNamed(&self.path[0]))? {
+            if is_wanted {
+                self.found.truncate(count_before);
+                members.next_value_seed(FieldSearch { path: &self.path[1..], is_element: false, found: self.found })?;
+            } else {
+                members.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'json>>(self, mut elements: A) -> Result<(), A::Error> {
+        let Self { path, is_element, found } = self;
+        if is_element {
+            return IgnoredAny.visit_seq(elements).map(|_| ());
+        }
+        while elements.next_element_seed(FieldSearch { path, is_element: true, found })?.is_some() {}
+        Ok(())
+    }
+
+    without_fields!(visit_unit(), visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+}
+
+/// Compares the name of a member without copying it.
+struct IsNamed<'a>(&'a str);
+
+impl<'json> DeserializeSeed<'json> for IsNamed<'_> {
+    type Value = bool;
+
+    fn deserialize<D: Deserializer<'json>>(self, name: D) -> Result<bool, D::Error> {
+        name.deserialize_bytes(self)
+    }
+}
+
+impl Visitor<'_> for IsNamed<'_> {
+    type Value = bool;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a name")
+    }
+
+    fn visit_bytes<E>(self, name: &[u8]) -> Result<bool, E> {
+        Ok(name == self.0.as_bytes())
+    }
+}
+
+/// Most entries of one row in one index. It bounds what a single write adds to a flush.
+pub const INDEX_TERMS_MAX: usize = 256;

@@ -1,0 +1,95 @@
+//! The path of a field, as queries and indexes name it.
+//!
+//! Shape: fields with dots between them, as in `customer.city`. A backslash escapes a dot or a backslash.
+//! Invariant: a path has one text only.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::QueryError;
+
+/// The names that lead through maps and JSON objects to a field: 1 to 16, with a text of up to 256 bytes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct FieldPath(Vec<String>);
+
+impl FieldPath {
+    /// Reads the text of a path.
+    ///
+    /// # Errors
+    /// A field is empty, an escape is unknown, or the path is too long. The error's place is the text.
+    pub fn parse(text: &str) -> Result<Self, QueryError> {
+        let bad = |reason: &str| Err(QueryError::new(text, reason));
+        if text.len() > TEXT_BYTES_MAX {
+            return bad(&format!("the path is too long; use at most {TEXT_BYTES_MAX} bytes"));
+        }
+
+        let (mut fields, mut field, mut characters) = (Vec::new(), String::new(), text.chars());
+        while let Some(character) = characters.next() {
+            match character {
+                '.' => fields.push(std::mem::take(&mut field)),
+                '\\' => match characters.next() {
+                    Some(escaped @ ('.' | '\\')) => field.push(escaped),
+                    Some(_) | None => return bad(r"unknown escape; write `\\` for a backslash and `\.` for a dot"),
+                },
+                _ => field.push(character),
+            }
+        }
+        fields.push(field);
+
+        if fields.iter().any(String::is_empty) {
+            bad(r"a field has no name; write a path as `customer.city`, and a dot within a name as `\.`")
+        } else if fields.len() > FIELDS_MAX {
+            bad(&format!("the path is too deep; use at most {FIELDS_MAX} fields"))
+        } else {
+            Ok(Self(fields))
+        }
+    }
+
+    /// Returns the fields, from the outermost one.
+    #[must_use]
+    pub fn fields(&self) -> &[String] {
+        &self.0
+    }
+
+    /// Returns the text of any fields, whatever the limits.
+    pub(crate) fn text_of(fields: &[impl AsRef<str>]) -> String {
+        let escaped = fields.iter().map(|field| field.as_ref().replace('\\', r"\\").replace('.', r"\."));
+        escaped.collect::<Vec<_>>().join(".")
+    }
+}
+
+impl fmt::Display for FieldPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&Self::text_of(&self.0))
+    }
+}
+
+impl FromStr for FieldPath {
+    type Err = QueryError;
+
+    fn from_str(text: &str) -> Result<Self, QueryError> {
+        Self::parse(text)
+    }
+}
+
+impl TryFrom<String> for FieldPath {
+    type Error = QueryError;
+
+    fn try_from(text: String) -> Result<Self, QueryError> {
+        Self::parse(&text)
+    }
+}
+
+impl From<FieldPath> for String {
+    fn from(path: FieldPath) -> Self {
+        FieldPath::text_of(&path.0)
+    }
+}
+
+/// Most fields of a path. It bounds the recursion of a search.
+const FIELDS_MAX: usize = 16;
+/// Longest text of a path, in bytes. Guess.
+pub(super) const TEXT_BYTES_MAX: usize = 256;

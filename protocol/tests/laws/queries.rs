@@ -1,0 +1,183 @@
+//! Laws of terms and indexes, and the cases that Rust and JavaScript share.
+
+use std::collections::BTreeMap;
+
+use proptest::collection::{btree_set, vec};
+use proptest::prelude::*;
+use proptest::sample::select;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use shoal_protocol::codec;
+use shoal_protocol::object::{Conflict, Object, Operation, Value, merge};
+use shoal_protocol::query::{FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Term, TermKey, Test};
+use shoal_protocol::time::WallTime;
+
+use super::history::{Step, config, operation, run, step};
+
+#[derive(Deserialize)]
+struct Cases {
+    documents: BTreeMap<String, Box<RawValue>>,
+    queries: Vec<ValidCase>,
+    invalid: Vec<InvalidCase>,
+}
+
+#[derive(Deserialize)]
+struct ValidCase {
+    name: String,
+    query: Box<RawValue>,
+    keys: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct InvalidCase {
+    query: Box<RawValue>,
+    place: String,
+}
+
+fn cases() -> Cases {
+    serde_json::from_str(include_str!("../queries.json")).expect("the cases are valid")
+}
+
+fn written(operation: Operation) -> Object {
+    run(&[Step::Do { minter: 0, operation, skip: 0, forgot: false }]).states.remove(0)
+}
+
+fn plain(json: &str) -> Object {
+    written(Operation::Put { value: Value::json(json.to_owned()) })
+}
+
+fn path(text: &str) -> FieldPath {
+    text.parse().expect("the path is valid")
+}
+
+#[test]
+fn each_shared_case_gives_its_keys_in_order() {
+    let Cases { documents, queries, .. } = cases();
+    for ValidCase { name, query, keys } in queries {
+        let query = QueryForm::parse(query.get()).unwrap().query;
+        let position = |json: &RawValue| query.position(&plain(json.get()), Conflict::Lww, WallTime(0));
+        let mut found: Vec<_> = documents.iter().filter_map(|(key, json)| Some((position(json)?, key))).collect();
+        found.sort_by(|a, b| if query.reverse { b.cmp(a) } else { a.cmp(b) });
+        assert_eq!(found.into_iter().map(|(_, key)| key.clone()).collect::<Vec<_>>(), keys, "{name}");
+    }
+}
+
+#[test]
+fn each_invalid_query_is_refused_with_its_place() {
+    for InvalidCase { query, place } in cases().invalid {
+        assert_eq!(QueryForm::parse(query.get()).map_err(|error| error.place), Err(place), "{query}");
+    }
+    let long = format!(r#"{{"a": "{}"}}"#, "x".repeat(4_097));
+    assert_eq!(Query::parse_where(&long).unwrap_err().place, "where.a.eq");
+}
+
+#[test]
+fn a_row_is_wild_beyond_its_limit_of_distinct_terms() {
+    let terms = |numbers: Vec<usize>| IndexTerms::of(&plain(&format!(r#"{{"a":{numbers:?}}}"#)), &path("a"));
+    assert_eq!(terms((0..1_000).map(|n| n % INDEX_TERMS_MAX).collect()).into_keys().len(), INDEX_TERMS_MAX);
+    assert_eq!(terms((0..=INDEX_TERMS_MAX).collect()), IndexTerms::Wild);
+}
+
+#[test]
+fn hostile_values_take_little_memory_and_invalid_ones_have_no_fields() {
+    let query = QueryForm::parse(r#"{"where": {"a.b": 1}}"#).unwrap().query;
+    for (json, matches) in [
+        (format!(r#"{{"a":{{"b":[{}1]}}}}"#, "0,".repeat(50_000)), true),
+        (format!(r#"{{"a":[{}{{"b":1}}]}}"#, r#"{"c":[]},"#.repeat(10_000)), true),
+        (format!(r#"{{"a":[{}{},{{"b":1}}]}}"#, "[".repeat(50_000), "]".repeat(50_000)), true),
+        (format!(r#"{{"a":{{"b":1}},"c":"{}"#, "x".repeat(1_000)), false),
+    ] {
+        let used = allocation_counter::measure(|| assert_eq!(query.matches_json(json.as_bytes()), matches));
+        assert!(used.bytes_max < 2 * json.len() as u64, "{used:?} for {json:.30}");
+    }
+}
+
+fn term() -> impl Strategy<Value = Term> {
+    let near = |base: i64| (-3..3_i64).prop_map(move |by| Term::from(base + by));
+    let text = (select(vec![0, 126]), vec(select(vec!["\0", "a", "é", "\u{10ffff}"]), 0..4));
+    prop_oneof![
+        1 => select(vec![Term::Null, false.into(), true.into(), u64::MAX.into(), f64::INFINITY.into()]),
+        2 => prop_oneof![near(0), near(1 << 60), near(-(1 << 60)), any::<f64>().prop_map(Term::from)],
+        3 => text.prop_map(|(count, end)| Term::from("x".repeat(count) + &end.concat())),
+    ]
+}
+
+fn comparison() -> impl Strategy<Value = Test> {
+    let operators: Vec<fn(Term) -> Test> = vec![Test::Eq, Test::Lt, Test::Le, Test::Gt, Test::Ge];
+    prop_oneof![
+        5 => (select(operators), term()).prop_map(|(operator, term)| operator(term)),
+        1 => term().prop_map(|term| Test::Prefix(if let Term::Text(text) = term { text } else { String::new() })),
+        1 => btree_set(term(), 0..4).prop_map(Test::In),
+    ]
+}
+
+/// Returns operations of all types, most of them in the field `f`, and many with JSON values.
+fn field_operation() -> impl Strategy<Value = Operation> {
+    let texts = select(vec!["1", "2", "[0,3]", r#"{"f":4,"g":5}"#, r#"[{"g":"a"},{"f":{"g":null}}]"#]);
+    let json = (texts, prop::option::of(0..10_u64)).prop_map(|(json, end)| Operation::AddSibling {
+        value: Value { expires_at: end.map(WallTime), ..Value::json(json) },
+    });
+    let add = (1..9_i64).prop_map(|by| Operation::CounterAdd { by });
+    (prop_oneof![3 => operation(), 3 => json, 1 => add], prop::bool::weighted(0.8)).prop_map(|(operation, is_field)| {
+        if is_field { Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) } } else { operation }
+    })
+}
+
+proptest! {
+    #![proptest_config(config())]
+
+    #[test]
+    fn keys_sort_like_their_terms_and_end_by_themselves(a in term(), b in term()) {
+        let is_tie = matches!((&a, &b), (Term::Text(a), Term::Text(b)) if a.bytes().take(128).eq(b.bytes().take(128)));
+        prop_assert_eq!(a.key().cmp(&b.key()), if is_tie { std::cmp::Ordering::Equal } else { a.cmp(&b) });
+
+        let (a, b) = (a.key().0, b.key().0);
+        let both = [&a[..], &b[..]].concat();
+        prop_assert_eq!(TermKey::split(&both), Some((&a[..], &b[..])));
+    }
+
+    #[test]
+    fn numbers_compare_by_their_values(a: i64, by in -2_000..2_000_i64, x: f64, y: f64) {
+        let b = a.saturating_add(by);
+        prop_assert_eq!(Term::from(a).cmp(&b.into()), a.cmp(&b));
+        prop_assert_eq!(Term::from(a).cmp(&(b as f64).into()), i128::from(a).cmp(&(b as f64 as i128)));
+        prop_assert_eq!(Term::from(x).partial_cmp(&y.into()), x.partial_cmp(&y));
+    }
+
+    #[test]
+    fn ranges_hold_the_matching_terms_and_no_other_short_ones(tests in vec(comparison(), 0..3), terms in vec(term(), 8)) {
+        let conditions = tests.into_iter().map(|test| Predicate { path: path("a"), test }).collect();
+        let query = Query { conditions, ..Query::default() };
+        prop_assert_eq!(&QueryForm::parse(&query.to_json()).unwrap().query, &query);
+        prop_assert_eq!(&codec::decode::<Query>(&codec::encode(&query)).unwrap(), &query);
+
+        let ranges = query.ranges(&path("a"));
+        prop_assert!(ranges.is_sorted_by(|a, b| a.to <= b.from));
+        for term in terms {
+            let matches = query.matches_json(format!(r#"{{"a":{term}}}"#).as_bytes());
+            for suffix in [&[][..], &[255; 4]] {
+                let is_held = ranges.iter().any(|range| range.contains(&[term.key().as_ref(), suffix].concat()));
+                prop_assert!(is_held == matches || is_held && term.key().0.len() == 130, "{}", term);
+            }
+        }
+    }
+
+    #[test]
+    fn each_term_of_a_merge_is_listed_for_one_side(steps in vec(step(field_operation()), 1..12), sides: u16) {
+        let mut parts = [Object::default(), Object::default()];
+        for (at, made) in run(&steps).deltas.iter().enumerate() {
+            parts[usize::from((sides >> at) & 1)].merge_into(&made.delta);
+        }
+        let merged = merge(&parts[0], &parts[1]);
+
+        for path in [path("f"), path("f.g")] {
+            let mut needed = IndexTerms::of(&merged, &path).into_keys();
+            for (conflict, reverse) in [(Conflict::Lww, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
+                let query = Query { conditions: Vec::new(), order: Some(path.clone()), reverse };
+                needed.extend(query.position(&merged, conflict, WallTime(5)));
+            }
+            let listed: Vec<_> = parts.iter().flat_map(|part| IndexTerms::of(part, &path).into_keys()).collect();
+            prop_assert!(listed.contains(&TermKey::WILD) || needed.iter().all(|key| listed.contains(key)));
+        }
+    }
+}
