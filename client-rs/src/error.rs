@@ -206,6 +206,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("crowded", 1),
     ("superseded", 5),
     ("counter_changed", 5),
+    ("not_found", 3),
     ("idempotency_key_refused", 1),
     ("exists", 5),
     ("changed", 5),

@@ -28,7 +28,8 @@ pub const fn observes(operation: &Operation) -> bool {
         | Operation::SetRemove { .. }
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. } => true,
+        | Operation::MapRemove { .. }
+        | Operation::Patch(_) => true,
         Operation::Put { .. }
         | Operation::AddSibling { .. }
         | Operation::Enable

@@ -8,7 +8,7 @@
 //! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this session
 //! on the same key have a verdict. A refused operation is taken out of the totals, and the next `prev` skips
 //! its dot. An operation that may be stored is never reported as refused, and stays in the totals and in the
-//! chain of `prev`.
+//! chain of `prev`. If it is a patch, its counters take no further addition until it is known to be stored.
 
 mod ahead;
 mod chain;
@@ -28,7 +28,7 @@ use shoal_protocol::time::{Hlc, Now, WallTime};
 use ahead::Ahead;
 use chain::Chain;
 pub use stored::{StoredSession, StoredSessionError};
-use totals::TotalsTable;
+use totals::{Running, TotalsTable};
 
 /// A client's session.
 #[derive(Clone, Debug)]
@@ -55,8 +55,8 @@ struct Open {
     prev: u64,
     /// Whether later counter operations on the place must wait for this one.
     counting: bool,
-    /// For an addition: the path of the counter, and the amount.
-    added: Option<(Path, i64)>,
+    /// For each addition: the path of the counter, and the amount.
+    added: Vec<(Path, i64)>,
 }
 
 /// The state that an operation is based on: the object as read, and the contexts that prove the read to the
@@ -93,7 +93,7 @@ pub struct BoundOperation {
     pub grant: SessionGrant,
     /// The object's place.
     pub place: Place,
-    /// The operation's dot.
+    /// The operation's last dot.
     pub dot: Dot,
     /// Canonical bytes of the delta.
     pub delta: Bytes,
@@ -146,7 +146,8 @@ pub enum BindError {
     /// An earlier counter operation on this key has no verdict yet. Bind this one again after that verdict.
     #[error("an earlier counter operation on this key has no verdict yet")]
     EarlierOpen,
-    /// The session has expired, or has too many running totals. Use a new session.
+    /// The session has expired, has too many running totals, or has added to this counter in a patch with an unknown outcome.
+    /// Use a new session.
     #[error("the session is over; a new one is needed")]
     SessionOver,
     /// The operation is invalid: it cannot be encoded, or overflows the running total.
@@ -239,17 +240,22 @@ impl Session {
         if counting && self.counting.contains(place) {
             return Err(BindError::EarlierOpen);
         }
-        let added = operation.counter_path().zip(operation.counter_by());
-        let total = added.as_ref().map(|(path, by)| self.total_after(place, path, *by)).transpose()?;
-        let dot = Dot { actor: self.grant.actor, n: self.last_dot + 1 };
-        let prev = self.chain.prev(place, dot.n);
-        let delta = object::bind(&operation, &Mint { dot, prev, hlc, total }, &observed.object)
-            .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
+        let added = operation.additions();
+        let mut totals = Vec::new();
+        for (path, by) in &added {
+            totals.push(self.total_after(place, path, *by)?);
+        }
+        let dot = Dot { actor: self.grant.actor, n: self.last_dot + operation.dots_count() };
+        let prev = self.chain.prev(place, self.last_dot + 1);
+        let delta =
+            object::bind_with_totals(&operation, &Mint { dot, prev, hlc, total: None }, &observed.object, &totals)
+                .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
 
         self.last_dot = dot.n;
         self.chain.set(place, dot.n);
-        if let (Some((path, _)), Some(total)) = (&added, total) {
-            self.totals.set(place, path, total);
+        let patch = (operation.dots_count() > 1).then_some(dot.n);
+        for ((path, _), totals) in added.iter().zip(totals) {
+            self.totals.set(place, path, Running { totals, patch });
         }
         if counting {
             self.counting.insert(place.clone());
@@ -266,10 +272,16 @@ impl Session {
     pub fn verdict(&mut self, dot: Dot, verdict: Verdict) -> Verdict {
         let open = if dot.actor == self.grant.actor { self.open.remove(&dot.n) } else { None };
         let Some(open) = open else {
+            if verdict == Verdict::Applied && dot.actor == self.grant.actor {
+                self.totals.release_all(dot.n);
+            }
             return if verdict == Verdict::Refused { Verdict::Unknown } else { verdict };
         };
         if open.counting {
             self.counting.remove(&open.place);
+        }
+        if verdict != Verdict::Unknown {
+            open.added.iter().for_each(|(path, _)| self.totals.release(&open.place, path));
         }
         if verdict == Verdict::Refused {
             self.take_back(dot.n, &open);
@@ -285,16 +297,17 @@ impl Session {
 
     /// Returns the running totals of a counter after adding `by`.
     fn total_after(&self, place: &Place, path: &Path, by: i64) -> Result<Totals, BindError> {
-        if !self.totals.has_capacity(place, path) {
+        let running = self.totals.of(place, path);
+        if running.patch.is_some() || !self.totals.has_capacity(place, path) {
             return Err(BindError::SessionOver);
         }
-        let total = self.totals.of(place, path).plus(by);
+        let total = running.totals.plus(by);
         total.ok_or_else(|| BindError::Invalid { reason: "the running total of the counter exceeds 2^64".into() })
     }
 
     /// Removes a refused operation from the total and from the chain of previous dots.
     fn take_back(&mut self, dot: u64, refused: &Open) {
-        if let Some((path, by)) = &refused.added {
+        for (path, by) in &refused.added {
             self.totals.take_back(&refused.place, path, *by);
         }
         if self.chain.last(&refused.place) == Some(dot) {

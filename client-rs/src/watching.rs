@@ -122,7 +122,7 @@ impl Watching {
                 }
             }
             (Stage::Listing { cursor, .. }, ClientResponse::Got(got)) => {
-                if !Object::decode(&got.object).ok()?.is_vacant() {
+                if !Object::decode(&got.object).ok()?.is_tombstone_in(self.place.keyspace) {
                     let Place { collection, key, .. } = self.place.clone();
                     let row = Row { collection, key, object: got.object, context: Some(got.context) };
                     events.push(WatchEvent::Changed(row));

@@ -80,6 +80,7 @@ pub fn operation(operation: &Operation) -> String {
         Operation::CounterReset => "reset".into(),
         Operation::MapUpdate { field, operation } => format!("{field}: {}", self::operation(operation)),
         Operation::MapRemove { field } => format!("{field}: delete"),
+        Operation::Patch(_) => "patch".into(),
     }
 }
 
@@ -97,7 +98,8 @@ pub fn argument(operation: &Operation, out: &mut Plain) {
         | Operation::Disable
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. } => out.push("null"),
+        | Operation::MapRemove { .. }
+        | Operation::Patch(_) => out.push("null"),
     }
 }
 

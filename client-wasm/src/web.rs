@@ -366,7 +366,9 @@ fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Ope
         OperationKind::SetClear => Operation::SetClear,
         OperationKind::CounterAdd => Operation::CounterAdd { by: text().parse().ok()? },
         OperationKind::CounterReset => Operation::CounterReset,
-        OperationKind::AddSibling | OperationKind::MapUpdate | OperationKind::MapRemove => return None,
+        OperationKind::AddSibling | OperationKind::MapUpdate | OperationKind::MapRemove | OperationKind::Patch => {
+            return None;
+        }
     })
 }
 

@@ -217,6 +217,9 @@ pub enum RequestError {
     /// changed. Read again, or subtract the value that was read.
     #[error("a counter may have changed since it was read; read it again, or subtract the value that was read")]
     CounterChanged,
+    /// The operation changes fields of a document that does not exist, in a keyspace with `delete_wins`. Nothing changed.
+    #[error("no document is at this key; in a keyspace with `delete_wins`, only a put of a whole document creates one")]
+    NoDocument,
     /// The query is invalid. Nothing was read.
     #[error("bad query at `{place}`: {reason}")]
     BadQuery {
@@ -322,6 +325,7 @@ impl RequestError {
             Self::Unsupported => "unsupported",
             Self::Incompatible { .. } => "incompatible",
             Self::DuplicateNode { .. } => "doubled",
+            Self::NoDocument => "not_found",
             Self::Crowded => "crowded",
             Self::Superseded { .. } => "superseded",
             Self::CounterChanged => "counter_changed",

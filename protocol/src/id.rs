@@ -75,6 +75,25 @@ hex_u64! {
 #[serde(transparent)]
 pub struct Actor(pub u64);
 
+impl KeyspaceId {
+    /// The bits that tell a keyspace with `delete_wins`, and their value there. A store counts and schedules each row by its
+    /// key and content alone, also before it has the cluster metadata.
+    const TAG_BITS: u64 = 0xffff << 28;
+    const DELETE_WINS_TAG: u64 = 0xde1e << 28;
+
+    /// Returns whether this is the id of a keyspace with `Conflict::DeleteWins`.
+    #[must_use]
+    pub const fn is_delete_wins(self) -> bool {
+        self.0 & Self::TAG_BITS == Self::DELETE_WINS_TAG
+    }
+
+    /// Turns a random id into one for a keyspace with `Conflict::DeleteWins`.
+    #[must_use]
+    pub const fn with_delete_wins(self) -> Self {
+        Self(self.0 & !Self::TAG_BITS | Self::DELETE_WINS_TAG)
+    }
+}
+
 impl Actor {
     /// Days after its expiry day on which the operations of a session are still accepted, so that they can be repeated.
     pub const REPEAT_DAYS: u16 = 7;

@@ -15,6 +15,7 @@
 //! limits.
 
 mod author;
+mod base;
 mod bind;
 mod body;
 mod codec;
@@ -30,9 +31,11 @@ mod gone;
 mod join;
 mod keyed;
 mod live;
+mod marker;
 mod names;
 mod numbered;
 mod operation;
+mod patch;
 mod projection;
 mod register;
 mod reset;
@@ -43,7 +46,7 @@ mod versioned;
 mod work;
 
 pub use author::{AuthorError, floors_known};
-pub use bind::{BindError, Mint, bind, bind_seen, own_total};
+pub use bind::{BindError, Mint, bind, bind_seen, bind_with_totals, own_total};
 pub use codec::{DELTA_PARTS_MAX, DEPTH_MAX};
 pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
@@ -52,9 +55,11 @@ pub use expiry::Expiring;
 pub(crate) use fields::FieldContent;
 pub use gc::Purged;
 pub use live::{Content, Live, Writer};
+pub use marker::MARKER_FIELD;
 pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};
+pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};
 pub use projection::{Conflict, View};
 pub(crate) use validate::CROWDED_GAPS_MAX;
 pub use validate::{Limits, ValidationError, validate};
@@ -168,17 +173,21 @@ impl Object {
         self.body.hlc_max()
     }
 
-    /// Returns the greatest hlc in the register that `operation` writes to. A write must have a greater one to
+    /// Returns the greatest hlc in the registers that `operation` writes to. A write must have a greater one to
     /// win there.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
+        let latest = |body: &Body| body.register.iter().map(|(_, entry)| entry.hlc).max();
+        if let Operation::Patch(patch) = operation {
+            return patch.parts.iter().filter_map(|(path, _)| latest(self.body.at(path)?)).max().unwrap_or_default();
+        }
         let mut here = Some(&self.body);
         let mut operation = operation;
         while let Operation::MapUpdate { field, operation: inner } = operation {
             here = here.and_then(|body| body.map.get(field));
             operation = inner;
         }
-        here.and_then(|body| body.register.iter().map(|(_, entry)| entry.hlc).max()).unwrap_or_default()
+        here.and_then(latest).unwrap_or_default()
     }
 
     /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to date, so

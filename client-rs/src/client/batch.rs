@@ -13,6 +13,7 @@ use shoal_protocol::object::Operation;
 use shoal_protocol::time::Instant;
 
 use super::engine::{Call, Reply};
+use super::key::is_outdated;
 use super::operate::{fallback, minted, not_a, operate, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
@@ -66,7 +67,8 @@ impl Batch {
 
     /// Adds an operation. If it depends on the current state, the key is read first.
     pub fn operate(&mut self, key: &Key, operation: Operation) {
-        let observed = if nested::observes(&operation) { None } else { Some(Arc::default()) };
+        let must_read = nested::observes(&operation) || operation.needs_document(key.info.spec.conflict);
+        let observed = if must_read { None } else { Some(Arc::default()) };
         let operation = Some(key.timed(operation));
         self.items.push(Item { key: key.clone(), operation, observed });
     }
@@ -94,6 +96,7 @@ impl Batch {
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
     pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
+        let unread: Vec<usize> = (0..self.items.len()).filter(|at| self.items[*at].observed.is_none()).collect();
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
         let engine = &self.client.engine;
         let session = engine.session(engine.deadline(self.deadline)).await?;
@@ -106,6 +109,17 @@ impl Batch {
             self.client.engine.renounce(&session);
             if let Err(error) = self.send_open(&mut verdicts).await {
                 verdicts.iter_mut().for_each(|verdict| _ = verdict.get_or_insert_with(|| Err(error.clone())));
+            }
+        }
+
+        // All reads came first, so an earlier operation of this batch may have created the document or changed a type.
+        for at in unread {
+            if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
+                (&self.items[at], &verdicts[at])
+                && (matches!(error, RequestError::NoDocument)
+                    || matches!(operation, Operation::Patch(_)) && is_outdated(operation, error))
+            {
+                verdicts[at] = Some(Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written));
             }
         }
         let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
@@ -153,7 +167,9 @@ impl Batch {
             let snapshot = response.and_then(|response| {
                 let ClientResponse::Got(got) = response else { return Err(not_a("object")) };
                 let read = read(&session, clock, &item.key, got)?;
-                Ok(Snapshot::new(item.key.clone(), read, clock.now().wall))
+                let snapshot = Snapshot::new(item.key.clone(), read, clock.now().wall);
+                item.operation.iter().try_for_each(|operation| item.key.check_target(&snapshot, operation))?;
+                Ok(snapshot)
             });
             match snapshot {
                 Ok(snapshot) if item.operation.is_some() => item.observed = Some(Arc::clone(snapshot.observed())),

@@ -117,29 +117,49 @@ impl Key {
         match self.read().await {
             // An object that is too large to be read must not stay for ever.
             Err(Error::Request(error)) if error.is_frame_limit() => {
-                self.client.engine.remove_unread(self, &Operation::Delete).await
+                self.client.engine.apply_unread(self, &Operation::Delete).await
             }
             read => self.operate_on_current(&read?, Operation::Delete).await,
         }
     }
 
-    /// Applies any operation. If it depends on the current state, reads the key first.
+    /// Applies any operation. If it depends on the current state, reads the key first. A patch that meets another
+    /// type in one of its fields is repeated after a read.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if the operation changes
+    /// fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
-        if nested::observes(&operation) {
-            return self.operate_on_current(&self.read().await?, operation).await;
+        let conflict = self.info.spec.conflict;
+        if !operation.needs_document(conflict) {
+            if !nested::observes(&operation) {
+                return self.apply(operation, &Observed::default()).await;
+            }
+            if matches!(&operation, Operation::Patch(patch) if !patch.needs_read(conflict)) {
+                match self.apply(operation.clone(), &Observed::default()).await {
+                    Err(Error::Request(RequestError::WrongType { .. })) => {}
+                    verdict => return verdict,
+                }
+            }
         }
-        self.apply(operation, &Observed::default()).await
+        let read = self.read().await?;
+        self.check_target(&read, &operation)?;
+        self.operate_on_current(&read, operation).await
+    }
+
+    /// Checks that the fields that `operation` changes can show in what was read.
+    pub(super) fn check_target(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
+        let wall = self.client.engine.clock.now().wall;
+        Ok(read.observed().object.check_target(operation, self.info.spec.conflict, wall)?)
     }
 
     /// Applies an operation to a read that the caller has not seen. So a removal may take later additions, too. On a busy
-    /// crowded key it could not succeed otherwise.
+    /// crowded key it could not succeed otherwise. A patch also replaces the types that were written since.
     async fn operate_on_current(&self, read: &Snapshot, operation: Operation) -> Result<Written, Error> {
         match read.operate(operation.clone()).await {
-            Err(Error::Request(RequestError::CounterChanged)) if !operation.brings_content() => {
-                let written = Box::pin(self.client.engine.remove_unread(self, &operation)).await?;
+            Err(Error::Request(error)) if is_outdated(&operation, &error) => {
+                let operation = self.timed(operation);
+                let written = Box::pin(self.client.engine.apply_unread(self, &operation)).await?;
                 *locked(&self.shared.seen) = Some(written.context.clone());
                 Ok(written)
             }
@@ -191,6 +211,13 @@ impl Key {
         change(&mut changed.options);
         changed
     }
+}
+
+/// Returns whether a removal or a patch was refused for a write that its read has not shown.
+pub(super) fn is_outdated(operation: &Operation, error: &RequestError) -> bool {
+    let is_patch = matches!(operation, Operation::Patch(_));
+    matches!(error, RequestError::CounterChanged) && (is_patch || !operation.brings_content())
+        || matches!(error, RequestError::WrongType { .. }) && is_patch
 }
 
 /// Options of requests for `Key` and every typed handle. Each method returns a changed copy. A new option is a

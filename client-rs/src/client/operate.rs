@@ -93,10 +93,10 @@ impl Engine {
         }
     }
 
-    /// Lets a replica apply a removal to all that it holds of a key, without a read.
-    pub(super) async fn remove_unread(&self, key: &Key, removal: &Operation) -> Result<Written, Error> {
-        let removal = operate(&key.intent(removal, &Observed::default()));
-        self.let_a_node_mint(key, removal, self.deadline(key.options.deadline)).await
+    /// Lets a replica apply an operation to all that it holds of a key, without a read.
+    pub(super) async fn apply_unread(&self, key: &Key, operation: &Operation) -> Result<Written, Error> {
+        let request = operate(&key.intent(operation, &Observed::default()));
+        self.let_a_node_mint(key, request, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.
@@ -195,6 +195,13 @@ impl Engine {
                 let error = self.noticed(&key.info, &session, failure.into_error(Some(&open.operation)));
                 if !is_crowded && later.is_none() {
                     return Err(error);
+                }
+
+                if unknown && !is_crowded && !intent.operation.additions().is_empty() {
+                    // Bound again, the additions of this patch could count twice. So it keeps its date.
+                    let written = Box::pin(self.send_bound(&open.operation, true)).await?;
+                    open.decide(Verdict::Applied);
+                    return Ok(written);
                 }
 
                 let second = if must_win && later.is_some_and(|hlc| session.date_after(&self.clock, &key.place, hlc)) {

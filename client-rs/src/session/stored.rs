@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::codec;
-use shoal_protocol::object::{Path, Totals};
+use shoal_protocol::object::Path;
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Hlc;
 
 use super::ahead::Ahead;
 use super::chain::{Chain, StoredChain};
-use super::totals::TotalsTable;
+use super::totals::{Running, TotalsTable};
 use super::{Open, Session};
 
 /// A suspended session.
@@ -25,7 +25,7 @@ pub struct StoredSession {
     grant: SessionGrant,
     last_dot: u64,
     hlc: Hlc,
-    totals: Vec<((Place, Path), Totals)>,
+    totals: Vec<((Place, Path), Running)>,
     /// Operations without a verdict, by dot.
     open: Vec<(u64, Open)>,
     ahead: Ahead,
@@ -97,4 +97,4 @@ impl StoredSession {
     }
 }
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use shoal_protocol::client::{KeyspaceLayout, QuorumMode};
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
-use shoal_protocol::object::{Conflict, Element, Value, View, merge};
+use shoal_protocol::object::{Conflict, Element, Patch, Value, View, merge};
 use shoal_protocol::time::Instant;
 
 use super::*;
@@ -65,6 +65,28 @@ fn count(object: &Object) -> i64 {
     let view = object.view(Conflict::Siblings, now().wall);
     let shown = if let View::Conflict(views) = &view { views.iter().find_map(counter) } else { counter(&view) };
     shown.unwrap_or(0)
+}
+
+#[test]
+fn the_counters_of_an_unknown_patch_take_no_addition_until_it_is_repeated() {
+    let patch = |fields: &[&str]| {
+        Operation::Patch(Patch::new(fields.iter().map(|field| (vec![(*field).to_owned()], add(1))).collect()).unwrap())
+    };
+    let run = |session: &mut Session, fields: &[&str], verdict| {
+        blind(session, &place(1), &patch(fields)).inspect(|bound| _ = session.verdict(bound.dot, verdict))
+    };
+    let mut session = session();
+    run(&mut session, &["a", "b"], Verdict::Refused).unwrap();
+    run(&mut session, &["b", "c"], Verdict::Applied).unwrap();
+    let unknown = run(&mut session, &["a", "b"], Verdict::Unknown).unwrap();
+
+    let mut session = StoredSession::decode(&session.suspend().encode()).unwrap().resume();
+    assert_eq!(run(&mut session, &["b"], Verdict::Applied), Err(BindError::SessionOver));
+    run(&mut session, &["c"], Verdict::Applied).unwrap();
+    session.verdict(unknown.dot, Verdict::Applied);
+    let last = run(&mut session, &["a", "b"], Verdict::Applied).unwrap();
+    let total = |field: &str| object::own_total(&delta(&last), last.dot.actor, &[field.to_owned()]).p;
+    assert_eq!((last.dot.n, total("a"), total("b")), (9, 2, 3));
 }
 
 #[test]

@@ -104,6 +104,8 @@ pub(crate) struct SetArgs {
 enum ConflictArg {
     Siblings,
     Lww,
+    #[value(name = "delete_wins", alias = "delete-wins")]
+    DeleteWins,
     #[value(alias = "refuse")]
     Consistent,
 }
@@ -144,6 +146,7 @@ impl CreateArgs {
             conflict: match self.conflict {
                 Some(ConflictArg::Siblings) => Conflict::Siblings,
                 Some(ConflictArg::Lww) => Conflict::Lww,
+                Some(ConflictArg::DeleteWins) => Conflict::DeleteWins,
                 Some(ConflictArg::Consistent) | None => Conflict::Refuse,
             },
             quorum: self.quorum.mode(),
@@ -237,6 +240,7 @@ const fn conflict(info: &KeyspaceInfo) -> &'static str {
     match info.spec.conflict {
         Conflict::Siblings => "siblings",
         Conflict::Lww => "lww",
+        Conflict::DeleteWins => "delete_wins",
         Conflict::Refuse => "consistent",
     }
 }

@@ -141,9 +141,9 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
     let target = &args.target;
     let key = args.value.expiring(args.acks.of(client.key(&target.address).await?));
     let operation = match (target.conflict(client).await?, args.blind) {
-        (Conflict::Lww, true) | (Conflict::Refuse, _) => Operation::Put { value },
+        (Conflict::Lww | Conflict::DeleteWins, true) | (Conflict::Refuse, _) => Operation::Put { value },
         // A write that has observed another one replaces it, whatever the clocks show.
-        (Conflict::Lww, false) => {
+        (Conflict::Lww | Conflict::DeleteWins, false) => {
             let snapshot = key.read().await?;
             let value = replacement(args, &snapshot, value)?;
             return Ok(snapshot.operate(target.wrap(Operation::Put { value })).await?);

@@ -49,17 +49,18 @@ impl LeaseBook {
         self.durable
     }
 
-    /// Returns the next dot. `None` if its lease is not durable or not confirmed, or while the incarnation
+    /// Returns the last of the next `count` dots. `None` if its lease is not durable or not confirmed, or while the incarnation
     /// changes.
-    pub(crate) fn peek_dot(&self) -> Option<u64> {
+    pub(crate) fn peek_dot(&self, count: u64) -> Option<u64> {
         let confirmed = self.confirmed.filter(|store| store.incarnation == self.durable.incarnation)?;
         let end = self.durable.dots_end.min(confirmed.lease_end);
-        (self.requested.incarnation == self.durable.incarnation && self.dot_next < end).then_some(self.dot_next)
+        let last = self.dot_next + count - 1;
+        (self.requested.incarnation == self.durable.incarnation && last < end).then_some(last)
     }
 
-    /// Uses up the dot that `peek_dot` returns.
+    /// Uses up the next dot.
     pub(crate) fn dot(&mut self) -> Option<u64> {
-        self.peek_dot().inspect(|_| self.dot_next += 1)
+        self.peek_dot(1).inspect(|_| self.dot_next += 1)
     }
 
     pub(crate) fn lsn(&mut self) -> Lsn {

@@ -287,13 +287,13 @@ impl Store {
         dot
     }
 
-    /// Returns the same as `mint`, but does not use the counter up.
-    pub fn peek_mint(&mut self, out: &mut Vec<StoreEffect>) -> Option<u64> {
+    /// Returns the same as the last of `count` calls of `mint`, but does not use the counter up.
+    pub fn peek_mint(&mut self, count: u64, out: &mut Vec<StoreEffect>) -> Option<u64> {
         if !self.progress.serving {
             return None;
         }
         self.renew_leases(out);
-        self.leases.peek_dot()
+        self.leases.peek_dot(count)
     }
 
     /// Returns the durable incarnation and lease ends.

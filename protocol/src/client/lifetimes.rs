@@ -7,23 +7,39 @@
 
 use super::KeyspaceSpec;
 use crate::error::RequestError;
-use crate::object::{Object, Operation, Value};
+use crate::object::{MARKER_FIELD, Object, Operation, PatchError, Value};
 use crate::time::WallTime;
 
 impl KeyspaceSpec {
     /// Prepares an operation for binding at `wall`. A value without an expiry gets the keyspace's `ttl_s`. In an
-    /// expiring keyspace, a delete becomes a put of a value that has expired.
+    /// expiring keyspace, a delete becomes a put of a value that has expired. Under `siblings`, the values of a patch replace
+    /// those that were seen.
     ///
     /// # Errors
-    /// Only in an expiring keyspace. `BadRequest`: the operation is not for a register. `Limit`: the value would live
+    /// `BadRequest`: the operation names the field of the marker.
+    /// In an expiring keyspace, `BadRequest`: the operation is not for a register. `Limit`: the value would live
     /// too long.
     pub fn prepare(&self, operation: &mut Operation, wall: WallTime) -> Result<(), RequestError> {
+        if matches!(operation, Operation::MapUpdate { field, .. } | Operation::MapRemove { field } if field == MARKER_FIELD)
+        {
+            return Err(PatchError::InvalidPart.into());
+        }
+        if let Operation::Patch(patch) = operation
+            && !self.conflict.is_lww()
+        {
+            patch.replace_siblings();
+        }
+
         operation.expire_by_default(self.ttl_s.map(|ttl_s| after(wall, ttl_s)));
         let Some(ttl_max_s) = self.ttl_max_s else { return Ok(()) };
         if matches!(operation, Operation::Delete) {
             *operation = Operation::Put { value: Value::emptied() };
         }
-        check(operation.value().filter(|_| !matches!(operation, Operation::MapUpdate { .. })), wall, ttl_max_s)
+        check(
+            operation.value().filter(|_| !matches!(operation, Operation::MapUpdate { .. } | Operation::Patch(_))),
+            wall,
+            ttl_max_s,
+        )
     }
 
     /// Prepares an operation that a node will bind at `wall`, and checks all that `check_delta` would.
@@ -32,7 +48,10 @@ impl KeyspaceSpec {
     /// As for `check_delta`.
     pub fn prepare_at_node(&self, operation: &mut Operation, wall: WallTime) -> Result<(), RequestError> {
         self.prepare(operation, wall)?;
-        if operation.value().is_some_and(Value::outlasts_its_expiry) { Err(cannot_expire()) } else { Ok(()) }
+        if let Operation::Patch(patch) = operation {
+            patch.check()?;
+        }
+        if operation.values().into_iter().any(Value::outlasts_its_expiry) { Err(cannot_expire()) } else { Ok(()) }
     }
 
     /// Checks that a bound delta may be written to this keyspace.
@@ -92,7 +111,7 @@ mod tests {
     use crate::causality::Dot;
     use crate::client::{KeyspaceLayout, QuorumMode};
     use crate::id::{Actor, ReplicationClass};
-    use crate::object::{Conflict, Mint, bind};
+    use crate::object::{Conflict, Mint, Patch, bind};
     use crate::time::Hlc;
 
     const SPEC: KeyspaceSpec = KeyspaceSpec {
@@ -123,6 +142,7 @@ mod tests {
             (put(Some(200_000)), Err("limit")),
             (Operation::Enable, Err("bad_request")),
             (nested, Err("bad_request")),
+            (Operation::Patch(Patch::whole(Vec::new()).unwrap()), Err("bad_request")),
         ];
         for (mut operation, expected) in cases {
             assert_eq!(SPEC.check_delta(&bound(&operation, 1_000)).map_err(|error| error.code()), expected);

@@ -2,7 +2,7 @@
 //! it applies or forwards the delta.
 //!
 //! Invariant: a session can remove only events that one of its presented contexts has seen, and can write only
-//! under its own new dot.
+//! under its own new dots, of which each register, flag and element gets at most one.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use crate::id::Actor;
 use crate::object::Object;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
+use crate::object::patch::DOTS_MAX;
 use crate::time::Day;
 
 /// Why a session may not send this delta (the client gets `forged_context`). Nothing changed.
@@ -29,7 +30,7 @@ pub enum AuthorError {
     /// The delta speaks of all actors that ended by some day, and nothing proves that day.
     #[error("the delta covers ended actors that its contexts have not seen")]
     UnseenDays,
-    /// The delta holds content under another dot than its new one.
+    /// The delta holds content under other dots than its new ones, or more than one operation can write.
     #[error("the delta holds content that is not its own")]
     ForeignContent,
     /// The delta raises another actor's counter totals, or has sums that no replica can have made.
@@ -38,7 +39,7 @@ pub enum AuthorError {
 }
 
 impl Object {
-    /// Returns the new dot of this delta if `session` may send it after reading the context `presented`, in a
+    /// Returns the last new dot of this delta if `session` may send it after reading the context `presented`, in a
     /// cluster that has purged the actors that ended by `horizon`.
     ///
     /// # Errors
@@ -71,7 +72,11 @@ impl Object {
             }
         }
 
-        if self.body.dots().any(|live| live != dot) {
+        // Only a patch has several dots, and it writes only to fields.
+        let is_new = |live: Dot| live.actor == session && live.n <= dot.n && dot.n - live.n < DOTS_MAX;
+        let is_patch =
+            || self.body.dots().all(|live| is_new(live) && self.body.map.contains(live)) && is_written_once(&self.body);
+        if self.body.dots().any(|live| live != dot) && !is_patch() {
             return Err(AuthorError::ForeignContent);
         }
         let mut foreign_totals = false;
@@ -81,6 +86,15 @@ impl Object {
         }
         Ok(dot)
     }
+}
+
+/// Returns whether this place and all below it have dots of one type, or of a set and its base, and no siblings.
+fn is_written_once(body: &Body) -> bool {
+    let Body { register, flag, set, counter: _, map } = body;
+    let writes_count = register.len().max(usize::from(!set.is_empty())) + flag.len() + map.dots().take(1).count();
+    writes_count <= 1
+        && set.iter().all(|(_, dots)| dots.len() == 1)
+        && map.iter().all(|(_, field)| is_written_once(field))
 }
 
 /// Returns whether every counter reset in `delta` stays within the totals that `current` knows. A reset beyond

@@ -4,13 +4,16 @@
 //! Every retry sends the same bytes. The delta covers `(prev, dot]` of its own actor, so a lost earlier delta shows
 //! as a gap in the context.
 //! Source: docs/design/data-model.md#binding.
-//! Invariants: `Replace` and `Delete` at the top level cover the whole observed context, because a client may hold
+//! Invariants: whole writes, and `Replace` and `Delete` at the top level, cover the whole observed context, because a client may hold
 //! nothing but an encoded context. The exception is an observer that lacks a write (see `remove_all`). Every other
 //! operation covers only dots of its own actor, and declares in `gone` which dots are gone from its place. A bound
 //! delta is always merged, even if its dot is known already.
 
+mod parts;
+
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
+use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter, Totals};
 use crate::object::dot_map::{DotMap, DotSet};
@@ -19,20 +22,21 @@ use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::register::Entry;
 use crate::object::value::Value;
-use crate::object::{DEPTH_MAX, Object, Operation, Path, TypeTag};
+use crate::object::{DEPTH_MAX, Object, Operation, PatchError, Path, TypeTag};
 use crate::time::Hlc;
 
 /// The values that the minter chooses for one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mint {
-    /// The operation's own dot, never used before.
+    /// The last of the operation's consecutive dots (`Operation::dots_count`), which were never used before.
     pub dot: Dot,
-    /// Number of the actor's previous dot on this key: 0 if there is none, `dot.n - 1` if the actor has forgotten
-    /// it.
+    /// Number of the actor's previous dot on this key: 0 if there is none, the number before the first new dot if
+    /// the actor has forgotten it.
     pub prev: u64,
     /// The date of the write: greater than every hlc that the minter has read.
     pub hlc: Hlc,
-    /// For a counter operation: the actor's running totals of this counter, including this operation.
+    /// For a counter operation: the actor's running totals of this counter, including this operation. `None`: they
+    /// follow from the observed object, which must have all earlier additions of the actor.
     pub total: Option<Totals>,
 }
 
@@ -40,7 +44,7 @@ pub struct Mint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// `prev` must be below the dot.
+    /// `prev` must be below the first dot.
     #[error("the previous dot {prev} is not below {dot}")]
     PrevNotBelowDot {
         /// The previous dot's number.
@@ -48,9 +52,18 @@ pub enum BindError {
         /// The dot's number.
         dot: u64,
     },
-    /// A counter operation needs the running totals.
-    #[error("a counter operation without its running totals")]
-    TotalMissing,
+    /// A total of a counter would exceed 64 bits.
+    #[error("the counter's totals do not fit 64 bits")]
+    Overflow,
+    /// A patch removes an element from an array that cannot be the base of a set.
+    #[error("only an array of texts and integers, of at most 64 KiB, can be changed as a set")]
+    NotASet,
+    /// The removals of a patch would be too large, because each of them names all writers of the key.
+    #[error("the patch removes too many fields of a key with so many writers; split it")]
+    TooManyRemovals,
+    /// The patch is malformed.
+    #[error(transparent)]
+    Patch(#[from] PatchError),
     /// The operation nests maps deeper than can be encoded.
     #[error("maps are nested deeper than {DEPTH_MAX}")]
     TooDeep,
@@ -70,17 +83,21 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
 /// # Errors
 /// See `BindError`.
 pub fn bind_seen(operation: &Operation, mint: &Mint, observed: &Object, seen: &Context) -> Result<Object, BindError> {
-    if mint.prev >= mint.dot.n {
-        return Err(BindError::PrevNotBelowDot { prev: mint.prev, dot: mint.dot.n });
-    }
-    let mut context = Context::default();
-    context.insert_range(mint.dot.actor, mint.prev, mint.dot.n);
-    let mut binding = Binding { mint, observed, seen, context, path: Path::new(), gone: Gone::default() };
-    let body = binding.top_level(operation)?;
-    binding.gone.settle(&binding.context);
-    let mut delta = Object { gone: binding.gone, ..Object::new(binding.context, body) };
-    delta.sum_resets_below_floor();
-    Ok(delta)
+    Binding::new(*mint, &[], observed, seen).delta(operation)
+}
+
+/// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new ones for each of
+/// `Operation::additions`.
+///
+/// # Errors
+/// See `BindError`.
+pub fn bind_with_totals(
+    operation: &Operation,
+    mint: &Mint,
+    observed: &Object,
+    totals: &[Totals],
+) -> Result<Object, BindError> {
+    Binding::new(*mint, totals, observed, &observed.context).delta(operation)
 }
 
 /// Returns the running totals of `actor` on the counter at `path`, according to `observed`. A replica needs no
@@ -92,7 +109,10 @@ pub fn own_total(observed: &Object, actor: Actor, path: &[String]) -> Totals {
 
 /// The delta under construction.
 struct Binding<'a> {
-    mint: &'a Mint,
+    /// Has the dot of the current part.
+    mint: Mint,
+    /// The totals for the additions that are not bound yet.
+    totals: &'a [Totals],
     observed: &'a Object,
     /// What was seen of it.
     seen: &'a Context,
@@ -100,9 +120,31 @@ struct Binding<'a> {
     /// The map fields that lead to the current place.
     path: Path,
     gone: Gone,
+    base_bytes_left: usize,
+    is_patch: bool,
 }
 
-impl Binding<'_> {
+impl<'a> Binding<'a> {
+    fn new(mint: Mint, totals: &'a [Totals], observed: &'a Object, seen: &'a Context) -> Self {
+        let (context, path, gone) = Default::default();
+        Self { mint, totals, observed, seen, context, path, gone, base_bytes_left: BASES_BYTES_MAX, is_patch: false }
+    }
+
+    fn delta(mut self, operation: &Operation) -> Result<Object, BindError> {
+        let Mint { dot: last, prev, .. } = self.mint;
+        self.mint.dot.n = last.n.saturating_sub(operation.dots_count() - 1);
+        if prev >= self.mint.dot.n {
+            return Err(BindError::PrevNotBelowDot { prev, dot: self.mint.dot.n });
+        }
+        self.context.insert_range(last.actor, prev, last.n);
+
+        let body = self.top_level(operation)?;
+        self.gone.settle(&self.context);
+        let mut delta = Object { gone: self.gone, ..Object::new(self.context, body) };
+        delta.sum_resets_below_floor();
+        Ok(delta)
+    }
+
     fn top_level(&mut self, operation: &Operation) -> Result<Body, BindError> {
         match operation {
             Operation::Replace { value } => {
@@ -113,6 +155,7 @@ impl Binding<'_> {
                 self.remove_all();
                 Ok(self.observed.body.floors())
             }
+            Operation::Patch(patch) => self.patch(patch),
             Operation::Put { .. }
             | Operation::AddSibling { .. }
             | Operation::Enable
@@ -140,7 +183,8 @@ impl Binding<'_> {
                 Ok(Body { register: self.write(value), ..Body::default() })
             }
             Operation::Put { value } => {
-                let loses = |(dot, entry): &(Dot, &Entry)| (entry.hlc, *dot) < (mint.hlc, mint.dot);
+                // A patch has one date, which can be too early for this field if another field has an implausible one.
+                let loses = |(dot, entry): &(Dot, &Entry)| self.is_patch || (entry.hlc, *dot) < (mint.hlc, mint.dot);
                 let lower = here.register.iter().filter(loses).map(|(dot, _)| dot);
                 let lower = lower.filter(|dot| self.seen.covers(*dot)).collect();
                 self.replace(Part::Type(TypeTag::Register), &lower);
@@ -177,8 +221,8 @@ impl Binding<'_> {
                 self.remove(Part::Type(TypeTag::Set));
                 Ok(Body::default())
             }
-            Operation::CounterAdd { .. } => {
-                let Totals { p, n } = mint.total.ok_or(BindError::TotalMissing)?;
+            Operation::CounterAdd { by } => {
+                let Totals { p, n } = self.total_after(*by).ok_or(BindError::Overflow)?;
                 let cell = (mint.dot.actor, Cell { p, n, ..Cell::default() });
                 Ok(Body { counter: Counter::from_cells([cell].into_iter()), ..Body::default() })
             }
@@ -187,7 +231,8 @@ impl Binding<'_> {
             Operation::MapUpdate { field, operation } => {
                 self.path.push(field.clone());
                 let absent = Body::default();
-                let inner = self.at(operation, here.map.get(field).unwrap_or(&absent))?;
+                let here = here.map.get(field).unwrap_or(&absent);
+                let inner = parts::joined(self.change_base(operation, here), self.at(operation, here)?);
                 Ok(Body::of_field(field.clone(), inner))
             }
             Operation::MapRemove { field } => {
@@ -195,7 +240,14 @@ impl Binding<'_> {
                 self.remove(Part::All);
                 Ok(Body::of_field(field.clone(), here.map.get(field).map(Body::floors).unwrap_or_default()))
             }
+            Operation::Patch(_) => Err(PatchError::InvalidPart.into()),
         }
+    }
+
+    /// Returns the actor's totals after the next addition, which is at the current place.
+    fn total_after(&mut self, by: i64) -> Option<Totals> {
+        let given = self.totals.split_off_first().copied().or(self.mint.total);
+        given.or_else(|| own_total(self.observed, self.mint.dot.actor, &self.path).plus(by))
     }
 
     fn write(&self, value: &Value) -> DotMap<Entry> {
@@ -395,9 +447,10 @@ mod tests {
         wrong.prev = 3;
         let refused = bind(&Operation::Enable, &wrong, &Object::default());
         assert_eq!(refused, Err(BindError::PrevNotBelowDot { prev: 3, dot: 3 }));
-        let totals = Mint { total: None, ..mint(A, 1, Totals::default()) };
-        let refused = bind(&Operation::CounterAdd { by: 1 }, &totals, &Object::default());
-        assert_eq!(refused, Err(BindError::TotalMissing));
+        let add = Operation::CounterAdd { by: 1 };
+        let full = bind(&add, &mint(A, 1, Totals { p: u64::MAX, n: 0 }), &Object::default()).unwrap();
+        let refused = bind(&add, &Mint { total: None, ..mint(A, 2, Totals::default()) }, &full);
+        assert_eq!(refused, Err(BindError::Overflow));
         let nested = |depth| (0..depth).fold(Operation::Enable, |inner, _| field(inner));
         let deepest = bind(&nested(DEPTH_MAX), &mint(A, 1, Totals::default()), &Object::default()).unwrap();
         assert_eq!(Object::decode(&deepest.encode()), Ok(deepest));

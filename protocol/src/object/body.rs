@@ -44,14 +44,14 @@ impl Body {
         self.map.counting().try_fold(left, |left, field| field.subtract_floors(left.checked_sub(1)?))
     }
 
-    /// Returns the content that `dot` wrote, all counter totals of its actor, and all counter floors.
-    pub(crate) fn retold(&self, dot: Dot) -> Self {
+    /// Returns the content under `dots`, all counter totals of `actor`, and all counter floors.
+    pub(crate) fn retold(&self, actor: Actor, dots: &Context) -> Self {
         Self {
-            register: self.register.only(dot),
-            flag: self.flag.only(dot),
-            set: self.set.parts(|_, dots| dots.only(dot)),
-            counter: self.counter.retold(dot.actor),
-            map: self.map.parts(|_, body| body.retold(dot)),
+            register: self.register.only(dots),
+            flag: self.flag.only(dots),
+            set: self.set.parts(|_, element| element.only(dots)),
+            counter: self.counter.retold(actor),
+            map: self.map.parts(|_, body| body.retold(actor, dots)),
         }
     }
 

@@ -28,18 +28,19 @@ use crate::object::join::DotStore;
 use crate::object::keyed::{Key, Keyed};
 use crate::object::register::Entry;
 use crate::object::value::{ContentType, TypeTag, Value};
-use crate::object::{Object, Path};
+use crate::object::{Object, PATCH_PARTS_MAX, Path};
 use crate::sorted::SortedMap;
 use crate::time::{Hlc, WallTime};
 
 /// Greatest depth of nested maps that can be encoded and decoded. `validate` allows far less.
 pub const DEPTH_MAX: usize = 16;
-/// Most parts (elements, fields, dots, cells) in the content of a client's delta. One operation makes fewer
-/// than ten; the rest is a margin for clients that merge several operations into one delta.
+/// Most parts (elements, fields, dots, cells) in the content of a client's delta. A field of a patch makes
+/// about ten.
 pub const DELTA_PARTS_MAX: usize = 4 << 10;
-/// Most places from which a client's delta says that something is gone. One operation names one.
-const DELTA_PLACES_MAX: usize = 1;
-/// Most fields in the path of that place. `validate` allows far fewer, with a clearer error.
+/// Most places from which a client's delta says that something is gone. A part of a patch names one, or two if it
+/// changes the type of its field.
+const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX;
+/// Most fields in the path of such a place. `validate` allows far fewer, with a clearer error.
 const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
 /// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs that empties
 /// an object of the greatest size.
@@ -112,7 +113,7 @@ impl Object {
     ///
     /// # Errors
     /// The input is not exactly one object in canonical form, has more than `DELTA_PARTS_MAX` parts, or says of more
-    /// than one place that something is gone there.
+    /// places than a patch can that something is gone there.
     pub fn decode_delta(input: &Bytes) -> Result<Self, DecodeError> {
         Self::read(
             Reader::shared(input),
@@ -178,10 +179,7 @@ impl Object {
         let mut input = BodyReader { reader, actors, context, live: Vec::new() };
         let body = input.body(0)?;
         input.reader.allow(allowed.bounds);
-        let gone = if has_gone { input.gone(allowed.levels)? } else { Gone::default() };
-        if gone.len() > allowed.places {
-            return Err(DecodeError::TooMany);
-        }
+        let gone = if has_gone { input.gone(allowed)? } else { Gone::default() };
         let BodyReader { reader, actors, context, live } = input;
         reader.finish()?;
 
@@ -329,7 +327,7 @@ impl BodyReader<'_> {
         }
     }
 
-    fn gone(&mut self, levels_max: usize) -> Result<Gone, DecodeError> {
+    fn gone(&mut self, allowed: Allowed) -> Result<Gone, DecodeError> {
         let mut gone = Gone::default();
         let count = self.reader.array()?;
         if count == 0 || count % 3 != 0 {
@@ -338,7 +336,7 @@ impl BodyReader<'_> {
         for _ in 0..count / 3 {
             let mut path = Path::new();
             let levels = self.reader.array()?;
-            if levels > levels_max {
+            if levels > allowed.levels || count / 3 > allowed.places {
                 return Err(DecodeError::TooMany);
             }
             for _ in 0..levels {

@@ -61,9 +61,9 @@ impl<V: Payload> DotMap<V> {
         self.0.iter().map(|(dot, value)| (*dot, value))
     }
 
-    /// Returns the entry under this dot alone.
-    pub(crate) fn only(&self, dot: Dot) -> Self {
-        self.get(dot).map(|value| Self::one(dot, value.clone())).unwrap_or_default()
+    /// Returns the entries under these dots.
+    pub(crate) fn only(&self, dots: &Context) -> Self {
+        Self(self.iter().filter(|(dot, _)| dots.covers(*dot)).map(|(dot, value)| (dot, value.clone())).collect())
     }
 
     /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more: what is not empty

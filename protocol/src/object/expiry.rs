@@ -89,7 +89,9 @@ fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTi
     let is_due = |entry: &Entry| expiry(entry).is_some_and(|at| at <= wall);
     match conflict {
         Conflict::Siblings | Conflict::Refuse => body.register.retain(join, |_, entry| !is_due(entry)),
-        Conflict::Lww => body.register.replace(join, |entry| is_due(entry).then(|| emptied(entry))),
+        Conflict::Lww | Conflict::DeleteWins => {
+            body.register.replace(join, |entry| is_due(entry).then(|| emptied(entry)))
+        }
     }
     body.map.shrink(join, |field, join| expire(field, join, conflict, wall));
 }
@@ -151,7 +153,7 @@ mod tests {
                 let after = expired(&object, conflict, 100);
                 assert!(has_secret(&object) && !has_secret(&after));
                 assert_eq!(after.is_vacant(), conflict == Conflict::Siblings);
-                assert_eq!(after.is_emptied(), conflict == Conflict::Lww);
+                assert_eq!(after.is_emptied(), conflict.is_lww());
                 assert!(after.is_absent(conflict, WallTime(1)), "a clock that is behind must show no empty value");
             }
         }

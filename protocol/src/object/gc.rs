@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 use crate::causality::Context;
-use crate::id::Actor;
+use crate::id::{Actor, KeyspaceId};
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::join::{DotStore, Join};
@@ -87,7 +87,10 @@ impl Object {
 
     /// Returns whether nothing is left of this object at `horizon`.
     #[must_use]
-    pub fn is_gone_at(&self, horizon: Day) -> bool {
+    pub fn is_gone_at(&self, keyspace: KeyspaceId, horizon: Day) -> bool {
+        if let Some(end) = self.fragment_end(keyspace) {
+            return !horizon.is_none() && end <= horizon;
+        }
         let has_ended = || self.context.actors().all(|actor| actor.has_ended_by(horizon));
         let shows_nothing = || self.is_vacant() || self.is_emptied();
         !horizon.is_none() && has_ended() && shows_nothing() && self.clone().purged(horizon) == Purged::Gone
@@ -95,8 +98,8 @@ impl Object {
 
     /// Returns whether a replica that holds `other` lacks this object only because nothing is left of it at `horizon`.
     #[must_use]
-    pub fn is_purged_by(&self, other: &Self, horizon: Day) -> bool {
-        other.context.is_empty() && self.is_gone_at(horizon)
+    pub fn is_purged_by(&self, other: &Self, keyspace: KeyspaceId, horizon: Day) -> bool {
+        other.context.is_empty() && self.is_gone_at(keyspace, horizon)
     }
 
     /// Returns whether the actor that has made this delta has ended by `day`.
@@ -143,7 +146,7 @@ impl Object {
         let live: Context = kept.body.dots().collect();
         let dots: Context = self.body.dots().filter(|dot| has_ended(dot.actor) && !live.covers(*dot)).collect();
         let mut missing = Self::new(dots.clone(), self.part(&dots, &dots).body);
-        if conflict == Conflict::Lww {
+        if conflict.is_lww() {
             let losers = merge(&missing, &Self::new(live, kept.body.clone())).lww_losers();
             missing.merge_into(&Self::of_context(losers));
         }

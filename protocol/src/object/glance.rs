@@ -5,11 +5,11 @@
 //! Invariant: the result is the same as that of `Object::is_absent` for the decoded object.
 
 use crate::msgpack::{DecodeError, Kind, Reader};
-use crate::object::Object;
 use crate::object::codec::DEPTH_MAX;
 use crate::object::counter::Cell;
 use crate::object::projection::Conflict;
 use crate::object::value::TypeTag;
+use crate::object::{MARKER_FIELD, Object};
 use crate::time::WallTime;
 
 impl Object {
@@ -21,12 +21,13 @@ impl Object {
     pub fn is_absent_in(input: &[u8], conflict: Conflict, wall: WallTime) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(input);
         Self::read_head(&mut reader)?;
-        Ok(!Glance { reader, conflict, wall }.shows_content(0)?)
+        Ok(!Glance { input, reader, conflict, wall }.shows_content(0)?)
     }
 }
 
 /// Goes through the stores of an object. After live content was found, the position of the reader has no meaning.
 struct Glance<'a> {
+    input: &'a [u8],
     reader: Reader<'a>,
     conflict: Conflict,
     wall: WallTime,
@@ -43,6 +44,7 @@ impl Glance<'_> {
                 TypeTag::Flag | TypeTag::Set => true,
                 TypeTag::Counter => self.shows_count()?,
                 TypeTag::Map if depth == DEPTH_MAX => return Err(DecodeError::TooDeep),
+                TypeTag::Map if depth == 0 && self.conflict == Conflict::DeleteWins => self.shows_marker()?,
                 TypeTag::Map => self.shows_field(depth)?,
             };
             if shows {
@@ -50,6 +52,16 @@ impl Glance<'_> {
             }
         }
         Ok(false)
+    }
+
+    fn shows_marker(&mut self) -> Result<bool, DecodeError> {
+        self.reader.map()?;
+        match self.reader.str()? {
+            MARKER_FIELD => self.shows_content(1),
+            // This field comes before the marker, and a glance cannot pass over live content.
+            "" => Ok(!Object::decode(self.input)?.hides_fields(self.conflict, self.wall)),
+            _ => Ok(false),
+        }
     }
 
     fn shows_field(&mut self, depth: usize) -> Result<bool, DecodeError> {
@@ -91,7 +103,7 @@ impl Glance<'_> {
         }
         Ok(match self.conflict {
             Conflict::Siblings | Conflict::Refuse => any_shows,
-            Conflict::Lww => greatest_shows,
+            Conflict::Lww | Conflict::DeleteWins => greatest_shows,
         })
     }
 

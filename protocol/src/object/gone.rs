@@ -60,6 +60,10 @@ impl Gone {
         self.spots.len()
     }
 
+    pub(crate) const fn ranges_count(&self) -> usize {
+        self.ranges_count
+    }
+
     pub(crate) fn last(&self) -> Option<&Spot> {
         self.spots.last().map(|(spot, _)| spot)
     }
@@ -188,15 +192,16 @@ impl Gone {
     }
 
     /// Returns what is gone from all content of this type at the place that `path` leads to.
-    pub(crate) fn at<'a>(&'a self, path: &'a [&String], tag: TypeTag) -> impl Iterator<Item = &'a Context> {
-        let is_there = move |spot: &Spot| {
-            let depth = spot.path.len();
-            let part = if depth < path.len() { TypeTag::Map } else { tag };
-            depth <= path.len()
-                && spot.path.iter().eq(path[..depth].iter().copied())
-                && (spot.part == Part::All || spot.part == Part::Type(part))
-        };
-        self.iter().filter(move |(spot, _)| is_there(spot)).map(|(_, context)| context)
+    pub(crate) fn at(&self, path: &[&String], tag: TypeTag) -> Vec<&Context> {
+        let (mut found, mut spot) = (Vec::new(), Spot { path: Path::new(), part: Part::All });
+        for depth in 0..=path.len() {
+            for part in [Part::All, Part::Type(if depth < path.len() { TypeTag::Map } else { tag })] {
+                spot.part = part;
+                found.extend(self.spots.get(&spot));
+            }
+            spot.path.extend(path.get(depth).copied().cloned());
+        }
+        found
     }
 
     /// Returns about how many bytes it takes.
@@ -226,7 +231,7 @@ impl Spot {
     }
 
     /// Estimates the bytes of its path and its element.
-    fn names_bytes(&self) -> usize {
+    pub(crate) fn names_bytes(&self) -> usize {
         let element = if let Part::Element(element) = &self.part { element.bytes_count() } else { 0 };
         element + self.path.iter().map(|field| NAME_WEIGHT + field.len()).sum::<usize>()
     }

@@ -6,7 +6,7 @@ use crate::id::Actor;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::versioned::is_ledger;
-use crate::object::{Element, Object, Value};
+use crate::object::{Element, MARKER_FIELD, Object, Value};
 use crate::time::Hlc;
 
 /// One piece of live content.
@@ -43,11 +43,12 @@ pub enum Content<'a> {
 }
 
 impl Object {
-    /// Returns every live piece, in the order of types, fields and dots.
+    /// Returns every live piece except the marker, in the order of types, fields and dots.
     #[must_use]
     pub fn live(&self) -> Vec<Live<'_>> {
         let mut found = Vec::new();
         collect(&self.body, &mut Vec::new(), &mut found);
+        found.retain(|live| live.path.first() != Some(&MARKER_FIELD));
         found
     }
 }

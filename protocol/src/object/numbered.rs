@@ -6,6 +6,7 @@
 //! Shape: write number `n` of a session gets the dot `n << 16 | fingerprint`, with a fingerprint of the
 //! operation. The session's latest dot at the key tells which number comes next. The write with that number is
 //! bound, an earlier number gets the delta of the latest write again (`retold`), and a later number is refused.
+//! A patch sets the top bit of its fingerprint, so the dots just below belong to the same number.
 //! Invariants: a client begins write `n + 1` only after a write quorum has acknowledged write `n`. So every
 //! node that reads a quorum binds `n + 1` to the same dot and the same totals. An object that has seen a dot of
 //! a session also has all totals of that session up to that dot, or its context has a gap before the dot.
@@ -15,7 +16,8 @@ use crate::codec;
 use crate::id::Actor;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
-use crate::object::{BindError, Mint, Object, Operation, Path, Totals, bind_seen, own_total};
+use crate::object::patch::DOTS_MAX;
+use crate::object::{BindError, Mint, Object, Operation, Path, Totals, bind_seen};
 use crate::time::WallTime;
 
 /// A write with its number within its session.
@@ -51,9 +53,6 @@ pub enum NumberError {
     /// The object that was read lacks some of the session's earlier writes. The node should read again.
     #[error("not all of the session's earlier writes to this key are known here yet")]
     Incomplete,
-    /// A total of the counter would exceed 64 bits.
-    #[error("the counter's totals do not fit 64 bits")]
-    Overflow,
     /// The operation may reset additions that its client has not seen.
     #[error("a counter may have changed since it was read")]
     CounterChanged,
@@ -82,7 +81,7 @@ impl Numbered<'_> {
         if number == last_number && dot != last {
             return Err(NumberError::Reused { number });
         }
-        if number <= last_number {
+        if self.is_repetition(found) {
             return self.retold(found, last);
         }
         if number - last_number > 1 {
@@ -92,14 +91,14 @@ impl Numbered<'_> {
         if self.seen.is_some_and(|seen| found.resets_unseen(self.operation, seen)) {
             return Err(NumberError::CounterChanged);
         }
-        let total = match (self.operation.counter_path(), self.operation.counter_by()) {
-            (Some(path), Some(by)) => {
-                Some(own_total(found, self.session, &path).plus(by).ok_or(NumberError::Overflow)?)
-            }
-            (None, _) | (_, None) => None,
-        };
-        let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total };
+        let mint = Mint { dot, prev: last.n, hlc: found.hlc_before(self.operation).next_write(wall), total: None };
         Ok(bind_seen(self.operation, &mint, found, self.seen.unwrap_or(found.context()))?)
+    }
+
+    /// Returns whether `found` has this write already, or a later one of its session.
+    #[must_use]
+    pub fn is_repetition(&self, found: &Object) -> bool {
+        u64::from(self.number) <= found.context().max(self.session) >> FINGERPRINT_BITS
     }
 
     /// Returns the delta of the session's write `last` again. `found` cannot tell which entries below its floor were
@@ -110,7 +109,8 @@ impl Numbered<'_> {
         if floor.is_empty() {
             return Ok(delta);
         }
-        let mint = Mint { dot: last, prev: last.n - 1, hlc: found.hlc_max(), total: Some(Totals::default()) };
+        let prev = last.n.saturating_sub(self.operation.dots_count());
+        let mint = Mint { dot: last, prev, hlc: found.hlc_max(), total: Some(Totals::default()) };
         let again = bind_seen(self.operation, &mint, found, &floor)?;
         let mut removal = again.gone;
         if again.context.covers_all(&floor) {
@@ -123,8 +123,12 @@ impl Numbered<'_> {
     }
 
     fn dot(&self) -> Dot {
-        let hash = blake3::hash(&codec::encode(self.operation));
+        // A lifetime gives each attempt another expiry.
+        let mut operation = self.operation.clone();
+        operation.change_values(&|value| value.expires_at = None);
+        let hash = blake3::hash(&codec::encode(&operation));
         let fingerprint = u16::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"));
+        let fingerprint = fingerprint | u16::from(matches!(operation, Operation::Patch(_))) << (FINGERPRINT_BITS - 1);
         Dot { actor: self.session, n: u64::from(self.number) << FINGERPRINT_BITS | u64::from(fingerprint) }
     }
 }
@@ -134,7 +138,11 @@ impl Object {
     /// live, all totals of the actor, and the removals. The delta covers no dots of other actors, because it
     /// would then claim to have their counter totals, too.
     fn retold(&self, dot: Dot) -> Self {
-        let others: Context = self.body.dots().filter(|live| *live != dot).collect();
+        let first = (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));
+        let mut written = Context::default();
+        written.insert_range(dot.actor, first.saturating_sub(1), dot.n);
+
+        let others: Context = self.body.dots().filter(|live| !written.covers(*live)).collect();
         let known = self.context.after(self.context.floor()).minus(&others);
         let mut own = Context::default();
         for (actor, lo, hi) in known.ranges().filter(|(actor, _, _)| *actor == dot.actor) {
@@ -143,7 +151,7 @@ impl Object {
         let mut gone = Gone::default();
         gone.add(&Spot { path: Path::new(), part: Part::All }, &known);
         gone.settle(&own);
-        Self { gone, ..Self::new(own, self.body.retold(dot)) }
+        Self { gone, ..Self::new(own, self.body.retold(dot.actor, &written)) }
     }
 }
 

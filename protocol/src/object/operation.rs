@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Element, Value};
+use crate::object::{Element, Patch, TypeTag, Value};
 use crate::time::WallTime;
 
 /// Map fields that lead from the top level to a nested place; empty for the top level.
@@ -65,9 +65,30 @@ pub enum Operation {
         /// The field.
         field: String,
     },
+    /// Map at the top level: operations on several fields, or a whole write.
+    Patch(Patch),
 }
 
 impl Operation {
+    /// Returns the number of consecutive dots that the operation uses: at least 1.
+    #[must_use]
+    pub fn dots_count(&self) -> u64 {
+        if let Self::Patch(patch) = self { patch.parts.len().max(1) as u64 } else { 1 }
+    }
+
+    /// Returns the path and the amount of each addition to a counter, in the order of the paths.
+    #[must_use]
+    pub fn additions(&self) -> Vec<(Path, i64)> {
+        let Self::Patch(patch) = self else { return self.counter_path().zip(self.counter_by()).into_iter().collect() };
+        patch.parts.iter().filter_map(|(path, part)| part.counter_by().map(|by| (path.clone(), by))).collect()
+    }
+
+    /// Returns whether the operation can reset counters. Any patch does if it changes the type of their field.
+    #[must_use]
+    pub fn resets_counters(&self) -> bool {
+        self.binds_counters() && self.counter_by().is_none()
+    }
+
     /// Returns the path of the counter that this operation adds to; `None` for every other operation. A session
     /// keeps its running totals by key and this path.
     #[must_use]
@@ -76,7 +97,8 @@ impl Operation {
         matches!(operation, Self::CounterAdd { .. }).then(|| path.into_iter().cloned().collect())
     }
 
-    /// Returns the total size of the values, elements and field names in the operation.
+    /// Returns the total size of the values, elements and field names in the operation; for a patch, with the memory of
+    /// its lists.
     #[must_use]
     pub fn bytes_count(&self) -> usize {
         match self {
@@ -84,6 +106,10 @@ impl Operation {
             Self::SetAdd { element } | Self::SetRemove { element } => element.bytes_count(),
             Self::MapUpdate { field, operation } => field.len() + operation.bytes_count(),
             Self::MapRemove { field } => field.len(),
+            Self::Patch(patch) => {
+                let names = |path: &Path| path.iter().map(|field| size_of::<String>() + field.len()).sum::<usize>();
+                patch.parts.iter().map(|(path, part)| size_of::<Self>() + names(path) + part.bytes_count()).sum()
+            }
             Self::Delete
             | Self::Enable
             | Self::Disable
@@ -103,6 +129,7 @@ impl Operation {
             | Self::Enable
             | Self::SetAdd { .. }
             | Self::CounterAdd { .. } => true,
+            Self::Patch(patch) => patch.parts.iter().any(|(_, part)| part.brings_content()),
             Self::Delete
             | Self::Disable
             | Self::SetRemove { .. }
@@ -135,7 +162,8 @@ impl Operation {
             | Self::SetClear
             | Self::CounterReset
             | Self::MapUpdate { .. }
-            | Self::MapRemove { .. } => None,
+            | Self::MapRemove { .. }
+            | Self::Patch(_) => None,
         }
     }
 
@@ -145,7 +173,9 @@ impl Operation {
     pub fn binds_counters(&self) -> bool {
         let (path, operation) = self.target();
         match operation {
-            Self::CounterAdd { .. } | Self::CounterReset | Self::Delete | Self::MapRemove { .. } => true,
+            Self::CounterAdd { .. } | Self::CounterReset | Self::Delete | Self::MapRemove { .. } | Self::Patch(_) => {
+                true
+            }
             // Inside a map, `Replace` removes only register values.
             Self::Replace { .. } => path.is_empty(),
             Self::Put { .. }
@@ -159,25 +189,49 @@ impl Operation {
         }
     }
 
-    /// Returns the register value that the operation writes, also inside a map.
+    /// Returns the register value that the operation writes, also inside a map; of a patch, the first one.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         let (_, target) = self.target();
         if let Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } = target {
             Some(value)
+        } else if let Self::Patch(patch) = target {
+            patch.parts.iter().find_map(|(_, part)| part.value())
         } else {
             None
         }
     }
 
-    /// Sets the expiry of a written register value, unless it has one. It must be set before binding, which fixes
+    /// Returns all register values that the operation writes.
+    #[must_use]
+    pub fn values(&self) -> Vec<&Value> {
+        let Self::Patch(patch) = self else { return self.value().into_iter().collect() };
+        patch.parts.iter().filter_map(|(_, part)| part.value()).collect()
+    }
+
+    /// Sets the expiry of each written register value, unless it has one. It must be set before binding, which fixes
     /// it.
     pub fn expire_by_default(&mut self, expires_at: Option<WallTime>) {
+        self.change_values(&|value| value.expires_at = value.expires_at.or(expires_at));
+    }
+
+    /// Returns the type that the operation is for; `None` for `Delete`.
+    pub(super) const fn type_tag(&self) -> Option<TypeTag> {
+        Some(match self {
+            Self::Put { .. } | Self::Replace { .. } | Self::AddSibling { .. } => TypeTag::Register,
+            Self::Enable | Self::Disable => TypeTag::Flag,
+            Self::SetAdd { .. } | Self::SetRemove { .. } | Self::SetClear => TypeTag::Set,
+            Self::CounterAdd { .. } | Self::CounterReset => TypeTag::Counter,
+            Self::MapUpdate { .. } | Self::MapRemove { .. } | Self::Patch(_) => TypeTag::Map,
+            Self::Delete => return None,
+        })
+    }
+
+    pub(super) fn change_values(&mut self, change: &dyn Fn(&mut Value)) {
         match self {
-            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => {
-                value.expires_at = value.expires_at.or(expires_at);
-            }
-            Self::MapUpdate { operation, .. } => operation.expire_by_default(expires_at),
+            Self::Put { value } | Self::Replace { value } | Self::AddSibling { value } => change(value),
+            Self::MapUpdate { operation, .. } => operation.change_values(change),
+            Self::Patch(patch) => patch.parts.iter_mut().for_each(|(_, part)| part.change_values(change)),
             Self::Delete
             | Self::Enable
             | Self::Disable

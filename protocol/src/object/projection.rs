@@ -3,13 +3,15 @@
 //! Invariant: expired values are hidden at once. Under `lww`, a winner that has expired still hides the values that
 //! it replaced. Equal objects give equal views at equal times.
 
+use std::mem::discriminant;
+
 use serde::{Deserialize, Serialize};
 
 use crate::causality::Dot;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::register::winner;
-use crate::object::{Element, Object, TypeTag, Value};
+use crate::object::{Element, MARKER_FIELD, Object, TypeTag, Value};
 use crate::sorted::SortedMap;
 use crate::time::WallTime;
 
@@ -23,6 +25,16 @@ pub enum Conflict {
     /// There are no concurrent values, because a majority decides on each write. This makes a *consistent keyspace*; see
     /// `conditional`.
     Refuse,
+    /// Like `Lww`, but a map shows only after a whole write. So a patch cannot bring a deleted document back.
+    DeleteWins,
+}
+
+impl Conflict {
+    /// Returns whether a register shows only its latest value.
+    #[must_use]
+    pub const fn is_lww(self) -> bool {
+        matches!(self, Self::Lww | Self::DeleteWins)
+    }
 }
 
 /// An object as a reader sees it.
@@ -42,6 +54,7 @@ pub enum View {
     /// A counter, limited to the range of `i64`.
     Counter(i64),
     /// A map: the live content of each field. A field has several views if concurrent writes used several types.
+    /// Only a document at the top level can have no field.
     Map(SortedMap<String, Vec<Self>>),
     /// Several types are live after concurrent writes: one view for each, in the order of the types. Deleting all
     /// but one resolves the conflict.
@@ -53,6 +66,12 @@ impl Object {
     #[must_use]
     pub fn view(&self, conflict: Conflict, wall: WallTime) -> View {
         let mut views = views(&self.body, conflict, wall);
+        if let Some(View::Map(fields)) = views.last_mut() {
+            fields.remove(&MARKER_FIELD.to_owned());
+            if self.hides_fields(conflict, wall) {
+                views.pop();
+            }
+        }
         match views.len() {
             0 => View::Absent,
             1 => views.remove(0),
@@ -63,7 +82,11 @@ impl Object {
     /// Returns whether `view` would be `Absent`, without building the view.
     #[must_use]
     pub fn is_absent(&self, conflict: Conflict, wall: WallTime) -> bool {
-        is_absent(&self.body, conflict, wall)
+        if self.hides_fields(conflict, wall) {
+            has_only_fields(&self.body, conflict, wall)
+        } else {
+            is_absent(&self.body, conflict, wall)
+        }
     }
 
     /// Returns the register values at the top level with their dots, including expired ones.
@@ -83,7 +106,7 @@ fn views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
         TypeTag::Set => Some(View::Set(body.set.iter().map(|(element, _)| element.clone()).collect())),
         TypeTag::Counter => body.counter.is_live().then(|| View::Counter(body.counter.value())),
         TypeTag::Map => {
-            let fields = body.map.iter().map(|(field, body)| (field.clone(), views(body, conflict, wall)));
+            let fields = body.map.iter().map(|(field, body)| (field.clone(), field_views(body, conflict, wall)));
             let live: SortedMap<_, _> = fields.filter(|(_, views)| !views.is_empty()).collect();
             (!live.is_empty()).then_some(View::Map(live))
         }
@@ -91,23 +114,41 @@ fn views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
     TypeTag::ALL.into_iter().filter_map(view).collect()
 }
 
-fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
-    let Body { register, flag, set, counter, map } = body;
-    let has_value = match conflict {
-        Conflict::Siblings | Conflict::Refuse => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
-        Conflict::Lww => winner(register).is_some_and(|(_, entry)| !entry.value.is_expired(wall)),
-    };
-    !has_value
-        && flag.is_empty()
-        && set.is_empty()
-        && !counter.is_live()
-        && map.iter().all(|(_, body)| is_absent(body, conflict, wall))
+/// Returns the views of a map field. A base shows as a part of its counter or set.
+fn field_views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
+    let mut views = views(body, conflict, wall);
+    let counter = body.counter_with_base(conflict, wall).map(View::Counter);
+    if let Some(whole) = counter.or_else(|| body.set_with_base(conflict, wall).map(View::Set))
+        && let Some(part) = views.iter_mut().find(|view| discriminant(*view) == discriminant(&whole))
+    {
+        *part = whole;
+        views.remove(0);
+    }
+    views
 }
 
-fn values(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<Value> {
+pub(super) fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
+    has_only_fields(body, conflict, wall) && body.map.iter().all(|(_, body)| is_absent(body, conflict, wall))
+}
+
+/// Returns whether nothing shows at this place, apart from its map.
+fn has_only_fields(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
+    let Body { register, flag, set, counter, map: _ } = body;
+    let has_value = match conflict {
+        Conflict::Siblings | Conflict::Refuse => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
+        Conflict::Lww | Conflict::DeleteWins => {
+            winner(register).is_some_and(|(_, entry)| !entry.value.is_expired(wall))
+        }
+    };
+    !has_value && flag.is_empty() && set.is_empty() && !counter.is_live()
+}
+
+pub(super) fn values(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<Value> {
     let shown: Vec<&Value> = match conflict {
         Conflict::Siblings | Conflict::Refuse => body.register.iter().map(|(_, entry)| &entry.value).collect(),
-        Conflict::Lww => winner(&body.register).map(|(_, entry)| &entry.value).into_iter().collect(),
+        Conflict::Lww | Conflict::DeleteWins => {
+            winner(&body.register).map(|(_, entry)| &entry.value).into_iter().collect()
+        }
     };
     let mut values: Vec<Value> = Vec::with_capacity(shown.len());
     for value in shown {

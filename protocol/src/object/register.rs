@@ -29,27 +29,33 @@ pub(crate) fn winner(register: &DotMap<Entry>) -> Option<(Dot, &Entry)> {
 }
 
 impl Object {
-    /// Returns the date of a value that would hide the value of `delta` under `lww`, although it may be older: its date is
+    /// Returns the latest date of a value that would hide a value of `delta` under `lww`, although it may be older: its date is
     /// implausible at `wall`, or the delta `must_win`. A repetition need not win, nor a write that a later one of its actor has overtaken.
     #[must_use]
     pub fn superseding(&self, delta: &Self, must_win: bool, wall: WallTime) -> Option<Hlc> {
-        let (held, dot, hlc) = written_register(&self.body, &delta.body)?;
-        let mut later = held.iter().filter(|(rival, entry)| (entry.hlc, *rival) > (hlc, dot)).peekable();
-        later.peek()?;
-
-        let removed = self.removed_by(delta);
-        let (hlc, rival) =
-            later.filter(|(rival, _)| !removed.covers(*rival)).map(|(rival, entry)| (entry.hlc, rival)).max()?;
-        let is_late = self.context.covers(dot) || rival.actor == dot.actor && rival.n > dot.n;
-        (must_win && !is_late || hlc.is_implausible(wall)).then_some(hlc)
+        let (mut removed, mut latest) = (None, None);
+        each_written_register(&self.body, &delta.body, &mut |held, dot, hlc| {
+            let later = held.iter().map(|(rival, entry)| (entry.hlc, rival)).filter(|rival| *rival > (hlc, dot));
+            let kept = later.filter(|(_, rival)| !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*rival));
+            let Some((hlc, rival)) = kept.max() else { return };
+            let is_late = self.context.covers(dot) || rival.actor == dot.actor && rival.n > dot.n;
+            if must_win && !is_late || hlc.is_implausible(wall) {
+                latest = latest.max(Some(hlc));
+            }
+        });
+        latest
     }
 }
 
-/// Returns the register of `body` that `delta` writes to, with the dot and the date of that write.
-fn written_register<'a>(body: &'a Body, delta: &Body) -> Option<(&'a DotMap<Entry>, Dot, Hlc)> {
-    match winner(&delta.register) {
-        Some((dot, entry)) => Some((&body.register, dot, entry.hlc)),
-        None => delta.map.iter().find_map(|(field, inner)| written_register(body.map.get(field)?, inner)),
+/// Calls `visit` with each register of `body` that `delta` writes to, and with the dot and the date of that write.
+fn each_written_register(body: &Body, delta: &Body, visit: &mut dyn FnMut(&DotMap<Entry>, Dot, Hlc)) {
+    if let Some((dot, entry)) = winner(&delta.register) {
+        visit(&body.register, dot, entry.hlc);
+    }
+    for (field, inner) in delta.map.iter() {
+        if let Some(here) = body.map.get(field) {
+            each_written_register(here, inner, visit);
+        }
     }
 }
 

@@ -7,7 +7,8 @@
 use crate::causality::Context;
 use crate::id::Actor;
 use crate::object::body::Body;
-use crate::object::{Object, Operation};
+use crate::object::join::DotStore;
+use crate::object::{Object, Operation, Path};
 use crate::time::Day;
 
 impl Object {
@@ -15,14 +16,16 @@ impl Object {
     /// depends only on `count_max`.
     #[must_use]
     pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
-        self.reset_by(operation).is_some_and(|body| body.subtract_floors(count_max).is_none())
+        self.reset_by(operation).into_iter().try_fold(count_max, |left, body| body.subtract_floors(left)).is_none()
     }
 
     /// Returns whether `operation`, bound to this object, may reset additions that `seen` does not cover. That is so if an
     /// actor of a live cell has written to the key since, be it to another field, or was purged since.
     #[must_use]
     pub fn resets_unseen(&self, operation: &Operation, seen: &Context) -> bool {
-        let Some(body) = self.reset_by(operation).filter(|_| self.resets_more_than(operation, 0)) else { return false };
+        if !self.resets_more_than(operation, 0) {
+            return false;
+        }
         let unseen = self.context.minus(seen);
         let first_end = unseen.actors().map(Actor::last_day).min();
         let is_unseen = |actor: Actor| {
@@ -32,7 +35,9 @@ impl Object {
             is_purged || is_summed || unseen.max(actor) > 0
         };
         let mut resets = false;
-        body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
+        for body in self.reset_by(operation) {
+            body.each_cell(&mut |actor, cell| resets |= cell.is_live() && is_unseen(actor));
+        }
         resets
     }
 
@@ -42,16 +47,35 @@ impl Object {
         splits_sum(&self.body, &delta.body, horizon) && !self.context.covers_all_after(&delta.context, horizon)
     }
 
-    /// Returns the place whose counters `operation` resets.
-    fn reset_by(&self, operation: &Operation) -> Option<&Body> {
-        if !operation.binds_counters() || operation.counter_by().is_some() {
-            return None;
+    /// Returns the places whose counters `operation` resets.
+    fn reset_by(&self, operation: &Operation) -> Vec<&Body> {
+        if !self.body.has_cells() || !operation.resets_counters() {
+            return Vec::new();
+        }
+        if let Operation::Patch(patch) = operation
+            && !patch.is_whole()
+        {
+            let mut places: Vec<_> = patch.parts().filter_map(|(path, part)| self.reset_by_part(path, part)).collect();
+            places.dedup_by(|a, b| std::ptr::eq(*a, *b));
+            return places;
         }
         let (mut path, target) = operation.target();
         if let Operation::MapRemove { field } = target {
             path.push(field);
         }
-        path.into_iter().try_fold(&self.body, |body, field| body.map.get(field))
+        path.into_iter().try_fold(&self.body, |body, field| body.map.get(field)).into_iter().collect()
+    }
+
+    /// Returns the first place on the path of a part whose counters it resets.
+    fn reset_by_part(&self, path: &Path, part: &Operation) -> Option<&Body> {
+        let mut here = self.body.map.get(path.first()?)?;
+        for field in &path[1..] {
+            if here.counter.is_live() {
+                return Some(here);
+            }
+            here = here.map.get(field)?;
+        }
+        (part.counter_by().is_none() || here.map.live_cells() > 0).then_some(here)
     }
 }
 

@@ -10,13 +10,17 @@
 //! removals that wait for missing writes. `merge` never refuses: the two sides of a split network may exceed a limit
 //! together, and must still become equal.
 
+use std::cell::Cell;
+
 use serde::{Deserialize, Serialize};
 
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
+use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
 use crate::object::gone::Part;
 use crate::object::join::DotStore;
+use crate::object::register::winner;
 use crate::object::value::JSON_DEPTH_MAX;
 use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, TypeTag};
 use crate::time::WallTime;
@@ -151,7 +155,8 @@ pub enum ValidationError {
 /// # Errors
 /// The first limit that it breaks.
 pub fn validate(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), ValidationError> {
-    let admission = Validation { seen: &current.context, delta, limits, wall };
+    let admission =
+        Validation { seen: &current.context, delta, limits, wall, base_bytes_left: Cell::new(BASES_BYTES_MAX) };
     validate_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
@@ -184,7 +189,8 @@ fn validate_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<
         delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>() + delta.context.all_gaps_count();
     // The client may have read the object with gaps that are closed by now.
     let closed_max = limits.gaps_max.saturating_mul(2 * OBJECT_GAPS_FACTOR).max(CLOSED_GAPS_MIN);
-    let count_max = current.context.all_gaps_count().saturating_add(closed_max);
+    // Each removal of a patch repeats the gaps of the object.
+    let count_max = (current.context.all_gaps_count() * delta.gone.len().max(1)).saturating_add(closed_max);
     if count > count_max { Err(ValidationError::TooManyGaps { count, count_max }) } else { Ok(()) }
 }
 
@@ -283,11 +289,18 @@ struct Validation<'a> {
     limits: &'a Limits,
     /// The time. Values that have expired by then do not count.
     wall: WallTime,
+    base_bytes_left: Cell<usize>,
 }
 
 impl<'a> Validation<'a> {
     /// Checks the places of the removals. Another replica may have to keep one that this object need not keep.
     fn gone(&self, current: &Body) -> Result<(), ValidationError> {
+        let bytes = self.delta.gone.iter().map(|(spot, _)| spot.names_bytes()).sum();
+        let bytes_max = self.limits.value_bytes_max.saturating_add(PATH_WEIGHT_MAX);
+        if self.delta.gone.len() > 1 && bytes > bytes_max {
+            return Err(ValidationError::ValueTooLarge { bytes, bytes_max });
+        }
+
         for (spot, context) in self.delta.gone.iter() {
             let here = current.at(&spot.path);
             if let Part::Element(element) = &spot.part
@@ -314,8 +327,8 @@ impl<'a> Validation<'a> {
             if wanted == TypeTag::Map && path.len() >= self.limits.map_depth_max {
                 return Err(ValidationError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
             }
-            for live in TypeTag::ALL.into_iter().filter(|tag| *tag != wanted) {
-                if self.outlives(live, current, delta, path) {
+            for live in current.live_types().filter(|tag| *tag != wanted) {
+                if self.outlives(live, current, delta, path) && !self.is_base([live, wanted], current, delta, path) {
                     return Err(ValidationError::WrongType { live, wanted });
                 }
             }
@@ -359,7 +372,8 @@ impl<'a> Validation<'a> {
 
     /// Whether current content of this type at this place is still live after the delta.
     fn outlives(&self, tag: TypeTag, current: &Body, delta: &Body, path: &[&String]) -> bool {
-        let end = |dot| self.end_of_removed(dot, tag, path);
+        let removed = self.removed(tag, path);
+        let end = |dot| end_of_removed(&removed, dot);
         let is_shown = |dot: Dot| !current.has_expired(dot, self.wall);
         match tag {
             TypeTag::Register => spared(&current.register, end).any(is_shown),
@@ -372,12 +386,32 @@ impl<'a> Validation<'a> {
         }
     }
 
-    /// Returns up to which dot of the same actor the delta removes all content of this type at this place, beginning
-    /// with `dot`; `None` if it does not remove `dot`. (One operation cannot add content to a place and remove only a
-    /// part of another type there.)
-    fn end_of_removed(&self, dot: Dot, tag: TypeTag, path: &[&String]) -> Option<u64> {
-        let removed = std::iter::once(&self.delta.context).chain(self.delta.gone.at(path, tag));
-        removed.filter_map(|context| context.end_of_range(dot)).max()
+    /// Returns whether the live type and the wanted one are a counter or a set and its base. A new base must come from a writer
+    /// that has read the field. Otherwise additions from before its write would count on top of it.
+    fn is_base(&self, [live, wanted]: [TypeTag; 2], current: &Body, delta: &Body, path: &[&String]) -> bool {
+        let (holder, tag) = if live == TypeTag::Register { (current, wanted) } else { (delta, live) };
+        let mut left = self.base_bytes_left.get();
+        let fits = !path.is_empty()
+            && [live, wanted].contains(&TypeTag::Register)
+            && winner(&holder.register).is_some_and(|(_, entry)| entry.value.is_base_of(tag, &mut left));
+        self.base_bytes_left.set(left);
+
+        let removes = |tag| self.removed(tag, path).iter().any(|gone| !current.covered_of_type(tag, gone).is_empty());
+        let has_read = || {
+            !delta.counter.is_empty()
+                || !self.delta.gone.at(path, TypeTag::Register).is_empty()
+                || removes(TypeTag::Register)
+                || removes(live)
+        };
+        fits && (live == TypeTag::Register || has_read())
+    }
+
+    /// Returns the contexts whose dots the delta removes from all content of this type at this place. (One operation cannot
+    /// add content to a place and remove only a part of another type there.)
+    fn removed(&self, tag: TypeTag, path: &[&String]) -> Vec<&Context> {
+        let mut removed = self.delta.gone.at(path, tag);
+        removed.push(&self.delta.context);
+        removed
     }
 
     fn has_unseen(&self, store: &impl DotStore) -> bool {
@@ -406,7 +440,8 @@ impl<'a> Validation<'a> {
         if added == 0 || current.register.len() + added <= self.limits.siblings_max {
             return Ok(());
         }
-        let end = |dot| self.end_of_removed(dot, TypeTag::Register, path);
+        let removed = self.removed(TypeTag::Register, path);
+        let end = |dot| end_of_removed(&removed, dot);
         let is_shown = |dot: &Dot| !current.has_expired(*dot, self.wall);
         let shown =
             (current.register.dots().filter(is_shown).count(), spared(&current.register, end).filter(is_shown).count());
@@ -420,6 +455,11 @@ impl<'a> Validation<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns up to which dot of the same actor all are `removed`, beginning with `dot`; `None` if `dot` is not.
+fn end_of_removed(removed: &[&Context], dot: Dot) -> Option<u64> {
+    removed.iter().filter_map(|context| context.end_of_range(dot)).max()
 }
 
 /// Returns the live dots of `store` that are not removed. `end` says up to which dot of the same actor all are removed;

@@ -77,7 +77,7 @@ proptest! {
     ) {
         for object in parts {
             let bytes = object.encode();
-            for conflict in [Conflict::Siblings, Conflict::Lww] {
+            for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
                 let is_absent = object.is_absent(conflict, WallTime(wall));
                 prop_assert_eq!(Object::is_absent_in(&bytes, conflict, WallTime(wall)), Ok(is_absent));
             }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, View, bind, own_total};
+use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Patch, Value, View, bind};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_testkit::tier;
 
@@ -82,15 +82,12 @@ pub(crate) fn run(steps: &[Step]) -> History {
             Step::Do { minter, operation, skip, forgot } => {
                 let actor = MINTERS[*minter];
                 let state = &mut history.states[*minter];
-                let dot = Dot { actor, n: last[*minter] + 1 + skip };
-                let prev = if *forgot { dot.n - 1 } else { last[*minter] };
+                let dot = Dot { actor, n: last[*minter] + operation.dots_count() + skip };
+                let prev = if *forgot { dot.n - operation.dots_count() } else { last[*minter] };
                 last[*minter] = dot.n;
-                let total = operation.counter_path().and_then(|path| {
-                    own_total(state, actor, &path).plus(operation.counter_by().expect("it has a counter path"))
-                });
                 let hlc = Hlc((at as u64 * 7) % 40);
                 let observed = state.clone();
-                let delta = bind(operation, &Mint { dot, prev, hlc, total }, state).expect("it binds");
+                let delta = bind(operation, &Mint { dot, prev, hlc, total: None }, state).expect("it binds");
                 state.merge_into(&delta);
                 history.deltas.push(Made { operation: operation.clone(), delta, observed, dot });
             }
@@ -124,19 +121,34 @@ pub(crate) fn operation() -> impl Strategy<Value = Operation> {
         Just(Operation::CounterReset),
         field().prop_map(|field| Operation::MapRemove { field }),
     ];
-    leaf.prop_recursive(2, 4, 1, |inner| {
+    let patch =
+        (vec((vec(field(), 1..3), leaf.clone()), 0..6), prop::bool::weighted(0.3)).prop_map(|(drawn, is_whole)| {
+            let mut parts = Vec::new();
+            for part in drawn {
+                parts.push(part);
+                if Patch::new(parts.clone()).is_err() {
+                    parts.pop();
+                }
+            }
+            Operation::Patch(
+                if is_whole { Patch::whole(parts) } else { Patch::new(parts) }.expect("the parts fit together"),
+            )
+        });
+    let single = leaf.prop_recursive(2, 4, 1, |inner| {
         (field(), inner).prop_map(|(field, operation)| Operation::MapUpdate { field, operation: Box::new(operation) })
-    })
+    });
+    prop_oneof![3 => single, 1 => patch]
 }
 
-/// Returns the views under both ways to treat conflicts.
-pub(crate) fn shown(object: &Object) -> [View; 2] {
-    [Conflict::Siblings, Conflict::Lww].map(|conflict| object.view(conflict, WallTime(5)))
+/// Returns the views under all ways to treat conflicts.
+pub(crate) fn shown(object: &Object) -> [View; 3] {
+    [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins].map(|conflict| object.view(conflict, WallTime(5)))
 }
 
 fn value() -> impl Strategy<Value = Value> {
-    (0..4_u8, prop::option::weighted(0.2, 0..10_u64))
-        .prop_map(|(byte, end)| Value { expires_at: end.map(WallTime), ..Value::json(vec![byte]) })
+    // Two of the values are bases.
+    (prop::sample::select(&["null", "true", "7", "[0,1]"][..]), prop::option::weighted(0.2, 0..10_u64))
+        .prop_map(|(json, end)| Value { expires_at: end.map(WallTime), ..Value::json(json) })
 }
 
 fn element() -> impl Strategy<Value = Element> {

@@ -79,7 +79,7 @@ proptest! {
     #[test]
     fn an_operation_is_bound_as_if_the_object_held_only_what_its_author_saw((history, parts) in history_and_parts(2)) {
         let mint = Mint {
-            dot: Dot { actor: Actor(77), n: 1 }, prev: 0, hlc: Hlc(20), total: Some(Totals { p: 1, n: 0 }),
+            dot: Dot { actor: Actor(77), n: 9 }, prev: 0, hlc: Hlc(20), total: Some(Totals { p: 1, n: 0 }),
         };
         let object = &parts[0];
         let seen = parts[1].context();

@@ -172,7 +172,7 @@ proptest! {
 
         for path in [path("f"), path("f.g")] {
             let mut needed = IndexTerms::of(&merged, &path).into_keys();
-            for (conflict, reverse) in [(Conflict::Lww, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
+            for (conflict, reverse) in [(Conflict::Lww | Conflict::DeleteWins, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
                 let query = Query { conditions: Vec::new(), order: Some(path.clone()), reverse };
                 needed.extend(query.position(&merged, conflict, WallTime(5)));
             }

@@ -13,6 +13,13 @@ fn removes(operation: &Operation, path: &[&str], content: &Content<'_>) -> bool 
             first == field && removes(operation, rest, content)
         }
         (Operation::MapRemove { field }, [first, ..]) => first == field,
+        (Operation::Patch(patch), _) => {
+            patch.is_whole()
+                || patch.parts().any(|(own, part)| {
+                    path.split_at_checked(own.len())
+                        .is_some_and(|(start, rest)| start == own.as_slice() && removes(part, rest, content))
+                })
+        }
         (Operation::Delete, _) => true,
         (Operation::Replace { .. }, []) => matches!(content, Content::Value(..)),
         (Operation::Disable, []) => *content == Content::On,

@@ -423,7 +423,8 @@ fn brought(operation: &Operation) -> Items {
         | Operation::SetRemove { .. }
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. } => Items::new(),
+        | Operation::MapRemove { .. }
+        | Operation::Patch(_) => Items::new(),
     }
 }
 

@@ -443,7 +443,7 @@ impl ScanPages {
             merged.merge_into(object);
             self.merged_weight += object.weight();
         }
-        if self.conflict == Conflict::Lww {
+        if self.conflict.is_lww() {
             merged.prune_lww();
         }
         self.repair(cx, position, &merged, &shown);
@@ -454,7 +454,7 @@ impl ScanPages {
         let (collection, key) = position;
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in
-            shown.iter().filter(|(_, held)| held != merged && !merged.is_purged_by(held, self.horizon))
+            shown.iter().filter(|(_, held)| held != merged && !merged.is_purged_by(held, place.keyspace, self.horizon))
         {
             let place = place.clone();
             let delta = merged.delta_for(object).encode();

@@ -12,7 +12,7 @@ use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
-use shoal_protocol::object::{AuthorError, Conflict, DecodeError, Object};
+use shoal_protocol::object::{AuthorError, DecodeError, Object};
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
@@ -197,7 +197,7 @@ pub(crate) fn time_known(
 
     // A wrong date is replaced by the next write, but a wrong expiry stays.
     let expires = expires || info.spec.ttl_s.is_some();
-    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict == Conflict::Lww).map(clock_dispute);
+    let dispute = around.clock_dispute_ms.filter(|_| expires || info.spec.conflict.is_lww()).map(clock_dispute);
     let reason = dispute.or_else(|| step_ms.filter(|_| expires).map(clock_step));
     reason.map_or(Ok(()), |reason| Err(RequestError::NotServing { reason }))
 }

@@ -25,7 +25,7 @@ use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, Written, check_contexts};
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, NodeId, Partition};
-use shoal_protocol::object::{Conflict, Object};
+use shoal_protocol::object::Object;
 use shoal_protocol::peer::{Applied, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
@@ -97,7 +97,7 @@ impl Write {
         let has_value = || delta.hlc_max() != Hlc::default();
         validate::time_known(around, info, || has_value().then(|| !delta.expiring().is_empty()))?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
-        let must_win = (info.spec.conflict == Conflict::Lww && has_value()).then_some(write.must_win);
+        let must_win = (info.spec.conflict.is_lww() && has_value()).then_some(write.must_win);
         let payload = Payload::Bound { delta: write.delta, visitor: write.can_fall_back.then_some(session), must_win };
         let mut op = Self::new(around, info, write.place, wanted, payload)?;
         op.is_restore = write.is_restore;

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::Now;
 use shoal_storage::{LwwKeyspaces, PersistId};
@@ -180,7 +179,7 @@ impl Node {
         let keyspaces = self.cluster.metadata.keyspaces().values();
         let no_dictionary =
             Arc::new(keyspaces.clone().filter(|info| info.spec.no_dictionary).map(|info| info.id).collect());
-        let lww = keyspaces.filter(|info| info.spec.conflict == Conflict::Lww);
+        let lww = keyspaces.filter(|info| info.spec.conflict.is_lww());
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
         let keyspaces = Arc::new(self.cluster.metadata.keyspaces().clone());

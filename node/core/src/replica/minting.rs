@@ -9,6 +9,8 @@
 //! object. After the store has lost rows of a partition, its first delta for each object there does not: these dots may
 //! belong to lost writes, which other replicas would then remove.
 
+use std::borrow::Cow;
+
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
@@ -50,6 +52,16 @@ impl Basis<'_> {
         if takes_more { Err(Refusal::Request(RequestError::CounterChanged)) } else { Ok(()) }
     }
 
+    /// Returns what the operation replaces; `None` for all of `visible`. A blind patch also replaces what has arrived since
+    /// the read of its coordinator, so that no change of a type can make it fail.
+    fn seen(&self, operation: &Operation, visible: &Object) -> Option<Cow<'_, Context>> {
+        let mut seen = Cow::Borrowed(self.observed?);
+        if self.is_blind && matches!(operation, Operation::Patch(_)) {
+            seen.to_mut().join(visible.context());
+        }
+        Some(seen)
+    }
+
     /// Returns a date, `now` or later, with which the operation wins over these writes, and over those in `visible`. No date
     /// wins over an implausible one, so only a replica that has such a value can replace it.
     fn date(&self, operation: &Operation, visible: &Object, now: Hlc) -> Result<Hlc, Refusal> {
@@ -72,7 +84,8 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        let n = self.store.peek_mint(&mut self.store_effects);
+        let dots_count = operation.dots_count();
+        let n = self.store.peek_mint(dots_count, &mut self.store_effects);
         let incarnation = self.store.leases().incarnation;
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
@@ -88,17 +101,18 @@ impl<T: Clone> Replica<T> {
 
         let prev = Dot { actor: incarnation, n: visible.context().max(dot.actor) };
         let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
-        if is_doubtful && operation.counter_path().is_some() {
+        if is_doubtful && !operation.additions().is_empty() {
             // The delta of a counter contains the store's new total. If an earlier total was lost, the new
             // one would be too small, and merges would ignore it. Another replica counts under an actor of
             // its own.
             return Err(Refusal::NotSynced.into());
         }
-        let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
+        let prev = if is_doubtful { dot.n.saturating_sub(dots_count) } else { prev.n };
 
         self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
-        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
+        let delta =
+            bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         if is_lww {
@@ -107,7 +121,7 @@ impl<T: Clone> Replica<T> {
         self.last_space.admit(write, visible, &delta)?;
 
         // A refused operation uses no dot, because a lease cannot be extended without a majority.
-        let minted = self.store.mint(&mut self.store_effects);
+        let minted = (0..dots_count).filter_map(|_| self.store.mint(&mut self.store_effects)).max();
         debug_assert_eq!(minted, n);
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -145,10 +159,12 @@ impl<T: Clone> Replica<T> {
         self.hlc = self.hlc.next_write(cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
 
+        let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
         self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
-        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
+        let delta =
+            bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         if is_lww {
@@ -169,19 +185,14 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Returns the delta of an operation on the object `visible`. For a counter, it computes the `total` of `mint`.
+/// Returns the delta of an operation on the object `visible`.
 fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mint: Mint) -> Result<Object, Refusal> {
     let bad = |reason: String| Refusal::Request(RequestError::BadRequest { reason });
-    let total = match (operation.counter_path(), operation.counter_by()) {
-        (Some(path), Some(by)) => {
-            let before = own_total(visible, mint.dot.actor, &path);
-            check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())?;
-            Some(before.plus(by).ok_or_else(|| bad("the counter's totals do not fit 64 bits".into()))?)
-        }
-        (None, _) | (_, None) => None,
-    };
+    for (path, by) in operation.additions() {
+        let before = own_total(visible, mint.dot.actor, &path);
+        check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())?;
+    }
 
-    let mint = Mint { total, ..mint };
     let seen = observed.unwrap_or(visible.context());
     bind_seen(operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
 }
@@ -203,6 +214,7 @@ fn removes_part(operation: &Operation) -> bool {
         Operation::MapUpdate { operation, .. } => {
             matches!(**operation, Operation::Replace { .. } | Operation::Delete) || removes_part(operation)
         }
+        Operation::Patch(patch) => patch.is_whole() || patch.parts().any(|(_, part)| !part.brings_content()),
         Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
-use shoal_protocol::object::{Object, View, merge};
+use shoal_protocol::object::{Conflict, Object, View, merge};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::{Day, WallTime};
 use shoal_storage::rules::Rule;
@@ -141,7 +141,9 @@ impl<T: Clone> Replica<T> {
         let Some(info) = keyspaces.get(&place.keyspace) else { return Ok(()) };
         // A clock that is wrong must not make a value look expired.
         let passed = self.calendar.trusted.map_or(wall, |day| wall.min(WallTime(u64::from(day.0) * WallTime::DAY_MS)));
-        let view = content.view(info.spec.conflict, passed);
+        // The fields of a patch are saved, too, although they come without the marker of their document.
+        let conflict = if info.spec.conflict.is_lww() { Conflict::Lww } else { info.spec.conflict };
+        let view = content.view(conflict, passed);
         if view == View::Absent || Rule::Salvages.is_broken() {
             return Ok(());
         }

@@ -149,7 +149,7 @@ impl From<RequestError> for Problem {
         let status = match code {
             "unauthenticated" => StatusCode::UNAUTHORIZED,
             "forbidden" => StatusCode::FORBIDDEN,
-            "unknown_keyspace" | "unknown_credential" => StatusCode::NOT_FOUND,
+            "not_found" | "unknown_keyspace" | "unknown_credential" => StatusCode::NOT_FOUND,
             "keyspace_gone" => StatusCode::GONE,
             "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "idempotency_key_refused" => {
                 StatusCode::CONFLICT

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_client::nested;
-use shoal_protocol::object::{Conflict, Operation, Path, Value, View};
+use shoal_protocol::object::{Conflict, Operation, Patch, Path, Value, View};
+use shoal_protocol::time::WallTime;
 
 /// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(crate) enum Counters {
 
 /// Whether the record can be written without reading its key first.
 pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
-    conflict == Conflict::Lww && matches!(record, View::Register { .. })
+    conflict.is_lww() && matches!(record, View::Register { .. })
 }
 
 /// Returns the steps from the current content `there` to the record's content.
@@ -62,8 +63,20 @@ pub(super) fn steps<'a>(
     counters: Counters,
 ) -> Result<Vec<ImportStep<'a>>, String> {
     let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
-    let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
+    let mut there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
     let records = if let View::Conflict(views) = record { views } else { std::slice::from_ref(record) };
+
+    // Such a map shows only with a marker. The whole write that sets it also removes the hidden fields of a deleted document.
+    if let Some(map @ View::Map(fields)) = records.last()
+        && (fields.is_empty() || conflict == Conflict::DeleteWins)
+        && !matches!(there.last(), Some(View::Map(_)))
+    {
+        check_types(records, &there)?;
+        let mut creation = Operation::Patch(Patch::whole(Vec::new()).map_err(|error| error.to_string())?);
+        creation.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
+        planner.operate(&Rc::default(), creation);
+        there.clear();
+    }
     planner.place(records, &Rc::default(), &there)?;
     Ok(planner.steps)
 }
@@ -127,8 +140,10 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         match (self.conflict, values) {
-            (Conflict::Lww | Conflict::Refuse, [value]) => self.operate(path, Operation::Put { value: value.clone() }),
-            (Conflict::Lww | Conflict::Refuse, several) => {
+            (Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse, [value]) => {
+                self.operate(path, Operation::Put { value: value.clone() })
+            }
+            (Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse, several) => {
                 return Err(format!("the record has {} values, but the keyspace keeps one", several.len()));
             }
             (Conflict::Siblings, values) => {
@@ -178,9 +193,21 @@ fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
     }
 }
 
+/// Returns when the last content of a view expires; `None` if it has none.
+fn last_expiry(view: &View) -> Option<WallTime> {
+    match view {
+        View::Register { values } => values.iter().map(|value| value.expires_at.unwrap_or(NEVER)).max(),
+        View::Map(fields) => fields.values().flatten().filter_map(last_expiry).max(),
+        View::Flag(_) | View::Set(_) | View::Counter(_) => Some(NEVER),
+        View::Absent | View::Conflict(_) => None,
+    }
+}
+
 fn name(view: &View) -> String {
     nested::tag(view).map_or_else(|| "nothing".to_owned(), |tag| tag.to_string())
 }
+
+const NEVER: WallTime = WallTime(u64::MAX);
 
 #[cfg(test)]
 mod tests {

@@ -81,7 +81,8 @@ fn removes(operation: &Operation) -> bool {
         | Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear
-        | Operation::MapRemove { .. } => true,
+        | Operation::MapRemove { .. }
+        | Operation::Patch(_) => true,
         Operation::Put { .. }
         | Operation::AddSibling { .. }
         | Operation::Enable

@@ -102,7 +102,7 @@ fn joined(standing: &[&Write], conflict: Conflict, object: &Object) -> Option<St
     let expected = deltas.fold(Object::default(), |joined, delta| merge(&joined, delta));
     let same = match conflict {
         Conflict::Siblings | Conflict::Refuse => expected.encode() == object.encode(),
-        Conflict::Lww => expected.context() == object.context(),
+        Conflict::Lww | Conflict::DeleteWins => expected.context() == object.context(),
     };
     (!same).then(|| format!("is {object:?}, the merge of its writes is {expected:?}"))
 }

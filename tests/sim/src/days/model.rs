@@ -161,7 +161,7 @@ impl Model {
     fn repair(&mut self, merged: &Object, replicas: [usize; 2]) {
         for at in replicas {
             let row = &mut self.replicas[at].row;
-            if !merged.is_purged_by(row, self.calendar.horizon) {
+            if !merged.is_purged_by(row, KeyspaceId(1), self.calendar.horizon) {
                 row.merge_into(&Object::decode(&merged.delta_for(row).encode()).expect("a delta is canonical"));
             }
         }

@@ -106,7 +106,8 @@ impl Ledger {
             | Operation::SetClear
             | Operation::CounterReset
             | Operation::MapUpdate { .. }
-            | Operation::MapRemove { .. } => Effect::Nothing,
+            | Operation::MapRemove { .. }
+            | Operation::Patch(_) => Effect::Nothing,
         };
         self.facts.push(Fact { operation, dot, hlc, place, effect });
         self.facts.len() - 1
@@ -160,9 +161,10 @@ impl Ledger {
                 let replaces = here(counted, &|fact| matches!(fact.effect, Effect::Count(_)));
                 Reach { replaces, ..Reach::default() }
             }
-            Operation::AddSibling { .. } | Operation::CounterAdd { .. } | Operation::MapUpdate { .. } => {
-                Reach::default()
-            }
+            Operation::AddSibling { .. }
+            | Operation::CounterAdd { .. }
+            | Operation::MapUpdate { .. }
+            | Operation::Patch(_) => Reach::default(),
         }
     }
 
@@ -265,7 +267,7 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
 
     match conflict {
         Conflict::Siblings | Conflict::Refuse => written.sort_by_key(|(_, dot, _)| *dot),
-        Conflict::Lww => {
+        Conflict::Lww | Conflict::DeleteWins => {
             written.sort_by_key(|(hlc, dot, _)| (*hlc, *dot));
             written.drain(..written.len().saturating_sub(1));
         }

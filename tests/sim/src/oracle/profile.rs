@@ -99,6 +99,7 @@ fn map(dice: &mut Dice, number: usize, blind: bool) -> Operation {
         .fold(inner, |operation, field| Operation::MapUpdate { field, operation: Box::new(operation) })
 }
 
+/// Returns a text, because an integer would be the base of a counter in its field.
 fn value(number: usize) -> Value {
-    Value::json(number.to_string())
+    Value::json(format!("\"{number}\""))
 }

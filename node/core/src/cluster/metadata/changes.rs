@@ -295,7 +295,7 @@ impl Changes {
         if !state.keyspaces.named(&name).is_empty() {
             return Err(RequestError::KeyspaceExists { name });
         }
-        let id = state.keyspaces.unused_id(&name, rng)?;
+        let id = state.keyspaces.unused_id(&name, spec.conflict, rng)?;
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
         state.keyspaces.records.insert(id, record);

@@ -17,6 +17,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, ReplicationClass};
+use shoal_protocol::object::Conflict;
 use shoal_protocol::time::Hlc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -96,7 +97,12 @@ impl KeyspaceTable {
     ///
     /// # Errors
     /// `limit`: the name has used as many ids as are left. So a client that may manage one name cannot use up all ids.
-    pub(super) fn unused_id(&self, name: &KeyspaceName, rng: &mut impl Rng) -> Result<KeyspaceId, RequestError> {
+    pub(super) fn unused_id(
+        &self,
+        name: &KeyspaceName,
+        conflict: Conflict,
+        rng: &mut impl Rng,
+    ) -> Result<KeyspaceId, RequestError> {
         let (dropped, prefix) = (self.dropped.read(), xxh3_64(name.as_str().as_bytes()) & !RANDOM_BITS);
         let count = self.records.len() + dropped.len();
         let own_count = dropped.range(KeyspaceId(prefix)..=KeyspaceId(prefix | RANDOM_BITS)).count();
@@ -106,7 +112,9 @@ impl KeyspaceTable {
         }
         loop {
             let id = KeyspaceId(prefix | rng.next_u64() & RANDOM_BITS);
-            if !self.records.contains_key(&id) && !dropped.contains(&id) {
+            let is_delete_wins = conflict == Conflict::DeleteWins;
+            let id = if is_delete_wins { id.with_delete_wins() } else { id };
+            if id.is_delete_wins() == is_delete_wins && !self.records.contains_key(&id) && !dropped.contains(&id) {
                 return Ok(id);
             }
         }
@@ -164,7 +172,7 @@ mod tests {
         let (mut table, mut rng) = (KeyspaceTable::default(), ChaCha8Rng::seed_from_u64(1));
         let mut use_all = |name| {
             let name = KeyspaceName::new(name).unwrap();
-            std::iter::from_fn(|| table.unused_id(&name, &mut rng).map(|id| table.drop(id)).ok()).count()
+            std::iter::from_fn(|| table.unused_id(&name, Conflict::Lww, &mut rng).map(|id| table.drop(id)).ok()).count()
         };
         assert_eq!(["hog", "other", "hog"].map(&mut use_all), [IDS_COUNT_MAX / 2, IDS_COUNT_MAX / 4, 0]);
     }

@@ -3,7 +3,6 @@
 //! Shape: each stale replica gets a delta with what it lacks. The client's response does not wait for that.
 //! Source: docs/design/requests.md#reads.
 
-use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 
 use super::{Merged, Read};
@@ -20,7 +19,7 @@ impl Read {
         // If digests differ, `merge` has decoded and kept the objects.
         let Merged::Joined(merged, known) = &mut self.merged else { return };
         let merged = &mut **merged;
-        if self.conflict == Conflict::Lww {
+        if self.conflict.is_lww() {
             merged.prune_lww();
         }
         let digest = merged.digest(cx.around.digest_key, &self.place);
@@ -28,7 +27,7 @@ impl Read {
         for (node, shown) in self.replies.iter_mut() {
             if *shown != digest {
                 let held = known.iter().find(|(known, _)| known == shown);
-                if held.is_some_and(|(_, held)| merged.is_purged_by(held, self.horizon)) {
+                if held.is_some_and(|(_, held)| merged.is_purged_by(held, self.place.keyspace, self.horizon)) {
                     continue;
                 }
                 let delta = held.map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held)).encode();

@@ -63,7 +63,7 @@ fn merge(conflict: Conflict, objects: &BTreeSet<Bytes>) -> Result<Bytes, DecodeE
     for object in objects {
         merged.merge_into(&Object::decode_shared(object)?);
     }
-    if conflict == Conflict::Lww {
+    if conflict.is_lww() {
         merged.prune_lww();
     }
     Ok(merged.encode())

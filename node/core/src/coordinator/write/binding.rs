@@ -12,7 +12,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::{Conflict, Object};
+use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_storage::rules::Rule;
@@ -52,10 +52,12 @@ impl Write {
     ) -> Result<Self, RequestError> {
         // In an expiring keyspace this turns a delete into a put, which depends on the time.
         info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
-        validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
-        let expires_at = operate.operation.value().and_then(|value| value.expires_at);
+        validate::time_known(around, info, || {
+            operate.operation.values().iter().map(|value| value.expires_at.is_some()).max()
+        })?;
+        let expires_at = operate.operation.values().iter().map(|value| value.expires_at).min().flatten();
         // A put is dated now, so it replaces all values, seen or not.
-        let observed = observed.filter(|_| info.spec.conflict != Conflict::Lww || !operate.operation.is_blind_put());
+        let observed = observed.filter(|_| !info.spec.conflict.is_lww() || !operate.operation.is_blind_put());
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
             is_blind: observed.is_none(),
@@ -69,11 +71,14 @@ impl Write {
 
     /// Returns the read that must come before this write, if there is one. The first replica may lack the
     /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
+    /// Under `delete_wins` it also tells whether the document of a patch exists.
     pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
         let is_needed = match &self.payload {
             Payload::Unbound { operation, observed, .. } => {
-                let is_blind_removal = !operation.brings_content() && observed.is_none();
-                is_blind_removal || around.clocks_differ && operation.is_blind_put()
+                let conflict = self.conflict(around);
+                let is_dated = || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
+                observed.is_none() && (removes_seen(operation, conflict) || operation.needs_document(conflict))
+                    || around.clocks_differ && is_dated()
             }
             Payload::Bound { must_win, .. } => around.clocks_differ && must_win.is_some(),
             Payload::Sent => false,
@@ -84,24 +89,42 @@ impl Write {
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
     /// But a removal whose client has no capacity for the object has none for its context either.
     pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
+        let Err(error) = self.take_read(cx.around, read) else { return self.start(cx) };
+        self.stage = WriteStage::Settled;
+        Step::Respond(Err(error))
+    }
+
+    /// Bases the write on its `read_before`. Returns an error if the write must not start.
+    fn take_read(
+        &mut self,
+        around: ClusterView<'_>,
+        read: Result<ClientResponse, RequestError>,
+    ) -> Result<(), RequestError> {
+        let (conflict, wall) = (self.conflict(around), around.now.wall);
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
-            let Some(hlc) = self.superseded_in(read, cx.around.now.wall) else { return self.start(cx) };
-            self.stage = WriteStage::Settled;
-            return Step::Respond(Err(RequestError::Superseded { hlc }));
+            return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
-        match (read, operation.brings_content()) {
-            (Ok(ClientResponse::Got(got)), false) => *observed = Object::context_in(&got.object).ok(),
-            (Ok(ClientResponse::Got(got)), true) => {
-                *dated_after =
-                    Object::decode_shared(&got.object).map_or(*dated_after, |object| object.hlc_before(operation));
-            }
-            (Err(error @ RequestError::Overloaded { .. }), false) => {
-                self.stage = WriteStage::Settled;
-                return Step::Respond(Err(error));
-            }
-            (Ok(_) | Err(_), _) => {}
+        let needs_context = observed.is_none() && removes_seen(operation, conflict);
+        let got = match read {
+            Ok(ClientResponse::Got(got)) => got,
+            Err(error @ RequestError::Overloaded { .. }) if needs_context => return Err(error),
+            Ok(_) | Err(_) => return Ok(()),
+        };
+
+        if (operation.brings_content() || matches!(**operation, Operation::Patch(_)))
+            && let Ok(found) = Object::decode_shared(&got.object)
+        {
+            found.check_target(operation, conflict, wall)?;
+            *dated_after = found.hlc_before(operation);
         }
-        self.start(cx)
+        if needs_context {
+            *observed = Object::context_in(&got.object).ok();
+        }
+        Ok(())
+    }
+
+    fn conflict(&self, around: ClusterView<'_>) -> Conflict {
+        validate::keyspace(around, self.place.keyspace).map_or(Conflict::Siblings, |info| info.spec.conflict)
     }
 
     /// Returns the date of an older value in a read that would hide this bound write.
@@ -156,4 +179,9 @@ impl Write {
         }
         self.decide(cx)
     }
+}
+
+/// Returns whether an operation without a context removes all that a read would show of its places.
+fn removes_seen(operation: &Operation, conflict: Conflict) -> bool {
+    if let Operation::Patch(patch) = operation { patch.needs_read(conflict) } else { !operation.brings_content() }
 }

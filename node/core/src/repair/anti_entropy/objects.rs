@@ -120,7 +120,7 @@ impl Objects {
             (Case::Ingesting(rows), Err(_)) => self.apply_each(rows),
             (Case::Joining { .. }, Ok(PeerResponse::Applied(_))) => {}
             (Case::Reading { key, theirs }, Ok(PeerResponse::State { object, .. })) => {
-                let Some(mut lacks) = self.lacks(&object, theirs.as_ref()) else {
+                let Some(mut lacks) = self.lacks(&key, &object, theirs.as_ref()) else {
                     return omissions.note(Here, WalkFailure::Unmergeable);
                 };
                 if let Some(theirs) = theirs.filter(|_| lacks.iter().all(|(side, _)| *side == There)) {
@@ -161,7 +161,7 @@ impl Objects {
     }
 
     /// Returns the delta for each side that lacks something, the peer's last; `None` if an object is malformed.
-    fn lacks(&mut self, ours: &Bytes, theirs: Option<&Bytes>) -> Option<Vec<(ExchangeSide, Bytes)>> {
+    fn lacks(&mut self, key: &RowKey, ours: &Bytes, theirs: Option<&Bytes>) -> Option<Vec<(ExchangeSide, Bytes)>> {
         let ours = Object::decode_shared(ours).ok()?;
         let theirs = theirs.map(Object::decode_shared).transpose().ok()?.unwrap_or_default();
         self.note_weight(ours.weight().max(theirs.weight()));
@@ -174,10 +174,10 @@ impl Objects {
 
         let joined = merge(&ours, &known);
         let mut lacks = Vec::new();
-        if !only_gives && joined != ours && !joined.is_purged_by(&ours, horizon) {
+        if !only_gives && joined != ours && !joined.is_purged_by(&ours, key.keyspace(), horizon) {
             lacks.push((Here, known.delta_for(&ours).encode()));
         }
-        if joined != theirs && !joined.is_purged_by(&theirs, horizon) {
+        if joined != theirs && !joined.is_purged_by(&theirs, key.keyspace(), horizon) {
             lacks.push((There, if takes_over { &joined } else { &ours }.delta_for(&theirs).encode()));
         }
         Some(lacks)

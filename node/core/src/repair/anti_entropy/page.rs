@@ -112,7 +112,7 @@ impl WalkPage {
                 differing.push((key, FoundOn::Both(object)));
                 continue;
             }
-            match Object::decode_shared(&object).map(|decoded| decoded.is_gone_at(cx.merging.horizon)) {
+            match Object::decode_shared(&object).map(|decoded| decoded.is_gone_at(key.keyspace(), cx.merging.horizon)) {
                 Ok(true) => cx.traffic.redundant.add(size(&key, &object)),
                 Ok(false) if cx.keyspaces.is_some_and(|known| known.contains(&key.keyspace())) => {
                     new.push((key, object))

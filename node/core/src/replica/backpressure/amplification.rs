@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use shoal_protocol::id::PrincipalId;
-use shoal_protocol::object::{Object, Operation};
+use shoal_protocol::object::{Object, Operation, Patch};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
@@ -37,7 +37,14 @@ impl WriteAmplification {
         operation: &Operation,
         object: &Object,
     ) -> Result<(), Refusal> {
-        if object.resets_more_than(operation, FREE_FLOORS_COUNT) {
+        // Each part of a patch that removes something repeats the context.
+        let repeats = |patch: &Patch| {
+            let removals_count =
+                patch.parts().filter(|(_, part)| !part.is_blind_put() && part.counter_by().is_none()).count();
+            !patch.is_whole() && removals_count * object.context().weight() > FREE_BYTES
+        };
+        let is_wide = matches!(operation, Operation::Patch(patch) if repeats(patch));
+        if is_wide || object.resets_more_than(operation, FREE_FLOORS_COUNT) {
             self.0.check(now, of).map_err(Refusal::Request)?;
         }
         Ok(())

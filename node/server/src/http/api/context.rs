@@ -36,9 +36,10 @@ impl SeenContext {
     pub(super) fn is_said(&self, conflict: Conflict) -> Result<(), Problem> {
         match (self, conflict) {
             (Self::Unsaid, Conflict::Siblings) => Err(Problem::context_required()),
-            (Self::Unsaid | Self::Nothing | Self::This(_), Conflict::Lww | Conflict::Siblings | Conflict::Refuse) => {
-                Ok(())
-            }
+            (
+                Self::Unsaid | Self::Nothing | Self::This(_),
+                Conflict::Lww | Conflict::DeleteWins | Conflict::Siblings | Conflict::Refuse,
+            ) => Ok(()),
         }
     }
 
@@ -51,7 +52,9 @@ impl SeenContext {
         let removes = matches!(operation, Operation::Delete | Operation::MapRemove { .. });
         match (self, conflict, operation) {
             (Self::Unsaid, Conflict::Siblings, _) if removes => Err(Problem::context_required_to_delete()),
-            (Self::Unsaid | Self::Nothing, Conflict::Lww, Operation::Replace { value }) => Ok(Operation::Put { value }),
+            (Self::Unsaid | Self::Nothing, Conflict::Lww | Conflict::DeleteWins, Operation::Replace { value }) => {
+                Ok(Operation::Put { value })
+            }
             (Self::Unsaid | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
                 Ok(Operation::AddSibling { value })
             }

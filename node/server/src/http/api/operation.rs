@@ -98,7 +98,7 @@ fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operati
         OperationKind::Delete | OperationKind::MapRemove => {
             only(path.pop().map_or(Operation::Delete, |field| Operation::MapRemove { field }))?
         }
-        OperationKind::MapUpdate => return Err(unknown()),
+        OperationKind::MapUpdate | OperationKind::Patch => return Err(unknown()),
     };
     Ok(wrap(&path, operation))
 }

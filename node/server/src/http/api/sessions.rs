@@ -17,7 +17,7 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{NumberError, Numbered, Object, Operation};
+use shoal_protocol::object::{Conflict, NumberError, Numbered, Object, Operation};
 use shoal_protocol::time::WallTime;
 
 use super::{HttpCaller, Problem};
@@ -61,6 +61,18 @@ impl WriteNumber {
         numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
     }
 
+    /// Checks that a new write can change the fields of `found`. A repetition is acknowledged even if its document was deleted since.
+    pub(super) fn check_target(
+        self,
+        now: WallTime,
+        found: &Object,
+        operation: &Operation,
+        conflict: Conflict,
+    ) -> Result<(), RequestError> {
+        let numbered = Numbered { session: self.session.actor, number: self.number, operation, seen: None };
+        if numbered.is_repetition(found) { Ok(()) } else { found.check_target(operation, conflict, now) }
+    }
+
     /// Binds a write: returns its delta, given the object that a quorum has shown.
     pub(super) fn bind(
         self,
@@ -85,7 +97,7 @@ impl From<NumberError> for Problem {
             NumberError::Reused { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "number_reused"),
             NumberError::Incomplete => (StatusCode::GATEWAY_TIMEOUT, "stale"),
             NumberError::CounterChanged => return RequestError::CounterChanged.into(),
-            NumberError::Overflow | NumberError::Bind(_) => (StatusCode::BAD_REQUEST, "bad_request"),
+            NumberError::Bind(_) => (StatusCode::BAD_REQUEST, "bad_request"),
         };
         Self::new(status, code, error.to_string())
     }

@@ -216,13 +216,14 @@ impl AddressedObject {
         let (object, now, limits) = (got.object.clone(), caller.now(), caller.site.web.limits);
         let mut operation = change.operation.clone();
         self.info.spec.prepare(&mut operation, now)?;
-        let seen = change.seen.clone();
+        let (seen, conflict) = (change.seen.clone(), self.info.spec.conflict);
         let bind = move || {
             let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
             // A crowded key does not know the earlier numbers of such a session, so this check comes first.
             if limits.crowds_out(&found, numbered.session.actor) {
                 return Ok(None);
             }
+            numbered.check_target(now, &found, &operation, conflict)?;
             numbered.bind(now, &found, &operation, seen.as_ref()).map(Some)
         };
         caller.beside(got.object.len(), bind).await?

@@ -84,10 +84,11 @@ enum Layout {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 enum Conflicts {
     Siblings,
     Lww,
+    DeleteWins,
     Refuse,
 }
 
@@ -119,6 +120,7 @@ impl From<KeyspaceSpec> for KeyspaceSettings {
             conflict: match spec.conflict {
                 Conflict::Siblings => Conflicts::Siblings,
                 Conflict::Lww => Conflicts::Lww,
+                Conflict::DeleteWins => Conflicts::DeleteWins,
                 Conflict::Refuse => Conflicts::Refuse,
             },
             quorum: match spec.quorum {
@@ -148,6 +150,7 @@ impl From<KeyspaceSettings> for KeyspaceSpec {
             conflict: match settings.conflict {
                 Conflicts::Siblings => Conflict::Siblings,
                 Conflicts::Lww => Conflict::Lww,
+                Conflicts::DeleteWins => Conflict::DeleteWins,
                 Conflicts::Refuse => Conflict::Refuse,
             },
             quorum: match settings.quorum {

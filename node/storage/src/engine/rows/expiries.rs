@@ -31,9 +31,10 @@ pub(super) struct Due {
 }
 
 impl Due {
-    pub(super) fn of(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Self {
+    pub(super) fn of(key: &RowKey, object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Self {
         let day =
             if Rule::RemoversEnd.is_broken() && object.is_vacant() { Some(Day::NONE) } else { object.purge_day() };
+        let day = day.into_iter().chain(object.fragment_end(key.keyspace())).min();
         // The rows of an expiring keyspace end by a rule of their own.
         Self { at: due_at(object, row_bytes, ends_at), day: day.filter(|_| ends_at.is_none()) }
     }

@@ -89,14 +89,15 @@ impl Findings {
         let Ok(object) = Object::decode(&bytes) else { return Ok(false) };
         self.examined.bytes += bytes.len().max(object.weight()) as u64;
 
-        let [_, own] = Due::of(&object, row.size.plain, row.ends_at).entries(&key);
+        let [_, own] = Due::of(&key, &object, row.size.plain, row.ends_at).entries(&key);
         let fits = own.as_deref() == Some(entry);
         if !fits || row.partial {
             return Ok(fits);
         }
 
         let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
-        match if is_hasty { Purged::Gone } else { object.purged(horizon) } {
+        let has_ended = object.fragment_end(key.keyspace()).is_some_and(|end| end <= horizon);
+        match if is_hasty || has_ended { Purged::Gone } else { object.purged(horizon) } {
             Purged::Unchanged => {}
             Purged::Smaller(object) => {
                 let object = object.encode();

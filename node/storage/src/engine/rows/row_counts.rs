@@ -43,12 +43,13 @@ impl RowFacts {
         let is_hint = is_hint_partition(key.partition());
         match object {
             _ if is_hint => counts.hints = 1,
-            Some(object) if object.is_vacant() || object.has_only_ledger() => counts.tombstones = 1,
+            Some(object) if object.is_tombstone_in(key.keyspace()) || object.has_only_ledger() => counts.tombstones = 1,
             Some(object) if object.is_emptied() => counts.expired = 1,
             Some(_) | None => counts.live = 1,
         }
         // A hint that changes would be delivered again. Its values expire at its target.
-        let due = object.filter(|_| !is_hint).map(|object| Due::of(object, size.plain, ends_at)).unwrap_or_default();
+        let due =
+            object.filter(|_| !is_hint).map(|object| Due::of(key, object, size.plain, ends_at)).unwrap_or_default();
         Self { row_counts: counts, due }
     }
 

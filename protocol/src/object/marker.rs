@@ -1,0 +1,74 @@
+//! The marker: a reserved field that says that a document exists. Only a whole write sets it, and no view shows it.
+//!
+//! Shape: a register, so that it expires together with the values of its write. Under `delete_wins`, a map without a
+//! marker is a *fragment*, which reads hide. In every keyspace, a marker alone is the empty document.
+//! Source: docs/design/data-model.md#delete-wins.
+//! Invariant: merges do not know the marker. So a patch that overtakes the creation of its document is kept.
+
+use crate::error::RequestError;
+use crate::id::{Actor, KeyspaceId};
+use crate::object::body::Body;
+use crate::object::projection::is_absent;
+use crate::object::{Conflict, Object, Operation, TypeTag};
+use crate::time::{Day, WallTime};
+
+/// The name of the marker's field at the top level. Only the empty name sorts before it.
+pub const MARKER_FIELD: &str = "\0";
+
+impl Operation {
+    /// Returns whether the operation changes fields that show only if their document exists.
+    #[must_use]
+    pub fn needs_document(&self, conflict: Conflict) -> bool {
+        conflict == Conflict::DeleteWins && self.changes_fields()
+    }
+
+    fn changes_fields(&self) -> bool {
+        if let Self::Patch(patch) = self {
+            return !patch.is_whole();
+        }
+        matches!(self, Self::MapUpdate { .. }) && self.brings_content()
+    }
+}
+
+impl Object {
+    /// Checks that this object, the result of a read, can show the fields that `operation` changes.
+    ///
+    /// # Errors
+    /// `WrongType`: the key holds something other than a map. `NoDocument`: it is absent, under `delete_wins`.
+    pub fn check_target(&self, operation: &Operation, conflict: Conflict, wall: WallTime) -> Result<(), RequestError> {
+        if self.is_absent(conflict, wall) {
+            return if operation.needs_document(conflict) { Err(RequestError::NoDocument) } else { Ok(()) };
+        }
+        let found = self.live_types().last().filter(|found| *found != TypeTag::Map && operation.changes_fields());
+        found.map_or(Ok(()), |found| Err(RequestError::WrongType { found, wanted: TypeTag::Map }))
+    }
+
+    /// Returns whether the object is vacant, or a fragment.
+    #[must_use]
+    pub fn is_tombstone_in(&self, keyspace: KeyspaceId) -> bool {
+        self.is_vacant() || self.is_fragment_in(keyspace)
+    }
+
+    /// Returns the horizon from which the row of a fragment can be removed: the last day of all actors that it names.
+    /// `None` for other objects.
+    #[must_use]
+    pub fn fragment_end(&self, keyspace: KeyspaceId) -> Option<Day> {
+        let reach = self.is_fragment_in(keyspace).then(|| self.reach())?;
+        let mut end = reach.actors().map(Actor::last_day).fold(reach.floor(), Day::max);
+        self.body.each_cell(&mut |actor, _| end = end.max(actor.last_day()));
+        (end <= Day::LAST).then_some(end)
+    }
+
+    /// Returns whether reads hide the fields of the top-level map.
+    pub(crate) fn hides_fields(&self, conflict: Conflict, wall: WallTime) -> bool {
+        conflict == Conflict::DeleteWins && self.marker().is_none_or(|marker| is_absent(marker, conflict, wall))
+    }
+
+    fn is_fragment_in(&self, keyspace: KeyspaceId) -> bool {
+        keyspace.is_delete_wins() && self.marker().is_none() && self.live_types().next() == Some(TypeTag::Map)
+    }
+
+    fn marker(&self) -> Option<&Body> {
+        self.body.map.iter().take(2).find(|(field, _)| *field == MARKER_FIELD).map(|(_, marker)| marker)
+    }
+}

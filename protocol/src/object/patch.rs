@@ -1,0 +1,146 @@
+//! Patches: operations on several fields of a map, which become one delta.
+//!
+//! Shape: a list of *parts*, each a path and an operation without a path of its own. Each part has one dot. A *whole
+//! write* has one more part, which writes the marker (`marker`).
+//! Source: docs/design/data-model.md#documents.
+//! Invariant: the parts are in the order of their paths, and no path lies inside another. A decoded patch can break
+//! this, so binding checks it again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::RequestError;
+use crate::object::{Conflict, DEPTH_MAX, Element, MARKER_FIELD, Operation, Path, TypeTag, Value};
+
+/// Most parts of a patch or a whole write.
+pub const PATCH_PARTS_MAX: usize = 256;
+/// Most dots of one operation: those of the parts, and that of the marker.
+pub(super) const DOTS_MAX: u64 = PATCH_PARTS_MAX as u64 + 1;
+
+/// Changes to several fields of a document. A read shows all of them or none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Patch {
+    pub(super) parts: Vec<(Path, Operation)>,
+}
+
+/// Why some parts do not make a patch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PatchError {
+    /// There are more than `PATCH_PARTS_MAX` parts.
+    #[error("one write can have at most {PATCH_PARTS_MAX} fields; add the others with further patches")]
+    TooManyParts,
+    /// A path lies inside another, or two parts have the same field or set element.
+    #[error("a patch changes a field twice, or a field and one inside it")]
+    Overlap,
+    /// A path is empty, too long or reserved, or an operation has paths of its own.
+    #[error("each part of a patch needs one operation and 1 to {DEPTH_MAX} fields; the name U+0000 is reserved")]
+    InvalidPart,
+}
+
+impl From<PatchError> for RequestError {
+    fn from(error: PatchError) -> Self {
+        Self::BadRequest { reason: error.to_string() }
+    }
+}
+
+impl Patch {
+    /// Creates a patch from parts in any order. `Put` writes a field in every keyspace, and `Delete` removes it. Only
+    /// operations on a set can share a path.
+    ///
+    /// # Errors
+    /// See `PatchError`.
+    pub fn new(parts: Vec<(Path, Operation)>) -> Result<Self, PatchError> {
+        if parts.len() > PATCH_PARTS_MAX {
+            return Err(PatchError::TooManyParts);
+        }
+        let mut patch = Self { parts: Vec::with_capacity(parts.len() + 1) };
+        for part in parts {
+            patch.insert(part);
+        }
+        if patch.is_whole() { Err(PatchError::InvalidPart) } else { patch.check().map(|()| patch) }
+    }
+
+    /// Creates a whole write: it removes everything that its writer has seen of the key, and creates a document with
+    /// these parts.
+    ///
+    /// # Errors
+    /// See `PatchError`.
+    pub fn whole(parts: Vec<(Path, Operation)>) -> Result<Self, PatchError> {
+        let mut patch = Self::new(parts)?;
+        patch.insert((vec![MARKER_FIELD.into()], Operation::Put { value: Value::json("{}") }));
+        Ok(patch)
+    }
+
+    /// Returns the parts in the order of their paths.
+    pub fn parts(&self) -> impl Iterator<Item = (&Path, &Operation)> {
+        self.parts.iter().filter(|(path, _)| !is_marker(path)).map(|(path, operation)| (path, operation))
+    }
+
+    /// Returns whether this is a whole write.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.parts.iter().any(|(path, _)| is_marker(path))
+    }
+
+    /// Returns whether the patch removes what its writer has seen, so that the key must be read first. Any other patch
+    /// needs a read only if it changes the type of a field.
+    #[must_use]
+    pub fn needs_read(&self, conflict: Conflict) -> bool {
+        let replaces =
+            |part: &Operation| matches!(part, Operation::Replace { .. }) || part.is_blind_put() && !conflict.is_lww();
+        self.is_whole() || self.parts().any(|(_, part)| !part.brings_content() || replaces(part))
+    }
+
+    /// Checks the invariant.
+    pub(crate) fn check(&self) -> Result<(), PatchError> {
+        if self.parts.len() > PATCH_PARTS_MAX + usize::from(self.is_whole()) {
+            return Err(PatchError::TooManyParts);
+        }
+        let is_valid = |(path, operation): &(Path, Operation)| {
+            (1..=DEPTH_MAX).contains(&path.len()) && operation.type_tag() != Some(TypeTag::Map)
+        };
+        if !self.parts.iter().all(is_valid) {
+            return Err(PatchError::InvalidPart);
+        }
+
+        let is_apart = |a: &(Path, Operation), b: &(Path, Operation)| {
+            let share_set = || a.0 == b.0 && [a.1.type_tag(), b.1.type_tag()] == [Some(TypeTag::Set); 2];
+            order(a) < order(b) && (!b.0.starts_with(&a.0) || share_set())
+        };
+        if self.parts.is_sorted_by(is_apart) { Ok(()) } else { Err(PatchError::Overlap) }
+    }
+
+    /// Lets each `Put` replace the siblings that its writer has seen.
+    pub(crate) fn replace_siblings(&mut self) {
+        for (_, operation) in &mut self.parts {
+            if let Operation::Put { value } = operation {
+                *operation = Operation::Replace { value: value.clone() };
+            }
+        }
+    }
+
+    /// Inserts a part at its position, unless it repeats an operation on a set. Browsers would have to load far more code
+    /// for `sort`.
+    fn insert(&mut self, part: (Path, Operation)) {
+        let index = self.parts.partition_point(|known| order(known) < order(&part));
+        let is_same = |known: &(Path, Operation)| order(known) == order(&part) && known.1.kind() == part.1.kind();
+        if part.1.type_tag() != Some(TypeTag::Set) || !self.parts.get(index).is_some_and(is_same) {
+            self.parts.insert(index, part);
+        }
+    }
+}
+
+fn order(part: &(Path, Operation)) -> (&Path, Option<&Element>) {
+    let (path, operation) = part;
+    if let Operation::SetAdd { element } | Operation::SetRemove { element } = operation {
+        (path, Some(element))
+    } else {
+        (path, None)
+    }
+}
+
+fn is_marker(path: &Path) -> bool {
+    path.first().is_some_and(|field| field == MARKER_FIELD)
+}
+
+#[cfg(test)]
+mod tests;
