@@ -1,0 +1,66 @@
+//! A key with its content as plain JSON, as queries and reads of documents return it.
+//!
+//! Shape: `{collection?, key, value, conflicts?, context?, version?}`. Unlike a record, it has no types or expiries.
+
+use bytes::Bytes;
+use serde::ser::Error as _;
+use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
+use shoal_protocol::document::Document;
+use shoal_protocol::object::View;
+
+use super::record::Name;
+use super::reports::Versioning;
+
+/// One row, to be printed.
+#[derive(Serialize)]
+pub struct DocumentRow {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonText>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflicts: Option<JsonText>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<String>,
+    #[serde(flatten)]
+    versioning: Versioning,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    weak: bool,
+}
+
+impl DocumentRow {
+    /// Creates a row. `collection` is empty if the keyspace has no collections. An absent view gives no `value`.
+    pub fn new(collection: &Bytes, key: &Bytes, view: &View, context: Option<String>) -> Self {
+        let document = Document::of(view);
+        Self {
+            collection: (!collection.is_empty()).then(|| Name::of(collection)),
+            key: Name::of(key),
+            conflicts: document.as_ref().and_then(Document::conflicts_json).map(JsonText),
+            value: document.map(|document| JsonText(document.json)),
+            context,
+            versioning: Versioning::default(),
+            weak: false,
+        }
+    }
+
+    /// Adds the version of a key in a consistent keyspace.
+    pub fn versioned(self, versioning: Versioning) -> Self {
+        Self { versioning, ..self }
+    }
+
+    /// Sets whether fewer replicas were asked than the keyspace requires.
+    pub fn weak(self, weak: bool) -> Self {
+        Self { weak, ..self }
+    }
+}
+
+/// JSON that is printed as it is.
+struct JsonText(String);
+
+impl Serialize for JsonText {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        serde_json::from_str::<&RawValue>(&self.0).map_err(S::Error::custom)?.serialize(to)
+    }
+}
