@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::codec;
 use crate::distance::Distance;
+use crate::document::apply_merge_patch;
 use crate::error::RequestError;
-use crate::object::{JSON_DEPTH_MAX, Value};
+use crate::object::{ContentType, JSON_DEPTH_MAX, Value};
 use crate::peer::Applied;
+use crate::query::Query;
 use crate::time::WallTime;
 
 /// A linearizable read or write of one key of a consistent keyspace.
@@ -87,6 +89,15 @@ pub enum Change {
     Refence {
         /// The token that the key names in its refusals.
         wrong: Version,
+    },
+    /// Apply a JSON merge patch (RFC 7396) to the value. An absent key counts as `null`. This ends a lease on the key.
+    Patch {
+        /// The patch, as JSON. It cannot expire.
+        patch: Value,
+        /// The `where` of a query, as JSON. The key must have a value that matches it.
+        filter: Option<String>,
+        /// What else must be true of the key.
+        condition: Condition,
     },
 }
 
@@ -165,6 +176,18 @@ pub enum Unmet {
         /// The greatest token that the key has seen.
         fence: Version,
     },
+    /// The value does not match the filter of a patch.
+    #[error("the value with version {version} does not match `where`")]
+    Unmatched {
+        /// The version of the value.
+        version: Version,
+    },
+    /// A patch has found another value than JSON.
+    #[error("the value is not JSON")]
+    NotJson,
+    /// The patched value would exceed `VERSIONED_BYTES_MAX`.
+    #[error("the patched value would be too large for a consistent keyspace")]
+    TooLarge,
 }
 
 /// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers are skipped.
@@ -251,10 +274,13 @@ pub struct Ballot(pub u64);
 pub struct Epoch(pub u64);
 
 impl Proposal {
-    /// Returns the bytes of the value that is written.
+    /// Returns the bytes of the value that is written, or of a patch and its filter.
     #[must_use]
     pub fn written_bytes(&self) -> usize {
-        self.write.as_ref().and_then(|write| write.change.value()).map_or(0, |value| value.bytes.len())
+        let Some(write) = &self.write else { return 0 };
+        let filter_bytes =
+            if let Change::Patch { filter: Some(filter), .. } = &write.change { filter.len() } else { 0 };
+        write.change.value().map_or(0, |value| value.bytes.len()) + filter_bytes
     }
 
     /// Returns whether the write brings content. Only the proposer knows whether another write would take space.
@@ -287,11 +313,11 @@ impl ConditionalWrite {
 }
 
 impl Change {
-    /// Returns the value that is written.
+    /// Returns the value that is written, or the patch.
     #[must_use]
     pub const fn value(&self) -> Option<&Value> {
         match self {
-            Self::Put { value, .. } | Self::Acquire { value, .. } => Some(value),
+            Self::Put { value, .. } | Self::Acquire { value, .. } | Self::Patch { patch: value, .. } => Some(value),
             Self::Delete { .. }
             | Self::Add { .. }
             | Self::Renew { .. }
@@ -304,7 +330,9 @@ impl Change {
     #[must_use]
     pub const fn brings_content(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } | Self::Refence { .. } => true,
+            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } | Self::Refence { .. } | Self::Patch { .. } => {
+                true
+            }
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
         }
     }
@@ -312,8 +340,8 @@ impl Change {
     /// Checks what needs no stored data.
     ///
     /// # Errors
-    /// `Limit`: the value is too large or too deep. `BadRequest`: it expires, the lease is too short or too long, or
-    /// the bounds contradict each other.
+    /// `Limit`: the value is too large or too deep. `BadRequest`: it expires, the lease is too short or too long,
+    /// the bounds contradict each other, or a patch is not JSON. `BadQuery`: its filter is invalid.
     pub fn check(&self) -> Result<(), RequestError> {
         let limit = |limit: &str, actual: usize, max: usize| {
             Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
@@ -330,7 +358,11 @@ impl Change {
             }
         }
 
-        if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms)) {
+        if let Self::Patch { patch, filter, .. } = self {
+            filter.as_deref().map(Query::parse_where).transpose()?;
+            let text = str::from_utf8(&patch.bytes).ok().filter(|_| patch.content_type == ContentType::Json);
+            text.map_or_else(|| bad("a patch must be JSON"), |text| apply_merge_patch(b"null", text).map(drop))
+        } else if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms)) {
             bad("a lease must be from 0.1 seconds to 24 hours long")
         } else if matches!(self, Self::Add { least: Some(least), most: Some(most), .. } if least > most) {
             bad("`least` is greater than `most`")
@@ -354,6 +386,9 @@ impl Unmet {
             Self::Held { .. } => "held",
             Self::NotHeld => "not_held",
             Self::Fenced { .. } => "fenced",
+            Self::Unmatched { .. } => "unmatched",
+            Self::NotJson => "not_json",
+            Self::TooLarge => "too_large",
         }
     }
 }

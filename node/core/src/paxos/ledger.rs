@@ -7,9 +7,12 @@
 //! state.
 
 use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Unmet, Version,
+    Ballot, Change, Condition, ConditionalWrite, Done, IdempotencyKey, Outcome, Stamp, Unmet, VERSIONED_BYTES_MAX,
+    Version,
 };
+use shoal_protocol::document::apply_merge_patch;
 use shoal_protocol::object::{ContentType, LeaseTerms, StoredResult, Value, Versioned};
+use shoal_protocol::query::Query;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
@@ -193,6 +196,10 @@ impl Draft {
             Change::Renew { fence } => own_lease(fence).map(|lease| self.write(self.state.value.clone(), Some(lease))),
             Change::Release { fence } => own_lease(fence).map(|_| self.write(None, None)),
             Change::Refence { .. } => Ok(self.write(self.state.value.clone(), lease)),
+            Change::Patch { ref patch, ref filter, condition } => {
+                self.check(condition)?;
+                self.patched(patch, filter.as_deref()).map(|value| self.write(Some(value), None))
+            }
         }
     }
 
@@ -205,6 +212,23 @@ impl Draft {
             | (Condition::Absent, None)
             | (Condition::Present | Condition::Version(_), Some(_)) => Ok(()),
         }
+    }
+
+    /// Returns the value after a patch. The coordinator has checked the patch and its filter.
+    fn patched(&self, patch: &Value, filter: Option<&str>) -> Result<Value, Unmet> {
+        let target: &[u8] = match &self.state.value {
+            Some(value) if value.content_type == ContentType::Json => &value.bytes,
+            Some(_) => return Err(Unmet::NotJson),
+            None if filter.is_some() => return Err(Unmet::Absent),
+            None => b"null",
+        };
+        let matches = |conditions| Query { conditions, ..Query::default() }.matches_json(target);
+        if filter.is_some_and(|filter| !Query::parse_where(filter).is_ok_and(matches)) {
+            return Err(Unmet::Unmatched { version: self.state.ledger.version });
+        }
+
+        let json = apply_merge_patch(target, &String::from_utf8_lossy(&patch.bytes)).map_err(|_| Unmet::NotJson)?;
+        if json.len() > VERSIONED_BYTES_MAX { Err(Unmet::TooLarge) } else { Ok(Value::json(json)) }
     }
 
     fn number(&self) -> Result<i64, Unmet> {
@@ -260,6 +284,23 @@ mod tests {
 
         let text = Change::Put { value: Value::json("1.5"), condition: Condition::Always };
         assert_eq!(codes([text, add(1, None, None)]), ["done", "not_a_number"]);
+    }
+
+    #[test]
+    fn a_patch_needs_a_matching_json_value_and_a_result_that_fits() {
+        let patch = |json: &str, filter: Option<&str>| Change::Patch {
+            patch: Value::json(json.to_owned()),
+            filter: filter.map(Into::into),
+            condition: Condition::Always,
+        };
+        let pay = || patch(r#"{"paid":true}"#, Some(r#"{"paid":false}"#));
+        let changes = [pay(), patch(r#"{"paid":false,"n":1}"#, None), pay(), pay(), patch("{}", Some(r#"{"n":1}"#))];
+        assert_eq!(codes(changes), ["absent", "done", "done", "unmatched", "done"]);
+
+        let half = |name| patch(&format!(r#"{{"{name}":"{}"}}"#, "x".repeat(VERSIONED_BYTES_MAX / 2)), None);
+        assert_eq!(codes(["a", "a", "b"].map(half)), ["done", "done", "too_large"]);
+        let value = Value { content_type: ContentType::Bytes, ..Value::json("{}") };
+        assert_eq!(codes([Change::Put { value, condition: Condition::Always }, pay()]), ["done", "not_json"]);
     }
 
     #[test]

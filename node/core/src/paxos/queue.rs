@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
+use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
@@ -105,6 +105,14 @@ impl ProposerShare {
     }
 }
 
+impl<T> Waiter<T> {
+    /// Returns as how many requests of a batch this one counts.
+    fn load(&self) -> usize {
+        let is_patch = self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. }));
+        if is_patch { PATCH_LOAD } else { 1 }
+    }
+}
+
 impl<T> KeyQueue<T> {
     pub(super) fn new(place: Place, partition: Partition) -> Self {
         Self {
@@ -147,13 +155,18 @@ impl<T> KeyQueue<T> {
 
     /// Moves waiting requests into the batch, as far as it has capacity.
     pub(super) fn fill_batch(&mut self) {
+        let mut load: usize = self.batch.iter().map(Waiter::load).sum();
+        let mut take = |waiter: &Waiter<T>| {
+            load += waiter.load();
+            load <= BATCH_COUNT_MAX
+        };
         if let Some(only) = self.only {
             for waiter in std::mem::take(&mut self.waiting) {
-                let is_taken = waiter.principal == only && self.batch.len() < BATCH_COUNT_MAX;
+                let is_taken = waiter.principal == only && take(&waiter);
                 if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
             }
         } else {
-            let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
+            let count = self.waiting.iter().take_while(|waiter| take(waiter)).count();
             self.batch.extend(self.waiting.drain(..count));
         }
         self.sponsor = self.writer().unwrap_or(self.sponsor);
@@ -363,6 +376,8 @@ impl ProposerShares {
 /// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed round still find
 /// theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
+/// A patch counts as so many requests, because it parses the whole value, and a round is decided in one step. Guess.
+const PATCH_LOAD: usize = 16;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
 /// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the WAL. Guess: a few
@@ -375,7 +390,9 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::conditional::{Condition, IdempotencyKey, Stamp};
     use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+    use shoal_protocol::object::Value;
 
     use super::*;
     use crate::paxos::invariants::tests::{broken, only_queue};
@@ -410,6 +427,19 @@ mod tests {
         let (principal, place) = std::iter::from_fn(|| shares.next_permit()).nth(1).unwrap();
         assert_eq!((principal, place.keyspace), (PrincipalId(2), KeyspaceId(7)));
         assert!(shared.take_permit(principal, &mut shares));
+    }
+
+    #[test]
+    fn a_round_takes_few_patches_however_often_it_is_filled() {
+        let change = Change::Patch { patch: Value::json("{}"), filter: None, condition: Condition::Always };
+        let write =
+            ConditionalWrite { change, fence: None, idempotency_key: IdempotencyKey { slot: 1, stamp: Stamp(1) } };
+        let mut queue = queue_of(&mut ProposerShares::default(), 0, &[1; 20]);
+        queue.waiting.iter_mut().for_each(|waiter| waiter.write = Some(Box::new(write.clone())));
+
+        queue.begin_batch();
+        queue.fill_batch();
+        assert_eq!(queue.batch.len(), 8);
     }
 
     #[test]

@@ -89,7 +89,10 @@ impl State {
                     .then_some(self)
             }
             (Some(Response::Decided(Err(unmet))), Some(change)) => {
-                let version = if let Unmet::Exists { version } | Unmet::Changed { version } = unmet {
+                let version = if let Unmet::Exists { version }
+                | Unmet::Changed { version }
+                | Unmet::Unmatched { version } = unmet
+                {
                     Some(version)
                 } else {
                     None
@@ -129,7 +132,13 @@ impl State {
             _ if fence.is_some_and(|fence| fence < self.greatest_fence) => {
                 Some(Unmet::Fenced { fence: self.greatest_fence })
             }
-            Change::Put { condition, .. } | Change::Delete { condition } => check(condition),
+            Change::Put { condition, .. }
+            | Change::Delete { condition }
+            | Change::Patch { filter: None, condition, .. } => check(condition),
+            Change::Patch { filter: Some(ref filter), condition, .. } => {
+                let unmatched = (number < only_number(filter.as_bytes())).then_some(Unmet::Unmatched { version });
+                check(condition).or(check(Condition::Present)).or(unmatched)
+            }
             Change::Add { by, least: Some(least), .. } if by < 0 && number + by < least => {
                 Some(Unmet::TooLittle { number })
             }
@@ -148,7 +157,7 @@ impl State {
     fn changed(self, call: &Call, change: &Change, version: Inferred) -> Option<Self> {
         let lease_end = call.began + u64::from(LEASE_MS) * 1_000;
         let (number, lease) = match change {
-            Change::Put { value, .. } => (Some(number_in(value)), None),
+            Change::Put { value, .. } | Change::Patch { patch: value, .. } => (Some(number_in(value)), None),
             Change::Delete { .. } | Change::Release { .. } => (None, None),
             Change::Add { by, .. } => (Some(self.number.unwrap_or(0) + by), None),
             Change::Acquire { value, .. } => (Some(number_in(value)), Some((version, lease_end))),
@@ -172,7 +181,13 @@ impl Inferred {
 }
 
 pub fn number_in(value: &Value) -> i64 {
-    serde_json::from_slice(&value.bytes).expect("callers write numbers")
+    only_number(&value.bytes)
+}
+
+/// Returns the number in a value, `7` or `{"n":7}`, or the lower bound in a filter, `{"n":{"ge":7}}`.
+fn only_number(json: &[u8]) -> i64 {
+    let is_around = |character: char| character != '-' && !character.is_ascii_digit();
+    String::from_utf8_lossy(json).trim_matches(is_around).parse().expect("callers write numbers")
 }
 
 /// Most calls of one key: the bits of a `u128`.

@@ -48,11 +48,16 @@ impl Calls {
             return self.begin_read(key, now);
         }
 
-        let value = Value::json(self.keys[key].len().to_string());
+        let value = Value::json(format!(r#"{{"n":{}}}"#, self.keys[key].len()));
         let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Version(seen)];
         let condition = if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
         let change = match (purpose, dice.index(10)) {
-            (Purpose::Register, 0..=7) => Change::Put { value, condition },
+            (Purpose::Register, 0..=5) => Change::Put { value, condition },
+            (Purpose::Register, 6) => Change::Patch { patch: value, filter: None, condition },
+            (Purpose::Register, 7) => {
+                let filter = format!(r#"{{"n":{{"ge":{}}}}}"#, self.keys[key].len().saturating_sub(3));
+                Change::Patch { patch: value, filter: Some(filter), condition: Condition::Always }
+            }
             (Purpose::Register, _) => Change::Delete { condition },
             (Purpose::Stock, _) => Change::Add { by: dice.pick(&[-3, -1, 2, 4]), least: Some(0), most: Some(9) },
             (Purpose::Lock, 0..=3) => Change::Acquire { value, lease_ms: LEASE_MS },
@@ -77,7 +82,9 @@ impl Calls {
 
         let shown = match (response, &call.change) {
             (Response::Shown(value, fence), _) => fence.or(value.map(|(_, version)| version)),
-            (Response::Decided(Ok(done)), Some(Change::Put { .. } | Change::Acquire { .. })) => Some(done.version),
+            (Response::Decided(Ok(done)), Some(Change::Put { .. } | Change::Patch { .. } | Change::Acquire { .. })) => {
+                Some(done.version)
+            }
             (Response::Decided(Err(Unmet::Held { fence, .. })), _) => Some(fence),
             _ => None,
         };

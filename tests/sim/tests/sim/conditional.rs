@@ -34,7 +34,9 @@ fn the_histories_of_whole_nodes_are_linearizable() {
         seen.extend(report.metrics.into_keys());
     }
     tier::coverage(|| {
-        for ending in ["conditional writes made", "locks acquired", "changed", "too_little", "held", "fenced"] {
+        for ending in
+            ["conditional writes made", "locks acquired", "changed", "unmatched", "too_little", "held", "fenced"]
+        {
             assert!(seen.contains(&ending), "no call has ended with: {ending}");
         }
     });

@@ -231,7 +231,7 @@ impl IntoResponse for DoneDocument {
 impl From<Unmet> for Problem {
     fn from(unmet: Unmet) -> Self {
         let (status, more) = match unmet {
-            Unmet::Exists { version } | Unmet::Changed { version } => {
+            Unmet::Exists { version } | Unmet::Changed { version } | Unmet::Unmatched { version } => {
                 (StatusCode::PRECONDITION_FAILED, json!({ "version": version }))
             }
             Unmet::Absent => (StatusCode::PRECONDITION_FAILED, json!({})),
@@ -242,7 +242,7 @@ impl From<Unmet> for Problem {
                 (StatusCode::CONFLICT, json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }))
             }
             Unmet::Fenced { fence } => (StatusCode::CONFLICT, json!({ "fence": fence })),
-            Unmet::NotANumber | Unmet::NotHeld => (StatusCode::CONFLICT, json!({})),
+            Unmet::NotANumber | Unmet::NotHeld | Unmet::NotJson | Unmet::TooLarge => (StatusCode::CONFLICT, json!({})),
         };
         Self::new(status, unmet.code(), unmet.to_string()).with(more)
     }
