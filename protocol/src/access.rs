@@ -91,7 +91,7 @@ impl Grant {
 }
 
 /// Returns whether `part` is the same collection as `whole`, or below it.
-fn is_within(whole: &[u8], part: &[u8]) -> bool {
+pub(crate) fn is_within(whole: &[u8], part: &[u8]) -> bool {
     part.strip_prefix(whole).is_some_and(|rest| matches!(rest.first(), None | Some(b':' | b'/')))
 }
 

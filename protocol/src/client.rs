@@ -241,6 +241,9 @@ pub enum ClientResponse {
     /// A page of changed keys, for a backup.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     ChangedKeys(crate::backup::ChangedKeys),
+    /// The indexes of a keyspace, by name.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Indexes(Vec<crate::index::IndexInfo>),
 }
 
 impl ClientResponse {

@@ -41,6 +41,10 @@ hex_u64! {
     KeyspaceId
 }
 hex_u64! {
+    /// Id of an index within its keyspace: the first 64 bits of blake3 over its definition.
+    IndexId
+}
+hex_u64! {
     /// Id of a credential: the first 64 bits of the hash of a token or public key.
     CredentialId
 }

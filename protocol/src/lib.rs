@@ -22,6 +22,7 @@ pub mod feature;
 pub mod frame;
 pub mod healing;
 pub mod id;
+pub mod index;
 pub mod json;
 pub mod layout;
 pub mod member;

@@ -22,6 +22,7 @@ use crate::id::{
     Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, PrincipalId, RefillCount,
     ReplicationClass, ViewId,
 };
+use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
 use crate::object::{Digest, Operation};
@@ -195,6 +196,8 @@ pub enum ReplicaRequest {
     },
     /// Name keys from the change feed, for a backup. Response: `ChangedKeys`.
     ChangedKeys(PeerChanges),
+    /// Name keys from an index. Response: `Entries`, once the writes that have shaped it are synced.
+    Lookup(Box<PeerLookup>),
 }
 
 impl ReplicaRequest {
@@ -214,6 +217,7 @@ impl ReplicaRequest {
             Self::Watch(request) => request.place().keyspace,
             Self::Scan(scan) => scan.keyspace,
             Self::ChangedKeys(request) => request.keyspace,
+            Self::Lookup(lookup) => lookup.keyspace,
         }
     }
 
@@ -230,7 +234,7 @@ impl ReplicaRequest {
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => Some(place),
-            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) => None,
+            Self::Watch(_) | Self::Scan(_) | Self::ChangedKeys(_) | Self::Lookup(_) => None,
         }
     }
 
@@ -251,6 +255,7 @@ impl ReplicaRequest {
             | Self::Watch(_)
             | Self::Scan(_)
             | Self::ChangedKeys(_)
+            | Self::Lookup(_)
             | Self::Propose(_)
             | Self::Vote { .. } => None,
         }
@@ -270,6 +275,7 @@ impl ReplicaRequest {
             | Self::Watch(_)
             | Self::Scan(_)
             | Self::ChangedKeys(_)
+            | Self::Lookup(_)
             | Self::Vote { .. } => false,
         }
     }
@@ -290,6 +296,7 @@ impl ReplicaRequest {
             Self::Watch(request) => request.partition(class),
             Self::Scan(scan) => scan.partition,
             Self::ChangedKeys(request) => request.partition,
+            Self::Lookup(lookup) => lookup.partition,
         }
     }
 }
@@ -358,6 +365,8 @@ pub enum NodeRequest {
         /// The sender's store, with its refill count after the loss.
         store: StoreGeneration,
     },
+    /// Return how far the receiver has built the indexes of a keyspace. Response: `Indexes`.
+    Indexes(KeyspaceId),
 }
 
 /// Why a delta is applied. Metrics count each cause separately.
@@ -490,6 +499,10 @@ pub enum PeerResponse {
         /// The keys.
         found: FeedKeys,
     },
+    /// A page of an index.
+    Entries(IndexPage),
+    /// The progress of each index that the receiver knows.
+    Indexes(Vec<(IndexId, IndexProgress)>),
 }
 
 impl PeerResponse {
@@ -507,6 +520,8 @@ impl PeerResponse {
         | Self::Watch(WatchResponse::Shown { object, .. }) = self
         {
             object.len()
+        } else if let Self::Entries(page) = self {
+            page.bytes_count()
         } else if let Self::Voted(voted) = self {
             voted.vote.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::ChangedKeys { found, .. } = self {
@@ -618,4 +633,7 @@ pub enum Refusal {
     /// The request has another horizon than the receiver (see `PeerCall`).
     #[error("another horizon")]
     OtherEpoch,
+    /// The replica does not know the index, or has not built it for this partition.
+    #[error("the index is not built")]
+    NotIndexed,
 }

@@ -126,7 +126,7 @@ impl System for GroupCommit {
     fn put(&mut self, put: Put) -> Outcome<Taken> {
         self.last += 1;
         let Put { key, delta } = put;
-        self.pending.push(WalRecord { lsn: Lsn(self.last), key, delta, heals: false });
+        self.pending.push(WalRecord { lsn: Lsn(self.last), key, delta, heals: false, index_bytes: 0 });
         Ok(Taken { sequence: self.last, hold: Duration::ZERO })
     }
 

@@ -22,6 +22,7 @@ mod decommission;
 mod effect;
 mod gc;
 mod hinted_handoff;
+mod indexes;
 mod input;
 mod invariants;
 mod leases;

@@ -17,6 +17,7 @@
 mod authors;
 mod backpressure;
 mod backup;
+mod lookup;
 mod losses;
 mod minting;
 mod oversize;
@@ -62,8 +63,8 @@ use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::{
-    FeedId, PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
-    StoreFailure, Visible, slowdown,
+    FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
+    StoreEvent, StoreFailure, Visible, slowdown,
 };
 
 use self::backpressure::amplification::WriteAmplification;
@@ -172,6 +173,7 @@ pub struct Replica<T> {
     backpressure: Backpressure<T>,
     scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
+    lookups: BTreeMap<LookupId, (T, Option<PrincipalId>)>,
     watches: Watchers<T>,
     /// Mints that wait for a lease of dots.
     unleased: Vec<IncomingRequest<T>>,
@@ -211,6 +213,7 @@ impl<T: Clone> Replica<T> {
             backpressure: Backpressure::default(),
             scans: BTreeMap::new(),
             feeds: BTreeMap::new(),
+            lookups: BTreeMap::new(),
             watches: Watchers::default(),
             unleased: Vec::new(),
             store_effects: Vec::new(),
@@ -237,7 +240,12 @@ impl<T: Clone> Replica<T> {
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len();
-        unserved + self.unsynced.len() + self.backpressure.len() + self.scans.len() + self.feeds.len()
+        unserved
+            + self.unsynced.len()
+            + self.backpressure.len()
+            + self.scans.len()
+            + self.feeds.len()
+            + self.lookups.len()
     }
 
     /// Returns how many requests of a principal wait in its queue.
@@ -384,6 +392,7 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Changed(found) => self.watch_found(found, out),
             StoreEvent::Repair(RepairEvent::Feed { id, page }) => out.push(self.on_feed_page(id, page)),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
+            StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(now.instant, id, page)),
             StoreEvent::FreeSpace => self.repaired_when_full = 0,
             StoreEvent::Persisted { persist_id } => {
                 let is_refills = self.refills.persisted(persist_id);
@@ -419,6 +428,7 @@ impl<T: Clone> Replica<T> {
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
         let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
+        let scans = scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));
         let parked =
             self.parked.take_if(|_| true).into_iter().chain(self.scheduler.take_all()).map(|incoming| incoming.from);
         let watches = self.watches.take_all();

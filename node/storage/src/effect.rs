@@ -11,10 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{ClusterId, KeyspaceId, Lsn, Partition};
+use shoal_protocol::index::IndexPage;
 use shoal_protocol::object::DigestKey;
+use shoal_protocol::peer::Refusal;
 use shoal_protocol::repair::CutId;
 
 use crate::feed::watching::Changed;
+use crate::index::{Indexes, LookedUp, LookupId, LookupRequest};
 use crate::key::{RowKey, RowRange};
 use crate::lease::StoreLeases;
 use crate::lww::LwwKeyspaces;
@@ -89,6 +92,8 @@ pub enum ReadEffect {
     Load { keys: Vec<RowKey> },
     /// Read a page of rows in key order. `Scanned` follows.
     Scan(ScanRequest),
+    /// Read a page of an index. `LookedUp` follows.
+    Lookup(Box<LookupRequest>),
     /// Read a page of a partition's change feed. `FeedRead` follows.
     Feed(FeedRequest),
     /// Read roots, or a page of a Merkle tree. `RepairEvent::Tree` follows.
@@ -107,7 +112,10 @@ impl ReadEffect {
     pub const fn is_background(&self) -> bool {
         !matches!(
             self,
-            Self::Load { .. } | Self::Scan(_) | Self::Feed(FeedRequest { content: FeedContent::Watched { .. }, .. })
+            Self::Load { .. }
+                | Self::Scan(_)
+                | Self::Lookup(_)
+                | Self::Feed(FeedRequest { content: FeedContent::Watched { .. }, .. })
         )
     }
 }
@@ -121,6 +129,8 @@ pub struct WalRecord {
     pub delta: Bytes,
     /// Whether the delta is a whole object that repairs a damaged row.
     pub heals: bool,
+    /// Bytes of the delta's index entries, for which the disk must keep space. This is not logged.
+    pub index_bytes: u32,
 }
 
 /// A piece of a frozen memtable to be joined into the rows.
@@ -137,6 +147,8 @@ pub struct Flush {
     pub lww: Arc<LwwKeyspaces>,
     /// Keyspaces for which no compression dictionary is trained.
     pub no_dictionary: Arc<BTreeSet<KeyspaceId>>,
+    /// The indexes that a partition gets with its first row of a keyspace.
+    pub indexes: Arc<Indexes>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
@@ -154,6 +166,8 @@ pub struct Ingest {
     pub lww: Arc<LwwKeyspaces>,
     /// Keyspaces for which no compression dictionary is trained.
     pub no_dictionary: Arc<BTreeSet<KeyspaceId>>,
+    /// The indexes that a partition gets with its first row of a keyspace.
+    pub indexes: Arc<Indexes>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
     /// If space is scarce, changed rows do not make the feed longer.
@@ -237,6 +251,8 @@ pub enum StoreDone {
     },
     /// A page of rows was read.
     Scanned(ScannedRows),
+    /// A page of an index was read.
+    LookedUp(Box<LookedUp>),
     /// A page of a change feed was read.
     FeedRead { id: FeedId, read: FeedRows },
     /// The estimated flush debt for the rows that a sample stands for.
@@ -310,6 +326,8 @@ pub enum StoreEvent {
         /// The id that `persist` returned.
         persist_id: PersistId,
     },
+    /// The result of `look_up`: a page, `NotIndexed`, or `NotSynced` if rows may be missing.
+    LookedUp { id: LookupId, page: Result<IndexPage, Refusal> },
     /// A watched key or collection changed.
     Changed(Changed),
     /// An event that the replica passes on unchanged.

@@ -89,8 +89,7 @@ pub(crate) mod tests {
         Object::of_context(context)
     }
 
-    /// Returns a store in which "a" is cached and has an unsynced delta, and "b" is being read.
-    pub(crate) fn busy_store() -> Store {
+    pub(crate) fn empty_store(bytes: usize, out: &mut Vec<crate::StoreEffect>) -> Store {
         let recovered = Recovered {
             created: true,
             cluster: None,
@@ -101,8 +100,13 @@ pub(crate) mod tests {
             blobs: [].into(),
             damaged_records: 0,
         };
+        Store::new(StoreBudget { bytes, wal_bytes: bytes }, recovered, out)
+    }
+
+    /// Returns a store in which "a" is cached and has an unsynced delta, and "b" is being read.
+    pub(crate) fn busy_store() -> Store {
         let out = &mut Vec::new();
-        let mut store = Store::new(StoreBudget { bytes: 1 << 20, wal_bytes: 1 << 20 }, recovered, out);
+        let mut store = empty_store(1 << 20, out);
         store.visible(&row_key("a"), out);
         let rows = vec![LoadedRow { key: row_key("a"), row: Some(RowRead::Absent) }];
         store.handle(StoreDone::Loaded { rows, at: RowsAt::default() }, out, &mut Vec::new());

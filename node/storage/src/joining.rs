@@ -70,9 +70,13 @@ impl Store {
             }
         };
 
+        let index_bytes = self.rules.indexes.get(&key.keyspace()).map_or(0, |specs| {
+            let posted = self.memtables.post(specs, key, Delta { object: delta, bytes: &bytes, lsn, heals });
+            u32::try_from(posted).unwrap_or(u32::MAX)
+        });
         self.watches.joined(key, lsn);
         self.sweeper.joined(delta);
-        let record = WalRecord { lsn, key: key.clone(), delta: bytes, heals };
+        let record = WalRecord { lsn, key: key.clone(), delta: bytes, heals, index_bytes };
         self.memtables.appended(&record);
         out.push(StoreEffect::Wal(WalEffect::Append(record)));
 

@@ -26,7 +26,7 @@ impl RowKey {
     pub fn new(partition: Partition, place: &Place) -> Self {
         let mut bytes = SmallVec::with_capacity(HEAD_BYTES + place.collection.len() + 2 + place.key.len());
         push_head(&mut bytes, partition, place.keyspace);
-        push_collection(&mut bytes, &place.collection);
+        push_escaped(&mut bytes, &place.collection);
         bytes.extend_from_slice(&place.key);
         Self(bytes)
     }
@@ -66,9 +66,14 @@ impl RowKey {
 
     #[must_use]
     pub fn place(&self) -> Place {
-        let (collection, key) = split(&self.0).expect("both constructors make only well-formed keys");
+        let (collection, key) = self.names();
         let collection = collection.into_owned().into();
         Place { keyspace: self.keyspace(), collection, key: Bytes::copy_from_slice(key) }
+    }
+
+    /// Returns collection and key.
+    pub(crate) fn names(&self) -> (Cow<'_, [u8]>, &[u8]) {
+        split(&self.0).expect("both constructors make only well-formed keys")
     }
 
     /// Returns the prefixes that name the key's keyspace and its collection, and the whole key.
@@ -118,7 +123,7 @@ impl RowRange {
         let mut prefix = SmallVec::with_capacity(HEAD_BYTES);
         push_head(&mut prefix, scan.partition, scan.keyspace);
         if let Some(collection) = &scan.collection {
-            push_collection(&mut prefix, collection);
+            push_escaped(&mut prefix, collection);
             prefix.extend_from_slice(&scan.prefix);
         }
         let prefix = prefix.into_vec();
@@ -193,6 +198,12 @@ pub struct Extent {
 }
 
 impl Extent {
+    /// Returns the keyspace and partition with which the bytes of a row key begin.
+    pub(crate) fn of(key: &[u8]) -> Option<Self> {
+        let (partition, rest) = split_partition(key)?;
+        Some(Self { partition, keyspace: Some(KeyspaceId(u64::from_be_bytes(*rest.first_chunk()?))) })
+    }
+
     /// Returns the common prefix of all keys.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         let mut prefix = encode_partition(self.partition).to_vec();
@@ -235,19 +246,25 @@ fn push_head(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, partition: Partition, key
     bytes.extend_from_slice(&keyspace.0.to_be_bytes());
 }
 
-fn push_collection(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, collection: &[u8]) {
-    for &byte in collection {
-        bytes.push(byte);
-        if byte == 0 {
-            bytes.push(0xff);
+/// Appends a part of a key, such that keys sort by this part before the following ones.
+pub(crate) fn push_escaped(bytes: &mut impl Extend<u8>, part: &[u8]) {
+    for run in part.split_inclusive(|byte| *byte == 0) {
+        bytes.extend(run.iter().copied());
+        if run.ends_with(&[0]) {
+            bytes.extend([0xff]);
         }
     }
-    bytes.extend_from_slice(&[0, 0]);
+    bytes.extend([0, 0]);
 }
 
 /// Splits a key into collection and key.
 fn split(bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
-    let mut at = HEAD_BYTES;
+    split_escaped(bytes.get(HEAD_BYTES..)?)
+}
+
+/// Returns the part that `push_escaped` has written, and the rest.
+pub(crate) fn split_escaped(bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
+    let mut at = 0;
     let mut escaped = Vec::new();
     let mut copied_to = at;
     loop {
@@ -265,7 +282,7 @@ fn split(bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
 
     let key = &bytes[at + 2..];
     if escaped.is_empty() {
-        return Some((Cow::Borrowed(&bytes[HEAD_BYTES..at]), key));
+        return Some((Cow::Borrowed(&bytes[..at]), key));
     }
     escaped.extend_from_slice(&bytes[copied_to..at]);
     Some((Cow::Owned(escaped), key))

@@ -28,6 +28,7 @@ mod effect;
 pub mod engine;
 mod feed;
 mod hint;
+mod index;
 pub mod invariants;
 mod joining;
 mod key;
@@ -55,6 +56,7 @@ use shoal_protocol::peer::PeerScan;
 
 use feed::Feeds;
 use feed::watching::FeedWatches;
+use index::Lookups;
 use lease::LeaseBook;
 use maintenance::cuts::Cuts;
 use maintenance::dropping::PartitionDrops;
@@ -74,6 +76,7 @@ pub use effect::{
 };
 pub use feed::watching::{Changed, NewWatch, WatchId};
 pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
+pub use index::{IndexSpecs, IndexStats, Indexes, LookedUp, LookupId, LookupRequest};
 pub use key::{Extent, RowKey, RowRange};
 pub use lease::{DOTS_BLOCK, StoreLeases};
 pub use lww::LwwKeyspaces;
@@ -118,6 +121,7 @@ pub struct Store {
     loads: Loads,
     scans: Scans,
     feeds: Feeds,
+    lookups: Lookups,
     watches: FeedWatches,
     sweeper: Sweeper,
     drops: PartitionDrops,
@@ -143,6 +147,7 @@ struct StoreRules {
     /// mode that drops values needs a rule here; the compiler cannot notice that it is missing.
     lww: Arc<LwwKeyspaces>,
     no_dictionary: Arc<BTreeSet<KeyspaceId>>,
+    indexes: Arc<Indexes>,
 }
 
 impl Store {
@@ -159,6 +164,7 @@ impl Store {
             loads: Loads::new(budget),
             scans: Scans::default(),
             feeds: Feeds::default(),
+            lookups: Lookups::default(),
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
             drops: PartitionDrops::default(),
@@ -381,6 +387,7 @@ impl Store {
             }
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
+            StoreDone::LookedUp(done) => self.looked_up(*done, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
             StoreDone::Weighed { weight } => {
                 self.memtables.add_work(weight);
@@ -448,6 +455,7 @@ impl Store {
     fn reveal(&mut self, events: &mut Vec<StoreEvent>) {
         let synced = self.synced();
         events.push(StoreEvent::Synced);
+        self.lookups.release(synced, events);
         events.extend(self.feeds.release(synced));
         events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
     }
@@ -476,6 +484,7 @@ impl Store {
         self.scans.clear();
         self.feeds.clear();
         self.releases.clear();
+        self.reopen_indexes();
         self.free_space = free_space;
         self.salvage_bytes = 0;
         out.push(StoreEffect::Wal(WalEffect::Trim { replay_from: rows.replay_from }));

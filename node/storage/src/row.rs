@@ -26,6 +26,7 @@ pub(crate) enum SealedKind {
     Counts = 7,
     RowCounts = 8,
     Quarantine = 9,
+    Index = 10,
     Dictionary = 16,
 }
 

@@ -115,6 +115,8 @@ pub struct VerifyReport {
     pub feed_entries: u64,
     /// Number of rows above the feed's floor without an entry.
     pub feed_missing: u64,
+    /// Some index entries that are missing or damaged. No data is lost: their sections are built again.
+    pub lost_entries: Vec<Vec<u8>>,
     /// Description of the first damage found.
     pub first_damage: Option<String>,
     /// Positions for `Store::check_ranges`.
@@ -134,7 +136,7 @@ pub struct WriteVolume {
     /// The weight of the objects that were merged, or the plain bytes of those that were removed.
     pub weight: u64,
     pub digests_bytes: u64,
-    /// Bytes of the change feed, counts, row counts and expiries.
+    /// Bytes of the change feed, counts, row counts, expiries and indexes.
     pub feed_bytes: u64,
 }
 

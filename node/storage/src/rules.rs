@@ -143,6 +143,8 @@ pub enum Rule {
     EmptyFilesLeaveState,
     /// A range is compared with its sum before it splits.
     SplitsAreChecked,
+    /// A replica names no keys before it has built the index for their partition.
+    IndexesAreBuilt,
     /// A range in quarantine equals nothing, and proves no absence.
     QuarantineEqualsNothing,
     /// A quarantine ends only when its ranges were pulled from enough other holders.

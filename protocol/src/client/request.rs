@@ -113,6 +113,14 @@ pub enum KeyspaceRequest {
         /// Its name.
         name: KeyspaceName,
     },
+    /// List or change the indexes of a keyspace. Response: `Indexes`, after the change.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Indexes {
+        /// The keyspace.
+        name: KeyspaceName,
+        /// What to do.
+        request: crate::index::IndexRequest,
+    },
 }
 
 /// A request about the nodes and the distribution of data.

@@ -6,6 +6,7 @@
 pub mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::cluster::disk::SimDisk;
 use bytes::Bytes;
@@ -14,8 +15,10 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, ReplicationClass};
+use shoal_protocol::index::{IndexEntry, IndexSpec, PeerLookup};
 use shoal_protocol::object::{DigestKey, Element, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::PeerScan;
+use shoal_protocol::query::IndexTerms;
 use shoal_protocol::time::Hlc;
 use shoal_storage::engine::inspect::StoppedStore;
 use shoal_storage::engine::wal::WalOptions;
@@ -63,6 +66,11 @@ pub fn key(number: u64) -> RowKey {
     RowKey::new(partition(), &place)
 }
 
+/// The index of both keyspaces.
+fn index() -> IndexSpec {
+    IndexSpec { collection: Bytes::new(), path: "a".parse().unwrap(), across: true }
+}
+
 pub const KEYS_COUNT: u64 = 12;
 
 /// A store with its engine.
@@ -88,6 +96,7 @@ impl Rig {
         let mut out = Vec::new();
         let mut store = Store::new(budget, recovered.clone(), &mut out);
         store.set_lww(LwwKeyspaces([(LWW, None)].into()));
+        store.set_indexes(&Arc::new([SIBLINGS, LWW].map(|id| (id, [(index().id(), index())].into())).into()));
         store.set_digest_key(DIGEST_KEY, &mut out);
         Ok(Self { store, engine, recovered, out, events: Vec::new() })
     }
@@ -156,6 +165,23 @@ impl Rig {
         page.unwrap_or_default()
     }
 
+    /// Checks that the index names a key under each term of its visible object.
+    pub fn check_index(&mut self, row: &RowKey, what: &str) {
+        let (object, Place { keyspace, collection, key }) = (self.read(row).unwrap(), row.place());
+        for term in IndexTerms::of(&object, &index().path).into_keys() {
+            let entry = IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() };
+            let (partition, index, collection, from) = (row.partition(), index().id(), Bytes::new(), entry.clone());
+            let lookup =
+                PeerLookup { partition, keyspace, index, collection, from, to: None, reverse: false, entries_max: 1 };
+            self.store.look_up(&lookup, &mut self.out).unwrap();
+            self.settle();
+            let found = self.events.extract_if(.., |event| matches!(event, StoreEvent::LookedUp { .. })).last();
+            let is_named =
+                matches!(&found, Some(StoreEvent::LookedUp { page: Ok(page), .. }) if page.entries == [entry]);
+            assert!(is_named, "{what}: the index lacks {row:?}: {found:?}");
+        }
+    }
+
     pub fn failure(&self) -> Option<StoreFailure> {
         self.events.iter().find_map(|event| match event {
             StoreEvent::Failed(failure) => Some(failure.clone()),
@@ -215,7 +241,7 @@ impl History {
         } else {
             "x".repeat(usize::try_from(below(random, 200)).unwrap())
         };
-        let text = format!("\"{}-{text}\"", self.session_dot);
+        let text = format!(r#"{{"a":"{}-{text}"}}"#, self.session_dot);
         let value = Value::json(text);
         let element = Element::Int(i64::try_from(below(random, 5)).unwrap());
         let operation = match below(random, 6) {
@@ -323,6 +349,7 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open twice: {error}"));
     rig.settle();
     check_objects(&mut rig, history, what);
+    (0..KEYS_COUNT).for_each(|number| rig.check_index(&key(number), what));
 
     let minted = rig.store.mint(&mut rig.out).unwrap_or_else(|| panic!("{what}: cannot mint"));
     assert!(history.dots.iter().all(|dot| *dot < minted), "{what}: dot {minted} may be minted a second time");

@@ -18,6 +18,7 @@ mod credentials;
 mod encoding;
 mod formation;
 mod founding;
+mod indexes;
 mod input;
 mod intents;
 mod joining;
@@ -42,12 +43,14 @@ use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
+use shoal_protocol::index::Index;
 use shoal_protocol::layout::{Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
 
 pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use formation::{FormationConfig, Standing};
+pub use indexes::IndexCommand;
 pub use input::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
 pub use intents::{IntentCall, IntentCommand};
 pub use joining::JoinMode;
@@ -280,6 +283,12 @@ impl ClusterMetadata {
     #[must_use]
     pub fn keyspace_by_name(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
         self.copies.durable.keyspace_by_name(name)
+    }
+
+    /// Returns the indexes of a keyspace, in the order of their names.
+    #[must_use]
+    pub fn indexes(&self, keyspace: KeyspaceId) -> &[Index] {
+        self.copies.indexes.get(&keyspace).map_or(&[], Vec::as_slice)
     }
 
     /// Returns a keyspace as clients may see it.

@@ -22,6 +22,7 @@ use std::time::Duration;
 use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::index::LOOKUP_BYTES_MAX;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchRequest;
@@ -306,7 +307,7 @@ fn delta_bytes(request: &ReplicaRequest) -> usize {
 }
 
 const fn is_scan(request: &ReplicaRequest) -> bool {
-    matches!(request, ReplicaRequest::Scan(_) | ReplicaRequest::ChangedKeys(_))
+    matches!(request, ReplicaRequest::Scan(_) | ReplicaRequest::ChangedKeys(_) | ReplicaRequest::Lookup(_))
 }
 
 const fn is_reading(request: &ReplicaRequest) -> bool {
@@ -315,6 +316,7 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
         ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)
+            | ReplicaRequest::Lookup(_)
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(Proposal { write: None, .. })
     )
@@ -329,6 +331,7 @@ fn weight(request: &ReplicaRequest) -> usize {
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
         ReplicaRequest::ChangedKeys(_) => FEED_KEYS_BYTES,
+        ReplicaRequest::Lookup(_) => LOOKUP_BYTES_MAX,
         ReplicaRequest::Watch(WatchRequest::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
             bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize)
         }

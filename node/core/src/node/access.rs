@@ -14,6 +14,7 @@ use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, Keys
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, CredentialId, NodeId};
+use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::{Now, WallTime};
 
 use super::Node;
@@ -45,11 +46,17 @@ impl Principal {
         let rights = &self.rights;
         match request {
             ClientRequest::Keyspace(request) => match request {
-                KeyspaceRequest::Create { name, .. }
+                KeyspaceRequest::Indexes { name, request: IndexRequest::Create { .. } | IndexRequest::Drop { .. } }
+                | KeyspaceRequest::Create { name, .. }
                 | KeyspaceRequest::Set { name, .. }
                 | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
-                KeyspaceRequest::Show { name } if rights.reach(name) => Ok(()),
-                KeyspaceRequest::Show { name } => rights.check(Right::Read, name, None),
+                KeyspaceRequest::Show { name } | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
+                    if rights.reach(name) {
+                        Ok(())
+                    } else {
+                        rights.check(Right::Read, name, None)
+                    }
+                }
                 KeyspaceRequest::List => Ok(()),
             },
             ClientRequest::Cluster(request) => match request {
@@ -243,7 +250,10 @@ mod tests {
             KeyspaceRequest::Show { .. } => KeyspaceRequest::Set { name, change: KeyspaceChange::default() },
             KeyspaceRequest::Set { .. } => KeyspaceRequest::Drop { name },
             KeyspaceRequest::Drop { .. } => KeyspaceRequest::Create { name, spec: spec() },
-            KeyspaceRequest::Create { .. } => KeyspaceRequest::List,
+            KeyspaceRequest::Create { .. } => {
+                KeyspaceRequest::Indexes { name, request: IndexRequest::Drop { name: "a".into() } }
+            }
+            KeyspaceRequest::Indexes { .. } => KeyspaceRequest::List,
             KeyspaceRequest::List => return None,
         })
     }

@@ -9,6 +9,7 @@ use shoal_protocol::time::Now;
 
 use super::calls::Owner;
 use super::clients::{self, WaitingClient};
+use super::indexes::IndexClient;
 use super::metadata::Report;
 use super::{ClientTag, Effect, Node};
 use crate::cluster::metadata::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, MetadataInput};
@@ -28,6 +29,10 @@ impl Node {
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
             KeyspaceRequest::Show { name } => return clients::respond(tag, self.show_keyspace(name), out),
+            KeyspaceRequest::Indexes { name: keyspace, request } => {
+                let client = IndexClient { waiting: WaitingClient { tag, deadline }, keyspace, rights };
+                return self.manage_indexes(now, client, request, out);
+            }
             KeyspaceRequest::List => {
                 let listed = self.keyspaces_for(&rights);
                 return clients::respond(tag, Ok(ClientResponse::Keyspaces(listed)), out);
@@ -78,6 +83,7 @@ impl Node {
             }
             IntentCommand::Set { .. }
             | IntentCommand::Commit
+            | IntentCommand::Index(_)
             | IntentCommand::GiveUp { .. }
             | IntentCommand::AcceptLoss(_) => |node| ClientResponse::Layouts(node.layouts_report()),
         };

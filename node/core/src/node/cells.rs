@@ -17,7 +17,7 @@ use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, Memory, PersistId, Store, WriteVolume};
+use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, WriteVolume};
 
 use super::work::Work;
 use super::worker::WorkerWork;
@@ -206,6 +206,7 @@ impl Cells {
             keyspaces: BTreeMap::new(),
             largest: self.replicas().flat_map(|cell| cell.store().row_stats().largest.iter().cloned()).collect(),
             purged: Amount::default(),
+            indexes: IndexStats::default(),
             salvaged_count: self.replicas().map(|cell| cell.salvage.rows_count).sum(),
             salvage_bytes: self.replicas().map(|cell| cell.store().salvage_bytes()).sum(),
             files_count: self.replicas().map(|cell| cell.store().row_stats().files_count).sum(),
@@ -221,6 +222,7 @@ impl Cells {
             sum.purged.bytes += cell.store().freed().bytes;
             sum.memory.add(&cell.store().memory());
             sum.repaired.add(cell.repaired());
+            cell.store().row_stats().indexes.values().for_each(|stats| sum.indexes.add(stats));
             for (keyspace, counts) in &cell.store().row_stats().keyspaces {
                 sum.keyspaces.entry(*keyspace).or_default().add(counts);
             }

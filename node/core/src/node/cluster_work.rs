@@ -10,6 +10,7 @@ use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PrincipalId;
+use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::Instant;
 
 use crate::admission::LeakyBuckets;
@@ -46,8 +47,10 @@ impl ClusterWork {
 /// Returns the least time between two such requests of a client that is no operator, if the request is costly.
 const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
-    use KeyspaceRequest::{Create, Drop, Set};
-    if matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. })) {
+    use KeyspaceRequest::{Create, Drop, Indexes, Set};
+    if matches!(request, ClientRequest::Keyspace(Indexes { request: IndexRequest::List, .. })) {
+        Some(REPORT_INTERVAL)
+    } else if matches!(request, ClientRequest::Keyspace(Create { .. } | Indexes { .. } | Set { .. } | Drop { .. })) {
         Some(KEYSPACE_CHANGE_INTERVAL)
     } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
         Some(WEIGHING_INTERVAL)

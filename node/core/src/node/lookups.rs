@@ -126,7 +126,10 @@ impl Node {
             ClientRequest::Batch(items) => items.iter().any(|item| !self.knows(item.place().keyspace)),
             ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
             ClientRequest::Keyspace(
-                KeyspaceRequest::Show { name } | KeyspaceRequest::Set { name, .. } | KeyspaceRequest::Drop { name },
+                KeyspaceRequest::Show { name }
+                | KeyspaceRequest::Set { name, .. }
+                | KeyspaceRequest::Drop { name }
+                | KeyspaceRequest::Indexes { name, .. },
             ) => self.cluster.metadata.keyspace_by_name(name).is_none(),
             ClientRequest::Keyspace(KeyspaceRequest::Create { .. } | KeyspaceRequest::List)
             | ClientRequest::Cluster(_)

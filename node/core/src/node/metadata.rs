@@ -16,6 +16,7 @@ use shoal_protocol::time::Now;
 use shoal_storage::{LwwKeyspaces, PersistId};
 
 use super::calls::{Owner, ReceivedResponse};
+use super::indexes::IndexClient;
 use super::work::StepContext;
 use super::{ClientTag, Effect, METADATA_BLOB, Node, PeerTag, SPREADING_BLOB, clients};
 use crate::cluster::metadata::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
@@ -35,6 +36,7 @@ pub(super) struct MetadataCalls {
     pub(super) changes: BTreeMap<RequestId, ClientTag>,
     /// Operators' other changes, each with a function that creates the response once the change is stored.
     pub(super) intents: BTreeMap<RequestId, (ClientTag, Report)>,
+    pub(super) indexes: BTreeMap<RequestId, IndexClient>,
     /// The pending write to the home store: its id, and the version and bytes of the state.
     persisting: Option<(PersistId, u64, bytes::Bytes)>,
 }
@@ -114,6 +116,8 @@ impl Node {
                 MetadataEffect::Intended { request, result } => {
                     if let Some((tag, report)) = self.routing.metadata_calls.intents.remove(&request) {
                         clients::respond(tag, result.map(|()| report(self)), out);
+                    } else if let Some(client) = self.routing.metadata_calls.indexes.remove(&request) {
+                        self.list_indexes(now, &client, result, out);
                     }
                 }
                 MetadataEffect::Distrust { node, error } => {
@@ -183,6 +187,7 @@ impl Node {
         let lww = LwwKeyspaces(lww.map(|info| (info.id, info.spec.ttl_max_s)).collect());
         let dropped = Arc::new(self.cluster.metadata.state().dropped());
         let keyspaces = Arc::new(self.cluster.metadata.keyspaces().clone());
+        let indexes = Arc::new(self.indexes());
         for (cell, replica) in self.cells.iter_mut() {
             replica.salvage.keyspaces = Arc::clone(&keyspaces);
             replica.salvage.record_lines = Some(self.config.record_lines);
@@ -191,6 +196,7 @@ impl Node {
             store.set_lww(lww.clone());
             store.set_no_dictionary(&no_dictionary);
             store.set_dropped(&dropped);
+            store.set_indexes(&indexes);
             if let Some(keys) = self.cluster.metadata.keys() {
                 store.set_digest_key(keys.digest.clone(), &mut effects);
             }

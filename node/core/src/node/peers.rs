@@ -159,6 +159,7 @@ impl Node {
             NodeRequest::Members => self.members_report(now.instant),
             NodeRequest::Refill { read, store } => return self.on_refill_request(cx, peer, *read, store),
             NodeRequest::Report => self.repair_report(now.instant),
+            NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)

@@ -100,6 +100,7 @@ impl Node {
         match query {
             NodeQuery::Members => cx.work.push_back(response_work(requester, self.members_report(cx.now.instant))),
             NodeQuery::Repair => cx.work.push_back(response_work(requester, self.repair_report(cx.now.instant))),
+            NodeQuery::Indexes(keyspace) => cx.work.push_back(response_work(requester, self.indexes_report(keyspace))),
             NodeQuery::Sizes => {
                 self.on_anti_entropy_request(cx, self.config.node, requester, RepairRequest::Sizes { flushes: true })
             }

@@ -52,6 +52,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Get { .. } => "get",
         ReplicaRequest::Scan(_) => "scan",
         ReplicaRequest::ChangedKeys(_) => "changed keys",
+        ReplicaRequest::Lookup(_) => "lookup",
         ReplicaRequest::Validate { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",

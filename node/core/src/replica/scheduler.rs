@@ -96,7 +96,7 @@ impl Need {
             | ReplicaRequest::Mint { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(incoming.partition, place))),
             ReplicaRequest::ChangedKeys(request) => request.after.map(|_| Self::Scan),
-            ReplicaRequest::Scan(_) => Some(Self::Scan),
+            ReplicaRequest::Scan(_) | ReplicaRequest::Lookup(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Held { .. }

@@ -255,6 +255,7 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Vote { place, request } => self.vote(cx, &key(place), request),
             // The node gives these to its proposer.
             ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
+            ReplicaRequest::Lookup(lookup) => self.look_up(cx, lookup),
             ReplicaRequest::ChangedKeys(request) => {
                 self.list_changes(cx, *request);
                 Ok(())

@@ -136,7 +136,7 @@ impl<T: Copy> ReportView<'_, T> {
         ]
     }
 
-    fn row_metrics(&self) -> [(&'static str, u64); 8] {
+    fn row_metrics(&self) -> [(&'static str, u64); 11] {
         let (mut kept, mut dropped) = (RowCounts::default(), RowCounts::default());
         for (keyspace, counts) in &self.stores.keyspaces {
             let sum = if self.view.metadata.state().is_dropped(*keyspace) { &mut dropped } else { &mut kept };
@@ -151,6 +151,9 @@ impl<T: Copy> ReportView<'_, T> {
             ("rows_files", self.stores.files_count),
             ("rows_files_bytes", self.stores.files_bytes),
             ("reclaimable_bytes", self.stores.reclaimable_bytes),
+            ("index_entries", self.stores.indexes.entries),
+            ("index_bytes", self.stores.indexes.bytes),
+            ("index_left_rows", self.stores.indexes.rows_left),
         ]
     }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, MemberView, Status};
 use shoal_protocol::healing::RepairView;
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
+use shoal_protocol::index::{Index, IndexInfo, IndexNode};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::repair::{RepairRequest, RepairResponse};
 
@@ -22,6 +23,8 @@ pub(crate) enum Topic {
     Repair,
     Sizes,
     Key(Place, Partition),
+    /// The progress of these indexes.
+    Indexes(KeyspaceId, Vec<Index>),
 }
 
 /// The request to one node.
@@ -31,6 +34,7 @@ pub(crate) enum NodeQuery {
     Repair,
     Sizes,
     Object(ReplicaRequest),
+    Indexes(KeyspaceId),
 }
 
 impl Topic {
@@ -39,6 +43,7 @@ impl Topic {
             Self::Status(_) | Self::Members => NodeQuery::Members,
             Self::Repair => NodeQuery::Repair,
             Self::Sizes => NodeQuery::Sizes,
+            Self::Indexes(keyspace, _) => NodeQuery::Indexes(*keyspace),
             Self::Key(place, _) => NodeQuery::Object(respondent.request(place)),
         }
     }
@@ -50,6 +55,7 @@ impl From<NodeQuery> for PeerRequest {
             NodeQuery::Members => Self::Node(NodeRequest::Members),
             NodeQuery::Repair => Self::Node(NodeRequest::Report),
             NodeQuery::Sizes => Self::Repair(RepairRequest::Sizes { flushes: true }),
+            NodeQuery::Indexes(keyspace) => Self::Node(NodeRequest::Indexes(keyspace)),
             NodeQuery::Object(request) => Self::Replica(request),
         }
     }
@@ -86,11 +92,21 @@ impl OperatorView<'_> {
             Topic::Status(status) => {
                 self.known_nodes().into_keys().filter(|node| *node != status.node).map(Respondent::of).collect()
             }
-            Topic::Members | Topic::Repair | Topic::Sizes => {
+            Topic::Indexes(_, indexes) if indexes.is_empty() => Vec::new(),
+            Topic::Members | Topic::Repair | Topic::Sizes | Topic::Indexes(..) => {
                 self.known_nodes().into_keys().map(Respondent::of).collect()
             }
             Topic::Key(_, partition) => self.respondents_about(*partition),
         }
+    }
+
+    fn index_info(&self, index: &Index, responses: &Responses) -> IndexInfo {
+        let progress = |node| {
+            let PeerResponse::Indexes(known) = responses.get(&Respondent::of(node))? else { return None };
+            Some(known.iter().find(|(id, _)| *id == index.id).map(|(_, progress)| *progress).unwrap_or_default())
+        };
+        let nodes = self.known_nodes().into_iter().map(|(node, name)| IndexNode { name, progress: progress(node) });
+        IndexInfo { index: index.clone(), nodes: nodes.collect() }
     }
 
     /// Combines the responses of nodes into the response to the client.
@@ -120,6 +136,9 @@ impl OperatorView<'_> {
                     })
                     .collect(),
             ),
+            Topic::Indexes(_, indexes) => {
+                ClientResponse::Indexes(indexes.iter().map(|index| self.index_info(index, responses)).collect())
+            }
             Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(responses)))),
             Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, responses)),
         }

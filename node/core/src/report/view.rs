@@ -7,7 +7,7 @@ use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
 use shoal_protocol::member::{Presence, StoreLease};
 use shoal_protocol::peer::StoreGeneration;
-use shoal_storage::{DiskSpace, Memory, RowCounts, SizedCollection, WriteVolume};
+use shoal_storage::{DiskSpace, IndexStats, Memory, RowCounts, SizedCollection, WriteVolume};
 
 use crate::admission::Budget;
 use crate::cluster::metadata::ClusterMetadata;
@@ -131,6 +131,8 @@ pub(crate) struct StoreMetrics {
     pub(crate) files_count: u64,
     pub(crate) files_bytes: u64,
     pub(crate) reclaimable_bytes: u64,
+    /// The sum of all indexes.
+    pub(crate) indexes: IndexStats,
     /// The rows that were purged since the process began, and the bytes that this has freed.
     pub(crate) purged: Amount,
     /// The rows that were saved in salvage files since the process began.

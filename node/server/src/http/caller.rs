@@ -16,6 +16,7 @@ use shoal_protocol::client::{
     ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
+use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::WallTime;
 use tokio::sync::oneshot;
 
@@ -129,7 +130,12 @@ impl FromRequestParts<Arc<Site>> for HttpCaller {
 fn may_write(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Data(request) => request.subject().right == Right::Write,
-        ClientRequest::Keyspace(request) => !matches!(request, KeyspaceRequest::Show { .. } | KeyspaceRequest::List),
+        ClientRequest::Keyspace(request) => !matches!(
+            request,
+            KeyspaceRequest::Show { .. }
+                | KeyspaceRequest::List
+                | KeyspaceRequest::Indexes { request: IndexRequest::List, .. }
+        ),
         ClientRequest::Cluster(request) => {
             matches!(
                 request,

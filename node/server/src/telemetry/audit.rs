@@ -20,6 +20,7 @@ use shoal_protocol::access::Rights;
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
+use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::Instant;
 use shoal_storage::table::Table;
 use tracing::field::display;
@@ -205,6 +206,15 @@ fn change(request: &ClientRequest) -> Option<String> {
             KeyspaceRequest::Set { name, .. } => Some(format!("change keyspace {name}")),
             KeyspaceRequest::Drop { name } => Some(format!("drop keyspace {name}")),
             KeyspaceRequest::Show { .. } | KeyspaceRequest::List => None,
+            KeyspaceRequest::Indexes { name: keyspace, request } => {
+                // The name has not been checked yet.
+                let shown = |name: &str| name.escape_default().take(64).collect::<String>();
+                match request {
+                    IndexRequest::Create { name, .. } => Some(format!("create index {} of {keyspace}", shown(name))),
+                    IndexRequest::Drop { name } => Some(format!("drop index {} of {keyspace}", shown(name))),
+                    IndexRequest::List => None,
+                }
+            }
         },
         ClientRequest::Access(request) => match request {
             AccessRequest::Add(credential) => {

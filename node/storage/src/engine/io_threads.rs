@@ -14,6 +14,7 @@ use super::salvage::SalvageFiles;
 use super::wal::Wal;
 use super::{Disk, guarded};
 use crate::effect::{Ingest, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure, WalEffect, WalRecord};
+use crate::index::LookedUp;
 use crate::lease::StoreLeases;
 use crate::maintenance::dropping::DropRows;
 use crate::rowset::{CommittedChunk, IngestRow};
@@ -154,7 +155,8 @@ impl<D: Disk> WalWork<D> {
             }
             // The key is in the row and in the feed.
             let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
-            self.free_space.appended(through, bytes.sum());
+            self.free_space
+                .appended(through, bytes.chain(records.iter().map(|record| record.index_bytes.into())).sum());
             done.push(StoreDone::Synced { through, wal_end: self.wal.position() });
         }
 
@@ -274,18 +276,20 @@ fn ingest(rows: &mut RowsFiles, loads: Vec<Ingest>, rest: &mut Rest) -> Result<V
     let mut written = Vec::new();
     match loads.last() {
         // No key is in two of the loads.
-        Some(Ingest { lww, no_dictionary, digest_key, free_space, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
+        Some(Ingest { lww, no_dictionary, indexes, digest_key, free_space, .. })
+            if all.is_sorted_by(|a, b| a.key < b.key) =>
+        {
             written.push(rows.ingest(
                 &all,
-                RowRules { lww, no_dictionary, digest_key, free_space: *free_space },
+                RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
                 rest,
             )?);
         }
         Some(_) | None => {
-            for Ingest { rows: load, lww, no_dictionary, digest_key, free_space, .. } in &loads {
+            for Ingest { rows: load, lww, no_dictionary, indexes, digest_key, free_space, .. } in &loads {
                 written.push(rows.ingest(
                     load,
-                    RowRules { lww, no_dictionary, digest_key, free_space: *free_space },
+                    RowRules { lww, no_dictionary, indexes, digest_key, free_space: *free_space },
                     rest,
                 )?);
             }
@@ -329,6 +333,10 @@ impl IoThread for ReadThread {
                         continue;
                     }
                     ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
+                    ReadEffect::Lookup(request) => StoreDone::LookedUp(Box::new(LookedUp {
+                        page: rows.read(request.section.partition, |file| file.look_up(&request))?,
+                        request: *request,
+                    })),
                     ReadEffect::Feed(request) => StoreDone::FeedRead {
                         id: request.id,
                         read: rows.read(request.partition, |file| file.feed(&request))?,

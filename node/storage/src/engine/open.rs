@@ -356,7 +356,7 @@ fn replay<D: Disk>(
         // The checksum was right, so these bytes should decode. If they do not, the record counts as damaged.
         match Object::decode_shared(&record.delta) {
             Ok(delta) => {
-                let WalRecord { key, delta: bytes, lsn, heals } = &record;
+                let WalRecord { key, delta: bytes, lsn, heals, .. } = &record;
                 let heals = *heals && marks.is_whole(key, *lsn);
                 replayed.memtable.join(key, Delta { object: &delta, bytes, lsn: *lsn, heals });
             }

@@ -2,7 +2,7 @@
 //!
 //! Shape: `rows` (row key -> row), `ranges` (partition, level, first key -> hash), `quarantine`, `feed`
 //! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `row_counts` (partition,
-//! keyspace -> rows by kind), `expiries` (time, row key), `state` (name -> number). One `RowsWriter` joins frozen
+//! keyspace -> rows by kind), `expiries` (time, row key), `indexes`, `state` (name -> number). One `RowsWriter` joins frozen
 //! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
 //! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
 //! Invariants: at every commit ranges, feed and counts describe exactly the rows; repeated work changes
@@ -20,6 +20,7 @@ mod feed;
 mod files;
 mod flush;
 mod gc;
+mod index;
 mod join;
 mod marks;
 mod objects;
@@ -49,6 +50,7 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::DigestKey;
 
 use crate::effect::{DiskSpace, StoreFailure};
+use crate::index::Indexes;
 use crate::key::successor;
 use crate::lww::LwwKeyspaces;
 use crate::progress::RowsAt;
@@ -103,6 +105,8 @@ pub(super) struct RowRules<'a> {
     pub(super) lww: &'a LwwKeyspaces,
     /// Keyspaces for which no compression dictionary is trained.
     pub(super) no_dictionary: &'a BTreeSet<KeyspaceId>,
+    /// See `Flush::indexes`.
+    pub(super) indexes: &'a Indexes,
     /// Key of the rows' digests.
     pub(super) digest_key: &'a DigestKey,
     /// If space is scarce, changed rows do not make the feed larger.
@@ -281,6 +285,8 @@ const COUNTS: Pairs = TableDefinition::new("counts");
 const ROW_COUNTS: Pairs = TableDefinition::new("row_counts");
 /// Time, row key -> nothing.
 const EXPIRIES: Pairs = TableDefinition::new("expiries");
+/// Section -> header; entry -> checksum.
+const INDEXES: Pairs = TableDefinition::new("indexes");
 /// Name -> number.
 const STATE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("state");
 /// WAL records through this lsn are in the rows.

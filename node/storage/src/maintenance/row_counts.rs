@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::id::{IndexId, KeyspaceId};
 use shoal_protocol::time::WallTime;
+
+use crate::index::IndexStats;
 
 /// The content of a store's rows, as the last sweep found it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +21,9 @@ pub struct RowStats {
     pub next_expiry: Option<WallTime>,
     /// Whether a row is a lock that is held.
     pub has_locks: bool,
+    pub indexes: BTreeMap<(KeyspaceId, IndexId), IndexStats>,
+    /// Whether an index is being built or removed.
+    pub has_index_work: bool,
     /// Number of stored row counts, which a sweep has to read.
     pub entries_count: usize,
     /// Number of rows files.
@@ -37,6 +42,8 @@ impl RowStats {
         self.next_expiry = self.next_expiry.into_iter().chain(other.next_expiry).min();
         self.largest.extend_from_slice(&other.largest);
         self.has_locks |= other.has_locks;
+        other.indexes.iter().for_each(|(id, stats)| self.indexes.entry(*id).or_default().add(stats));
+        self.has_index_work |= other.has_index_work;
         self.entries_count += other.entries_count;
     }
 }

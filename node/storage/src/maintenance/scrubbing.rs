@@ -43,6 +43,8 @@ pub enum RangeRepairTask {
     Refused(Bytes),
     /// Replace the quarantine of the same serial by this rest of it.
     Release(Quarantine),
+    /// An index has lost an entry at this key. Discard its section, so that sweeps build it again.
+    Rebuild(Vec<u8>),
 }
 
 /// The result of a `RangeRepair`.
@@ -93,6 +95,10 @@ impl Store {
             let task = RangeRepairTask::Refused(Bytes::copy_from_slice(position));
             self.repair_ranges(RangeRepair { partition, task }, out);
         }
+    }
+
+    pub(crate) fn rebuild_index(&self, partition: Partition, entry: Vec<u8>, out: &mut Vec<StoreEffect>) {
+        self.repair_ranges(RangeRepair { partition, task: RangeRepairTask::Rebuild(entry) }, out);
     }
 
     pub(crate) fn repaired(&mut self, done: RangesRepaired, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {

@@ -22,6 +22,7 @@ use super::gc::{Pass, Passed, Purger};
 use super::row_counts::{Compaction, RowStats};
 use crate::Store;
 use crate::effect::{DiskSpace, RepairEvent, RowsEffect, StoreEffect, StoreEvent};
+use crate::index::Indexes;
 use crate::key::RowKey;
 use crate::lww::LwwKeyspaces;
 use crate::rowset::WriteVolume;
@@ -35,6 +36,8 @@ pub struct Sweep {
     pub expired_by: Option<WallTime>,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
+    /// The indexes to build and keep. All others are removed.
+    pub indexes: Arc<Indexes>,
     /// Whether a compaction may begin or go on. If not, one that is in progress pauses.
     pub may_compact: bool,
     /// The next part of a pass that purges.
@@ -125,6 +128,10 @@ impl Sweeper {
         self.next_at = Instant(0);
     }
 
+    pub(crate) fn want_flush(&mut self) {
+        self.is_flush_wanted = true;
+    }
+
     pub(crate) fn rows_changed(&mut self) {
         self.is_outdated = true;
     }
@@ -150,6 +157,10 @@ impl Store {
     /// Returns when `sweep` must be called next.
     #[must_use]
     pub fn next_sweep(&self) -> Option<Instant> {
+        self.sweep_due().into_iter().chain(self.lookups.next_backfill()).min()
+    }
+
+    fn sweep_due(&self) -> Option<Instant> {
         let Sweeper { row_stats, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
         let waits = row_stats.next_expiry.is_some()
             || row_stats.has_locks
@@ -170,7 +181,8 @@ impl Store {
         is_scheduled: bool,
         out: &mut Vec<StoreEffect>,
     ) {
-        if self.next_sweep().is_none_or(|at| now < at) {
+        self.backfill(now);
+        if self.sweep_due().is_none_or(|at| now < at) {
             return;
         }
         let entries_count = u32::try_from(self.sweeper.row_stats.entries_count).unwrap_or(u32::MAX);
@@ -211,13 +223,14 @@ impl Store {
                 sweeper.row_stats.compaction = Compaction::Running;
             }
             let (dropped, lww) = (Arc::clone(&sweeper.dropped), Arc::clone(&self.rules.lww));
-            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass, free_space: self.free_space };
+            let indexes = Arc::clone(&self.rules.indexes);
+            let sweep = Sweep { dropped, expired_by, lww, indexes, may_compact, pass, free_space: self.free_space };
             out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
         }
     }
 
     pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        self.sweeper.is_outdated |= swept.is_recounting;
+        self.sweeper.is_outdated |= swept.is_recounting || swept.row_stats.has_index_work;
         let Swept {
             purged,
             ended,

@@ -49,10 +49,13 @@ impl Store {
     pub(crate) fn flushed(&mut self, replay_from: Option<Lsn>, paused_at: Option<RowKey>, out: &mut Vec<StoreEffect>) {
         if let Some(left) = paused_at {
             let keys = self.memtables.paused(&left);
+            self.memtables.unpost(keys.iter());
             self.committed(keys.iter());
         } else {
             let Some(piece) = self.memtables.flushed() else { return };
-            self.committed(piece.iter().map(|(key, _)| key));
+            let keys: Vec<_> = piece.iter().map(|(key, _)| key).collect();
+            self.memtables.unpost(keys.iter().copied());
+            self.committed(keys.into_iter());
         }
         self.progress.flushed(replay_from);
         out.extend(replay_from.map(|replay_from| StoreEffect::Wal(WalEffect::Trim { replay_from })));
@@ -81,7 +84,9 @@ impl Store {
             let lww = Arc::clone(&self.rules.lww);
             let (is_urgent, free_space) = (self.memtables.is_urgent(), self.free_space);
             let no_dictionary = Arc::clone(&self.rules.no_dictionary);
-            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, no_dictionary, digest_key, free_space };
+            let indexes = Arc::clone(&self.rules.indexes);
+            let flush =
+                Flush { rows, replay_from, is_first, is_urgent, lww, no_dictionary, indexes, digest_key, free_space };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
     }

@@ -19,6 +19,7 @@ use shoal_protocol::id::{Lsn, Partition};
 use super::{Delta, Memtable, MemtableEntry};
 use crate::budget::StoreBudget;
 use crate::effect::{DiskSpace, WalRecord};
+use crate::index::postings::Postings;
 use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey, RowRange};
 
@@ -27,6 +28,7 @@ pub(crate) struct Memtables {
     active: Memtable,
     /// The oldest first. Only that one is being flushed.
     frozen: VecDeque<FrozenMemtable>,
+    pub(crate) postings: Postings,
     /// Length of the WAL.
     wal_end: u64,
     /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
@@ -75,6 +77,7 @@ impl Memtables {
         Self {
             active: replayed,
             frozen: VecDeque::new(),
+            postings: Postings::default(),
             wal_end: 0,
             unsynced,
             unsynced_bytes,
@@ -105,6 +108,7 @@ impl Memtables {
             frozen.rest.drop_range(&extent.bounds(), through);
             frozen.drops.push((*extent, through));
         }
+        self.unpost_extent(extent);
     }
 
     /// Prepares the memtables for readers of a partition's changes. The piece being flushed is small, and is left as it
@@ -154,7 +158,7 @@ impl Memtables {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.parts().map(|memtable| memtable.bytes()).sum()
+        self.parts().map(|memtable| memtable.bytes()).sum::<usize>() + self.postings.bytes()
     }
 
     pub(crate) fn wal_end(&self) -> u64 {
@@ -219,7 +223,7 @@ impl Memtables {
             DiskSpace::Enough | DiskSpace::None => self.budget.wal_bytes / 2,
             DiskSpace::Scarce | DiskSpace::Low => self.budget.scarce_wal_bytes() / 64,
         };
-        self.active.bytes() >= self.budget.memtable_bytes_max()
+        self.active.bytes() + self.postings.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
             || self.active.has_swollen_entry()
             || (self.wal_end - self.active_from >= wal_bytes_max as u64 && !self.active.is_empty())
@@ -289,10 +293,12 @@ impl Memtables {
         let (piece, done) = (Arc::make_mut(piece), (Bound::Unbounded, Bound::Excluded(left.clone())));
         let keys = piece.range(done.clone()).map(|(key, _)| key.clone()).collect();
         piece.drop_range(&done, piece.last());
-        for (extent, through) in drops {
+        let drops = drops.clone();
+        for (extent, through) in &drops {
             piece.drop_range(&extent.bounds(), *through);
         }
         *is_paused = true;
+        drops.iter().for_each(|(extent, _)| self.unpost_extent(extent));
         keys
     }
 
@@ -304,7 +310,7 @@ impl Memtables {
         let wal = (self.wal_end - wal_from) as f32 / self.budget.wal_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
-        let written: usize = self.parts().map(|memtable| memtable.written_bytes()).sum();
+        let written = self.parts().map(Memtable::written_bytes).sum::<usize>() + self.postings.bytes();
         let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
         let low_space_wal = match free_space {
             DiskSpace::Enough | DiskSpace::None => 0.0,
@@ -318,6 +324,7 @@ impl Memtables {
 
     pub(crate) fn check_invariants(&self, synced: Lsn) -> Result<(), Violation> {
         self.parts().try_for_each(Memtable::check_invariants)?;
+        self.check_postings()?;
         ensure_count("unsynced bytes", self.unsynced_bytes, self.unsynced.iter().map(|(_, bytes)| bytes).sum())?;
         let frozen_from = self.frozen.front().map_or(0, |frozen| frozen.wal_from);
         ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.wal_end].is_sorted())?;
@@ -382,7 +389,13 @@ mod tests {
         let key = RowKey::new(place.partition(ReplicationClass { n: 3, r: 2, w: 2 }), &place);
         let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
         (1..=8).for_each(|lsn| {
-            memtables.appended(&WalRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
+            memtables.appended(&WalRecord {
+                lsn: Lsn(lsn),
+                key: key.clone(),
+                delta: delta.clone(),
+                heals: false,
+                index_bytes: 0,
+            })
         });
         assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
         memtables.synced(Lsn(4));

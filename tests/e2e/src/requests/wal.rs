@@ -36,8 +36,13 @@ impl Syncing {
         while self.last < end {
             let group = self.last + 1..=end.min(self.last + at_once);
             self.last = *group.end();
-            let record =
-                |lsn| WalRecord { lsn: Lsn(lsn), key: key.clone(), delta: vec![0; VALUE_BYTES].into(), heals: false };
+            let record = |lsn| WalRecord {
+                lsn: Lsn(lsn),
+                key: key.clone(),
+                delta: vec![0; VALUE_BYTES].into(),
+                heals: false,
+                index_bytes: 0,
+            };
             self.wal.append(&self.disk, &group.map(record).collect::<Vec<_>>())?;
             if self.wal.position() - self.released >= WalOptions::default().segment_bytes {
                 self.released = self.wal.position();

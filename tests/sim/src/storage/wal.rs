@@ -25,7 +25,7 @@ pub fn record(lsn: u64, bytes: usize) -> WalRecord {
     let place = Place { keyspace: KeyspaceId(lsn % 3), collection: "rooms".into(), key: format!("key-{lsn}").into() };
     let delta = (0..bytes).map(|index| (lsn as usize * 31 + index * 7) as u8).collect::<Vec<_>>();
     let key = RowKey::new(partition(), &place);
-    WalRecord { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5) }
+    WalRecord { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5), index_bytes: 0 }
 }
 
 /// An opened WAL, the records that it returned, and its report.

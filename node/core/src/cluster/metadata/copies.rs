@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, MetadataId, NodeId, ViewId};
+use shoal_protocol::index::Index;
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::StoreGeneration;
 
@@ -28,6 +29,7 @@ pub(super) struct Copies {
     pub(super) view: ViewId,
     pub(super) fingerprint: MetadataId,
     pub(super) keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
+    pub(super) indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     pub(super) founded: Option<Proposal>,
     pub(super) active: Vec<Layout>,
     /// The newest known store of each node.
@@ -46,6 +48,7 @@ impl Copies {
             view: ViewId(0),
             fingerprint: MetadataId(0),
             keyspaces: BTreeMap::new(),
+            indexes: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
             store_generations: BTreeMap::new(),
@@ -60,6 +63,7 @@ impl Copies {
         self.view = durable.view();
         self.fingerprint = MetadataState::fingerprint_of(&self.bytes);
         self.keyspaces = durable.keyspaces();
+        self.indexes = durable.keyspaces.records.iter().map(|(id, record)| (*id, record.indexes.indexes())).collect();
         self.founded = durable.founding.formed().cloned();
         self.active = durable.active();
         self.store_generations = durable.store_generations();

@@ -23,6 +23,7 @@ use shoal_protocol::time::Hlc;
 
 use super::credentials::Credentials;
 use super::founding::{Founding, Proposal, ProposalId};
+use super::indexes::IndexTable;
 use super::keys::{ClusterKeys, SessionKey};
 use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
@@ -84,6 +85,7 @@ struct WireRecord {
     is_established: bool,
     quorum: (QuorumMode, Hlc, Actor),
     ttl_s: (Option<u32>, Hlc, Actor),
+    indexes: IndexTable,
 }
 
 pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
@@ -205,6 +207,7 @@ impl From<&KeyspaceRecord> for WireRecord {
             is_established: record.is_established,
             quorum: (record.quorum.val, record.quorum.marker.0, record.quorum.marker.1),
             ttl_s: (record.ttl_s.val, record.ttl_s.marker.0, record.ttl_s.marker.1),
+            indexes: record.indexes.clone(),
         }
     }
 }
@@ -221,6 +224,7 @@ impl From<WireRecord> for KeyspaceRecord {
             is_established: wire.is_established,
             quorum: LWWReg { val: quorum.0, marker: Marker(quorum.1, quorum.2) },
             ttl_s: LWWReg { val: ttl_s.0, marker: Marker(ttl_s.1, ttl_s.2) },
+            indexes: wire.indexes,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! An operator's changes of node roles, credentials and the rate of repair, until a majority has stored them.
+//! An operator's changes of node roles, credentials, indexes and the rate of repair, until a majority has stored them.
 //!
 //! Shape: a change alters this node's state: it publishes or stages roles, or registers or revokes a
 //! credential. It is *stored* when a majority of each active layout's members hold it durably, as for
@@ -22,6 +22,7 @@ use shoal_protocol::id::{Actor, CredentialId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::time::Instant;
 
+use super::indexes::{IndexChange, IndexCommand};
 use super::peers::MetadataPeers;
 use super::state::MetadataState;
 
@@ -46,13 +47,14 @@ pub enum IntentCommand {
     Register(Credential),
     Revoke(CredentialId),
     SetRepairRate(RateOverride),
+    Index(IndexCommand),
 }
 
 impl IntentCommand {
     /// Returns whether the command may contradict an earlier one given to another node, so that a majority
     /// must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
     const fn follows_others(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Commit | Self::SetRepairRate(_))
+        matches!(self, Self::Set { .. } | Self::Commit | Self::SetRepairRate(_) | Self::Index(_))
     }
 }
 
@@ -115,7 +117,8 @@ impl PendingIntent {
                 // Lost stores are given up when no majority may be left. The next ones to give up would prevent it.
                 let is_forced = matches!(sought, Sought::GivenUp(_)) && !self.stores.is_empty();
                 if (acked >= needed || is_forced) && !is_awaited {
-                    return Some(Ok(()));
+                    let Sought::Index(change) = sought else { return Some(Ok(())) };
+                    return change.verdict(&mut state.keyspaces, now >= self.deadline);
                 }
                 let unknown = RequestError::Unknown { acked: saturating_u8(acked), needed: saturating_u8(needed) };
                 (now >= self.deadline).then_some(Err(unknown))
@@ -141,6 +144,7 @@ enum Sought {
     Accepted(Vec<Actor>),
     /// The rate of repair, at this revision or a later one.
     RepairRate(u64),
+    Index(IndexChange),
 }
 
 impl Sought {
@@ -156,6 +160,7 @@ impl Sought {
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
             Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
+            Self::Index(change) => return change.is_in(&state.keyspaces),
             Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
@@ -235,6 +240,8 @@ impl Intents {
             let was_hearing = matches!(pending.step, IntentStage::Hear { .. });
             let verdict = pending.advance(now, state, peers);
             has_changed |= was_hearing && matches!(pending.step, IntentStage::Store(_));
+            // A creation that fails is withdrawn.
+            has_changed |= matches!((&pending.step, &verdict), (IntentStage::Store(Sought::Index(_)), Some(Err(_))));
             verdict.is_none_or(|verdict| {
                 verdicts.push((pending.request, verdict));
                 false
@@ -265,6 +272,7 @@ enum When {
 fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeers) -> Result<Sought, RequestError> {
     match command {
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
+        IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
         IntentCommand::Revoke(id) => {
             state.credentials.revoke(id)?;
             Ok(Sought::Revocation(id))

@@ -21,6 +21,8 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::time::Hlc;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::indexes::IndexTable;
+
 /// Time and store of a write. No two writes have the same marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Marker(pub(super) Hlc, pub(super) Actor);
@@ -35,6 +37,7 @@ pub(super) struct KeyspaceRecord {
     pub(super) is_established: bool,
     pub(super) quorum: LWWReg<QuorumMode, Marker>,
     pub(super) ttl_s: LWWReg<Option<u32>, Marker>,
+    pub(super) indexes: IndexTable,
 }
 
 impl KeyspaceRecord {
@@ -47,6 +50,7 @@ impl KeyspaceRecord {
             is_established: false,
             quorum: LWWReg { val: spec.quorum, marker: created },
             ttl_s: LWWReg { val: spec.ttl_s, marker: created },
+            indexes: IndexTable::default(),
         }
     }
 
@@ -74,6 +78,7 @@ impl KeyspaceRecord {
         self.is_established |= other.is_established;
         self.quorum.merge(other.quorum.clone());
         self.ttl_s.merge(other.ttl_s.clone());
+        self.indexes.join(&other.indexes);
     }
 }
 

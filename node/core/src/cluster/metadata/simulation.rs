@@ -7,6 +7,7 @@
 //! Checked at every step: no two formed layouts are ever visible, on one node or on different ones.
 
 mod formation;
+mod indexes;
 mod intents;
 mod keyspaces;
 

@@ -70,6 +70,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Explained(_)
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
+        | ClientResponse::Indexes(_)
         | ClientResponse::Decided(_) => 0,
     }
 }

@@ -23,6 +23,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
         ReplicaRequest::ChangedKeys(_) => "changed keys".into(),
+        ReplicaRequest::Lookup(_) => "lookup".into(),
         ReplicaRequest::Watch(WatchRequest::Changes { after, .. } | WatchRequest::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
@@ -49,6 +50,8 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Voted(_)
         | PeerResponse::Current { .. }
         | PeerResponse::ChangedKeys { .. }
+        | PeerResponse::Entries(_)
+        | PeerResponse::Indexes(_)
         | PeerResponse::Decided(_)
         | PeerResponse::Leases { .. }
         | PeerResponse::Members(_)

@@ -118,6 +118,7 @@ impl Write {
                 | Refusal::Malformed
                 | Refusal::Unsupported
                 | Refusal::Taken
+                | Refusal::NotIndexed
                 | Refusal::OtherEpoch => self.send_to_next_validator(cx),
             };
         }

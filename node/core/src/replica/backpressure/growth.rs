@@ -54,6 +54,7 @@ impl Growth {
             | ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)
+            | ReplicaRequest::Lookup(_)
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_)

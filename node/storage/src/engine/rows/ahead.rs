@@ -105,6 +105,12 @@ impl ReadAhead {
         self.each(next, |snapshot, entry: &Vec<u8>| snapshot.expiries.get(entry.as_slice()).map(drop).map_err(failed));
     }
 
+    /// Makes a step in a loop that has these index entries left.
+    pub(super) fn entries(&mut self, rest: &[Vec<u8>]) {
+        let next = |count| rest.iter().take(count).cloned().collect();
+        self.each(next, |snapshot, entry: &Vec<u8>| snapshot.indexes.get(entry.as_slice()).map(drop).map_err(failed));
+    }
+
     /// Makes a step in an ordered pass that has reached the row `key`, and stops at `end`.
     pub(super) fn rows(&mut self, key: &[u8], end: Bound<&[u8]>, left: RowsLeft) {
         let Some((partition, position)) = split_partition(key).filter(|_| read_ahead::is_offered()) else { return };

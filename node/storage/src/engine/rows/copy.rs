@@ -25,8 +25,8 @@ use super::objects::{Codec, DICTIONARIES, Objects, ROW_PIECES, ReadPairs};
 use super::snapshot::ReadBytes;
 use super::sorted::{KeyValue, write_sorted};
 use super::strays::Search;
-use super::transaction::{Transaction, USAGE, Usage, split_numbers};
-use super::{COUNTS, EXPIRIES, FEED, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter, STATE, state_number};
+use super::transaction::{Transaction, Usage, merge_state, split_numbers};
+use super::{COUNTS, EXPIRIES, FEED, INDEXES, Pairs, QUARANTINE, RANGES, ROW_COUNTS, ROWS, RowsWriter};
 
 #[derive(Debug)]
 pub(super) struct RowsCopy {
@@ -49,8 +49,8 @@ pub(super) struct TableKey {
 
 enum CopiedChunk {
     Written(WriteVolume),
-    /// The source has a stray beside this row key.
-    Stray(Vec<u8>),
+    /// The source has a stray beside this key of a row or an index entry.
+    Stray(TableKey),
     /// The same in the feed. Without the stray, its readers would not notice the missing change.
     FeedStray(Vec<u8>),
 }
@@ -115,10 +115,8 @@ impl RowsCopy {
             let (table, start) = (self.next.table, self.next.key.clone().max(prefix(self.run.start)));
             let source = from.table(table)?;
             let pairs = self.advance(&source, from.reader().snapshot().read_ahead(), &mut left)?;
-            if table == ROWS_TABLE
-                && let Some(key) = stray(&source, &start, |key| self.has_passed(table, key))?
-            {
-                return Ok(CopiedChunk::Stray(key));
+            if let Some(key) = stray(table, &source, &start, |key| self.has_passed(table, key))? {
+                return Ok(CopiedChunk::Stray(TableKey { table, key }));
             }
             if Some(table) == followed_table(FEED)
                 && let Ok(Some(key)) =
@@ -198,7 +196,7 @@ impl RowsCopy {
                     let next = keys.clone().take(count).map(|changed| changed.key.clone()).collect();
                     read_ahead::fetch(next, move |key: &Vec<u8>| {
                         if table == ROWS_TABLE {
-                            _ = stray(&own, key, |found| found == key);
+                            _ = stray(table, &own, key, |found| found == key);
                         } else {
                             _ = own.get(key.as_slice());
                         }
@@ -207,7 +205,7 @@ impl RowsCopy {
                 // The wait for this page starts the read-ahead.
                 target.get(key.as_slice()).map_err(failed)?;
                 let is_key = |found: &[u8]| found == key;
-                if table == ROWS_TABLE && stray(&source, key, is_key)?.or(stray(&target, key, is_key)?).is_some() {
+                if stray(table, &source, key, is_key)?.or(stray(table, &target, key, is_key)?).is_some() {
                     return Err(unusable());
                 }
                 let value = source.get(key.as_slice()).map_err(failed)?;
@@ -264,9 +262,15 @@ impl RowsWriter {
                 self.change_rows(|_, tables| super::feed::remove_stray(tables, &key))?;
                 return Ok((WriteVolume::default(), false));
             }
-            Some(CopiedChunk::Stray(key)) => {
+            Some(CopiedChunk::Stray(TableKey { table, key })) => {
                 self.copies.get_mut().clear();
-                self.change_rows(|_, tables| tables.remove_strays(&key, None, 1))?;
+                self.change_rows(|_, tables| {
+                    if table == ROWS_TABLE {
+                        tables.remove_strays(&key, None, 1)
+                    } else {
+                        tables.discard_section(&key).map(drop)
+                    }
+                })?;
                 return Ok((WriteVolume::default(), false));
             }
         };
@@ -337,13 +341,19 @@ impl RowsWriter {
     }
 }
 
-/// Returns a key beside a stray, if there is one among or next to the rows from `start` on that `goes_on` accepts.
+/// Returns a key beside a stray, if there is one among or next to the rows or index entries from `start` on that `goes_on` accepts.
 fn stray(
-    rows: &impl ReadPairs,
+    table: u8,
+    pairs: &impl ReadPairs,
     start: &[u8],
     goes_on: impl Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
-    Search::ascending(SealedKind::Row, start).run(rows, |key, _| Ok(goes_on(key)))
+    let kind = match table {
+        ROWS_TABLE => SealedKind::Row,
+        INDEXES_TABLE => SealedKind::Index,
+        _ => return Ok(None),
+    };
+    Search::ascending(kind, start).run(pairs, |key, _| Ok(goes_on(key)))
 }
 
 /// Writes sorted entries. Rows bring their pieces and dictionaries.
@@ -374,24 +384,6 @@ fn remove<'a>(transaction: &Transaction, table: u8, keys: impl Iterator<Item = &
     for key in keys {
         if let Some((old, objects)) = target.remove(key).map_err(failed)?.zip(objects.as_mut()) {
             objects.remove(key, old.value())?;
-        }
-    }
-    Ok(())
-}
-
-/// Raises each number in the table `state` to that of another file. These numbers never fall.
-fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Result<(), StoreFailure> {
-    let source = from.database.begin_read().map_err(failed)?.open_table(STATE).map_err(failed)?;
-    let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
-    for entry in source.iter().map_err(failed)? {
-        let (name, sealed) = entry.map_err(failed)?;
-        let (name, sealed) = (name.value(), sealed.value());
-        if name == USAGE {
-            continue;
-        }
-        let own = state.get(name).map_err(failed)?.map(|own| state_number(name, Some(own.value()))).transpose()?;
-        if own < Some(state_number(name, Some(sealed))?) {
-            state.insert(name, sealed).map_err(failed)?;
         }
     }
     Ok(())
@@ -443,14 +435,14 @@ pub(super) fn followed_table(table: Pairs) -> Option<u8> {
     index
 }
 
-/// Returns the tables that move out of an empty file. Its feeds begin again instead.
+/// Returns the tables that move out of an empty file. Its feeds and indexes begin again instead.
 fn absorbed_tables() -> impl Iterator<Item = u8> {
-    (0..).take(TABLES.len()).filter(|table| *table > ROWS_TABLE && Some(*table) != followed_table(FEED))
+    (ROWS_TABLE + 1..INDEXES_TABLE).filter(|table| Some(*table) != followed_table(FEED))
 }
 
 /// The tables, each with the offset of the partition in its keys. The cursor begins after the dictionaries, so a copy
 /// gets only those that its rows need or that change meanwhile.
-pub(super) const TABLES: [(Pairs, Option<usize>); 8] = [
+pub(super) const TABLES: [(Pairs, Option<usize>); 9] = [
     (DICTIONARIES, None),
     (ROWS, Some(0)),
     (RANGES, Some(0)),
@@ -459,8 +451,10 @@ pub(super) const TABLES: [(Pairs, Option<usize>); 8] = [
     (ROW_COUNTS, Some(0)),
     (COUNTS, Some(0)),
     (QUARANTINE, Some(0)),
+    (INDEXES, Some(0)),
 ];
 const ROWS_TABLE: u8 = 1;
+const INDEXES_TABLE: u8 = 8;
 const FIRST: TableKey = TableKey { table: ROWS_TABLE, key: Vec::new() };
 
 /// Name -> numbers and keys. The table exists only while a file is copied.

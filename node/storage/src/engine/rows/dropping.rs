@@ -9,16 +9,19 @@
 use std::ops::Bound;
 
 use shoal_protocol::id::Partition;
+use shoal_protocol::object::Object;
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
-use crate::key::{RowKey, successor};
+use crate::index::{Indexes, entry};
+use crate::key::{Extent, RowKey, successor};
 use crate::maintenance::dropping::DropRows;
 use crate::row::{Row, RowSize};
 use crate::rowset::{CommittedChunk, WriteVolume};
 
 use super::feed::Trim;
 use super::flush::{Bounds, RowTables, put_counts};
+use super::index::{EntryChanges, KeptIndexes};
 use super::marks::mark_dropped;
 use super::objects::Objects;
 use super::ranges::{RangeRow, Summary, Totals, TreeChange};
@@ -41,14 +44,29 @@ struct RemovedRow {
     key: RowKey,
     totals: Totals,
     facts: RowFacts,
+    entries: Vec<Vec<u8>>,
 }
 
 impl RemovedRow {
     /// Describes a value that has left the table `rows`, and removes its pieces.
-    fn take(objects: &mut Objects<Bytes<'_>>, key: RowKey, value: &[u8]) -> Result<Self, StoreFailure> {
+    fn take(
+        objects: &mut Objects<Bytes<'_>>,
+        indexes: &KeptIndexes,
+        key: RowKey,
+        value: &[u8],
+    ) -> Result<Self, StoreFailure> {
         let row = RangeRow::read(objects, key, value)?;
         objects.remove(row.key.as_bytes(), value)?;
-        Ok(Self { facts: row.facts(), key: row.key, totals: row.totals })
+        let header = Row::decode(row.key.as_bytes(), value);
+        let object = row.content.and_then(|(_, bytes)| Object::decode(&bytes).ok());
+        let facts = RowFacts::of(
+            &row.key,
+            RowSize::of(header.as_ref(), value),
+            object.as_ref(),
+            header.and_then(|row| row.ends_at),
+        );
+        let entries = indexes.entries(&row.key, object.as_ref().filter(|_| header.is_some_and(|row| !row.partial)));
+        Ok(Self { facts, entries, key: row.key, totals: row.totals })
     }
 }
 
@@ -96,17 +114,19 @@ pub(super) fn remove_rows(
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let partition = removal.partition;
     tables.remove_strays(removal.start, successor(removal.prefix.to_vec()).as_deref(), bounds.rows_max)?;
-    let mut extracted = Vec::new();
-    let next = extract(tables, removal, |key, value| {
+    let (indexes, mut gone) = (indexes_of(tables, partition)?, Vec::new());
+    let next = extract(&mut tables.rows, removal, |key, value| {
         chunk.rows += 1;
         let size = RowSize::of(Row::decode(key, value).as_ref(), value);
         chunk.rows_bytes += (key.len() + size.stored) as u64;
         chunk.weight += (key.len() + size.plain) as u64;
-        extracted.extend(RowKey::decode(key).map(|key| (key, value.to_vec())));
-        chunk.rows >= bounds.rows_max as u64 || chunk.weight >= bounds.bytes_max as u64
+        if let Some(key) = RowKey::decode(key) {
+            let row = RemovedRow::take(&mut tables.objects, &indexes, key, value)?;
+            chunk.weight += entry::weight(&row.entries) as u64;
+            gone.push(row);
+        }
+        Ok(chunk.rows >= bounds.rows_max as u64 || chunk.weight >= bounds.bytes_max as u64)
     })?;
-    let gone = extracted.into_iter().map(|(key, value)| RemovedRow::take(&mut tables.objects, key, &value));
-    let gone = gone.collect::<Result<Vec<_>, _>>()?;
     forget(tables, partition, &gone, bounds, chunk)?;
     Ok(next)
 }
@@ -119,10 +139,10 @@ pub(super) fn remove_ended(
     chunk: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     for keys in keys.chunk_by(|a, b| a.partition() == b.partition()) {
-        let mut gone = Vec::new();
+        let (indexes, mut gone) = (indexes_of(tables, keys[0].partition())?, Vec::new());
         for key in keys {
             let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
-            let row = RemovedRow::take(&mut tables.objects, key.clone(), value.value())?;
+            let row = RemovedRow::take(&mut tables.objects, &indexes, key.clone(), value.value())?;
             chunk.rows += 1;
             chunk.rows_bytes += row.facts.row_counts.bytes;
             gone.push(row);
@@ -132,7 +152,11 @@ pub(super) fn remove_ended(
     Ok(())
 }
 
-/// Takes removed rows out of the row counts, expiries, ranges and counts, and trims the feed to its new limit.
+fn indexes_of(tables: &mut RowTables<'_>, partition: Partition) -> Result<KeptIndexes, StoreFailure> {
+    tables.kept_indexes(std::iter::once(Extent { partition, keyspace: None }), &Indexes::new())
+}
+
+/// Takes removed rows out of the row counts, indexes, expiries, ranges and counts, and trims the feed to its new limit.
 fn forget(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -140,6 +164,8 @@ fn forget(
     bounds: Bounds,
     chunk: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
+    let removed = gone.iter().flat_map(|row| &row.entries).cloned().collect();
+    tables.change_entries(EntryChanges { removed, added: Vec::new() })?;
     let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
     chunk.feed_bytes += row_counts::update(tables, partition, facts)?;
     let changes =
@@ -155,18 +181,18 @@ fn forget(
 
 /// Removes the unwanted rows and calls `is_full` with each, until it returns true. Returns where to continue.
 fn extract(
-    tables: &mut RowTables<'_>,
+    rows: &mut Bytes<'_>,
     removal: &Removal<'_>,
-    mut is_full: impl FnMut(&[u8], &[u8]) -> bool,
+    mut is_full: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreFailure>,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
     let end = successor(removal.prefix.to_vec());
     let range = (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let mut next = None;
     // Calling `remove` for each row would write the same page many times.
-    let mut rows = tables.rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;
+    let mut rows = rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;
     for row in rows.by_ref() {
         let (key, value) = row.map_err(failed)?;
-        if is_full(key.value(), value.value()) {
+        if is_full(key.value(), value.value())? {
             // This makes the smallest key after the last one.
             next = Some([key.value(), &[0]].concat());
             break;

@@ -14,7 +14,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use crate::effect::{DiskSpace, Flush, StoreFailure};
 use crate::engine::{FEED_BYTES_MIN, failed};
-use crate::key::{RowKey, encode_partition};
+use crate::key::{Extent, RowKey, encode_partition};
 use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
 use crate::rules::Rule;
 use crate::tree::Fanout;
@@ -22,6 +22,7 @@ use crate::tree::Fanout;
 use super::ahead::ReadAhead;
 use super::feed::{self, FeedEntry, Trim};
 use super::files::ordinal;
+use super::index::EntryChanges;
 use super::join::{FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::objects::{Codec, Objects};
@@ -31,8 +32,8 @@ use super::row_counts::{self, FactsChange};
 use super::sorted::write_sorted;
 use super::transaction::{Bytes, Transaction};
 use super::{
-    COUNTS, EXPIRIES, FEED, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules, RowsWriter,
-    put_state,
+    COUNTS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, RowRules,
+    RowsWriter, put_state,
 };
 
 /// Limits of chunks and feeds.
@@ -104,6 +105,7 @@ impl RowsWriter {
         let rules = RowRules {
             lww: &work.lww,
             no_dictionary: &work.no_dictionary,
+            indexes: &work.indexes,
             digest_key: &work.digest_key,
             free_space: work.free_space,
         };
@@ -185,6 +187,7 @@ pub(super) struct RowTables<'txn> {
     pub(super) counts: Bytes<'txn>,
     pub(super) row_counts: Bytes<'txn>,
     pub(super) expiries: Bytes<'txn>,
+    pub(super) indexes: Bytes<'txn>,
     pub(super) tree: TreeWork,
     /// Reads in the last commit. Each loop takes a clone.
     pub(super) ahead: ReadAhead,
@@ -206,6 +209,7 @@ impl<'txn> RowTables<'txn> {
             counts: transaction.open_table(COUNTS).map_err(failed)?,
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
+            indexes: transaction.open_table(INDEXES).map_err(failed)?,
         })
     }
 }
@@ -218,7 +222,8 @@ pub(super) fn write_chunk<T: JoinSource>(
     bounds: Bounds,
 ) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut written = WriteVolume::default();
-    let mut changes = Vec::new();
+    let (mut changes, mut entries) = (Vec::new(), EntryChanges::default());
+    let indexes = tables.kept_indexes(rows.iter().filter_map(|row| Extent::of(row.key())), rules.indexes)?;
     let (plain_bytes, weight) = (Cell::new(0), Cell::new(0));
     let (mut splits, splits_much) = (SplitCost::default(), Cell::new(false));
     let is_full = || splits_much.get() || plain_bytes.get() >= bounds.bytes_max || weight.get() >= bounds.weight_max;
@@ -228,21 +233,23 @@ pub(super) fn write_chunk<T: JoinSource>(
         ahead.writes(bounds.fanout, bounds.bytes_max.saturating_sub(plain_bytes.get()), next);
         rest.next();
 
-        let Some(joined) = row.join(&rules, &mut tables.objects, beneath)? else { return Ok(None) };
+        let Some(joined) = row.join(&rules, &mut tables.objects, &indexes, beneath)? else { return Ok(None) };
         let (key, [before, after]) = (joined.change.key.clone(), joined.totals);
         let change = TreeChange { after: bounds.fanout.ranked(rules.digest_key, &key, after), key, before };
         splits_much.set(splits.add(&tables.ranges, bounds.fanout, &change)?);
         tables.tree.changes.push(change);
 
         plain_bytes.update(|sum| sum + joined.size.plain);
-        weight.update(|sum| sum + joined.weight);
-        written.weight += joined.weight as u64;
+        let work = joined.weight + entries.add(joined.entries);
+        weight.update(|sum| sum + work);
+        written.weight += work as u64;
         written.rows += 1;
         written.rows_bytes += (row.key().len() + joined.size.stored) as u64;
         changes.push(joined.change);
         Ok(Some(Cow::Owned(joined.value)))
     })?;
     rows.get(done).map_or(Ok(()), |next| tables.remove_strays(next.key(), None, 0))?;
+    written.feed_bytes += tables.change_entries(entries)?;
 
     for changes in changes.chunk_by(|a, b| a.key.partition() == b.key.partition()) {
         let partition = changes[0].key.partition();

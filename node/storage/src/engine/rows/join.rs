@@ -12,10 +12,11 @@ use shoal_protocol::object::{Digest, Object};
 use crate::effect::StoreFailure;
 use crate::key::RowKey;
 use crate::memtable::MemtableEntry;
-use crate::row::{Row, RowSize};
+use crate::row::{Row, RowSize, SealedKind};
 use crate::rowset::IngestRow;
 
 use super::RowRules;
+use super::index::{EntryChanges, KeptIndexes};
 use super::objects::{NewRow, Objects};
 use super::ranges::Totals;
 use super::row_counts::RowFacts;
@@ -35,6 +36,7 @@ pub(super) trait JoinSource: KeyValue {
         &self,
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
+        indexes: &KeptIndexes,
         beneath: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
@@ -49,6 +51,7 @@ pub(super) struct JoinedRow<'a> {
     /// What the row adds to its range, before and after.
     pub(super) totals: [Totals; 2],
     pub(super) change: RowChange<'a>,
+    pub(super) entries: EntryChanges,
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +78,7 @@ pub(super) struct FrozenEntry<'a> {
 }
 
 impl KeyValue for FrozenEntry<'_> {
-    const IS_ROW: bool = true;
+    const CHECKED: Option<SealedKind> = Some(SealedKind::Row);
 
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
@@ -93,9 +96,10 @@ impl JoinSource for FrozenEntry<'_> {
         &self,
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
+        indexes: &KeptIndexes,
         beneath: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
-        let mut row = Beneath::read(objects, self.key, beneath)?;
+        let mut row = Beneath::read(objects, indexes, self.key, beneath)?;
         row.partial &= !self.entry.heals;
         let bytes = row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
         row.replaced_by(&bytes, self.entry.lsn, rules, objects).map(Some)
@@ -103,7 +107,7 @@ impl JoinSource for FrozenEntry<'_> {
 }
 
 impl KeyValue for IngestRow {
-    const IS_ROW: bool = true;
+    const CHECKED: Option<SealedKind> = Some(SealedKind::Row);
 
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
@@ -121,12 +125,13 @@ impl JoinSource for IngestRow {
         &self,
         rules: &RowRules<'_>,
         objects: &mut Objects<Bytes<'_>>,
+        indexes: &KeptIndexes,
         beneath: Option<&[u8]>,
     ) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
         })?;
-        let mut row = Beneath::read(objects, &self.key, beneath)?;
+        let mut row = Beneath::read(objects, indexes, &self.key, beneath)?;
         let merged = row.merge(Cow::Owned(incoming), rules);
         let bytes = merged.as_deref().unwrap_or(&self.object);
         // A resumed transfer sends many objects that are already stored.
@@ -139,6 +144,8 @@ struct Beneath<'k, 'v> {
     key: &'k RowKey,
     before: Totals,
     facts: Option<RowFacts>,
+    indexes: &'v KeptIndexes,
+    entries: Vec<Vec<u8>>,
     /// Canonical bytes, if they are readable.
     stored: Option<Cow<'v, [u8]>>,
     value: Option<&'v [u8]>,
@@ -148,11 +155,26 @@ struct Beneath<'k, 'v> {
 }
 
 impl<'k, 'v> Beneath<'k, 'v> {
-    fn read(objects: &Objects<Bytes<'_>>, key: &'k RowKey, value: Option<&'v [u8]>) -> Result<Self, StoreFailure> {
+    fn read(
+        objects: &Objects<Bytes<'_>>,
+        indexes: &'v KeptIndexes,
+        key: &'k RowKey,
+        value: Option<&'v [u8]>,
+    ) -> Result<Self, StoreFailure> {
         let object = Object::default();
         let lsn = Lsn::default();
-        let absent =
-            Self { key, before: Totals::default(), facts: None, stored: None, value, object, lsn, partial: false };
+        let absent = Self {
+            key,
+            before: Totals::default(),
+            facts: None,
+            indexes,
+            entries: Vec::new(),
+            stored: None,
+            value,
+            object,
+            lsn,
+            partial: false,
+        };
         let Some(value) = value else { return Ok(absent) };
         if let Some((row, bytes)) = objects.read(key, value)?
             && let Ok(object) = Object::decode(&bytes)
@@ -160,6 +182,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
             return Ok(Self {
                 before: Totals::of_row(key, objects.digest_of(key, &row, &bytes), bytes.len(), row.partial),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
+                entries: indexes.entries(key, Some(&object).filter(|_| !row.partial)),
                 stored: Some(bytes),
                 object,
                 lsn: row.lsn,
@@ -171,6 +194,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
         Ok(Self {
             before: Totals::UNREADABLE,
             facts: Some(RowFacts::of(key, size, None, None)),
+            entries: indexes.entries(key, None),
             partial: true,
             ..absent
         })
@@ -209,6 +233,8 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let totals = [before, Totals::of_row(key, digest, bytes.len(), partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
         let change = RowChange { key, lsn, facts_before, facts };
-        Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change })
+        let entries = self.indexes.entries(key, Some(&self.object).filter(|_| !partial));
+        let entries = EntryChanges::between(&self.entries, entries, self.stored.is_some());
+        Ok(JoinedRow { value, size, weight: self.object.weight(), totals, change, entries })
     }
 }

@@ -27,6 +27,11 @@ impl RowsWriter {
                 Vec::new()
             }
             RangeRepairTask::Refused(position) => vec![position.clone()],
+            RangeRepairTask::Rebuild(entry) => {
+                tracing::error!(?partition, "an index has lost an entry, and is built again in this partition");
+                self.change_rows(|_, tables| tables.discard_section(entry))?;
+                Vec::new()
+            }
             RangeRepairTask::Release(rest) => {
                 if snapshot.quarantines.get(&partition).is_some_and(|quarantine| quarantine.serial == rest.serial) {
                     self.change_rows(|_, tables| quarantine::put(&mut tables.quarantine, partition, rest))?;

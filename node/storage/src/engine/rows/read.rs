@@ -95,7 +95,7 @@ impl Snapshot {
     }
 
     /// Returns the first key of a span in quarantine that reaches between these bounds.
-    fn quarantine_between(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> Option<Vec<u8>> {
+    pub(super) fn quarantine_between(&self, low: Bound<&[u8]>, high: Bound<&[u8]>) -> Option<Vec<u8>> {
         let mut spans =
             self.quarantines.iter().flat_map(|(of, all)| all.spans.iter().map(|span| (encode_partition(*of), span)));
         spans.find_map(|(prefix, span)| {

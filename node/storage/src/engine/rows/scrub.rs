@@ -1,6 +1,6 @@
 //! One step of the scrub: verifies some adjacent ranges in one snapshot.
 //!
-//! Shape: each row is unpacked and decoded, and must have its entries in the feed and the expiries. Each range is compared with
+//! Shape: each row is unpacked and decoded, and must have its entries in the feed, the expiries and the indexes. Each range is compared with
 //! its rows, and each higher range that begins in the step with its children. The last step compares the partition's counts.
 //! Source: docs/design/repair.md#scrub.
 //! Invariant: a step changes nothing. It names suspects, which `repair_ranges` checks again.
@@ -20,6 +20,7 @@ use crate::tree::{KeySpan, TreeRoot};
 
 use super::ahead::RowsLeft;
 use super::feed;
+use super::index::IndexScrub;
 use super::partition_counts::PartitionCounts;
 use super::ranges::{Level, RangeRow, Summary};
 use super::row_counts::{self, RowFacts};
@@ -35,6 +36,7 @@ struct ScrubStep<'a> {
     counts: RowCounts,
     /// The entries that these rows must have in the expiries, each with the position of its range.
     due: Vec<(Vec<u8>, Bytes)>,
+    indexes: IndexScrub<'a>,
     /// The work so far, in bytes.
     weight: usize,
 }
@@ -75,6 +77,7 @@ impl Snapshot {
             report,
             counts: RowCounts::default(),
             due: Vec::new(),
+            indexes: IndexScrub::new(self, partition)?,
             weight: 0,
         };
         let mut span = KeySpan { to: Some(from.clone()), from };
@@ -85,6 +88,7 @@ impl Snapshot {
             span.to = step.verify_range(position)?;
         }
         step.verify_expiries()?;
+        step.indexes.finish(step.report)?;
         (2..=root.level).try_for_each(|number| step.verify_parents(Level { partition, number }, &span))?;
         if span.to.is_none() {
             step.verify_counts(&root)?;
@@ -128,12 +132,13 @@ impl ScrubStep<'_> {
         let report = &mut *self.report;
         report.rows += 1;
         report.rows_bytes += facts.row_counts.bytes;
-        let Some(row) = row.filter(|row| !row.partial && object.is_some()) else {
+        let Some((row, object)) = row.filter(|row| !row.partial).zip(object) else {
             report.first_damage.get_or_insert_with(|| format!("the row {key:?} is damaged"));
             report.damaged_rows.push(key);
             return Ok(false);
         };
 
+        self.weight += self.indexes.add(&key, &object)?;
         if row.lsn > self.floor && !feed::lists(&self.snapshot.feed, &key, row.lsn)? {
             report.first_damage.get_or_insert_with(|| format!("the row {key:?} is not in its feed"));
             report.feed_missing += 1;

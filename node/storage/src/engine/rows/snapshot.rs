@@ -16,7 +16,7 @@ use super::objects::{Codec, Objects};
 use super::quarantine::{self, Quarantines};
 use super::transaction::Usage;
 use super::{
-    COUNTS, DROPS, EXPIRIES, FEED, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
+    COUNTS, DROPS, EXPIRIES, FEED, INDEXES, INGESTED, PIECES, QUARANTINE, RANGES, REPLAY_FROM, ROW_COUNTS, ROWS, STATE,
     STORE_ID, state_number,
 };
 
@@ -30,6 +30,7 @@ pub(crate) struct Snapshot {
     pub(super) counts: ReadBytes,
     pub(super) row_counts: ReadBytes,
     pub(super) expiries: ReadBytes,
+    pub(super) indexes: ReadBytes,
     pub(super) store_id: u64,
     pub(super) usage: Usage,
     pub(crate) at: RowsAt,
@@ -61,6 +62,7 @@ impl Snapshot {
             counts: transaction.open_table(COUNTS).map_err(failed)?,
             row_counts: transaction.open_table(ROW_COUNTS).map_err(failed)?,
             expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
+            indexes: transaction.open_table(INDEXES).map_err(failed)?,
             store_id: number(STORE_ID)?,
             usage: Usage::read(&state)?,
             this: Weak::new(),

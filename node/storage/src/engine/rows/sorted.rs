@@ -19,8 +19,8 @@ use super::transaction::Bytes;
 
 /// A value to be written under its key.
 pub(super) trait KeyValue {
-    /// Whether this goes into the table `rows`. Writing then stops before a key that a stray may hide.
-    const IS_ROW: bool = false;
+    /// The kind of the values, if writing must stop before a key that a stray may hide.
+    const CHECKED: Option<SealedKind> = None;
 
     fn key(&self) -> &[u8];
 }
@@ -37,7 +37,7 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
     while done < pairs.len() && !is_full() {
         let first = &pairs[done];
         let beneath = table.get(first.key()).map_err(failed)?;
-        if T::IS_ROW && beneath.as_ref().is_some_and(|value| is_stray(SealedKind::Row, first.key(), value.value())) {
+        if T::CHECKED.zip(beneath.as_ref()).is_some_and(|(kind, value)| is_stray(kind, first.key(), value.value())) {
             break;
         }
         let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
@@ -51,8 +51,7 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
 
         // The key is new. Insert it, and the following keys that fit before the next stored one.
         let (mut gap, changes) = table.gap(Bound::Included(first.key())).map_err(failed)?;
-        let search = Search::ascending(SealedKind::Row, first.key());
-        if T::IS_ROW
+        if let Some(search) = T::CHECKED.map(|kind| Search::ascending(kind, first.key()))
             && !(search.is_intact(gap.peek_prev().map_err(failed)?.as_ref(), false)?
                 && search.is_intact(gap.peek_next().map_err(failed)?.as_ref(), true)?)
         {

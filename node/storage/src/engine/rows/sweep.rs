@@ -1,6 +1,6 @@
 //! One sweep of the rows: counts a chunk of a partition whose counts are wrong, removes a chunk of the rows of dropped
 //! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
-//! in a chunk, and lists a chunk of the held locks.
+//! in a chunk, builds or removes a chunk of the indexes, and lists a chunk of the held locks.
 //!
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep that reports unfinished work has made progress.
@@ -15,6 +15,7 @@ use shoal_protocol::time::WallTime;
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
 use crate::hint::{HintGroup, is_hint_partition};
+use crate::index::entry::{self, entries_of};
 use crate::key::{Extent, RowKey, decode_partition, encode_partition, successor};
 use crate::maintenance::row_counts::{RowCounts, RowStats};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
@@ -24,6 +25,7 @@ use crate::rowset::{CommittedChunk, IngestRow};
 use super::ahead::named_rows;
 use super::dropping::{Removal, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, write_chunk};
+use super::index::IndexTask;
 use super::partition_counts::PartitionCounts;
 use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
@@ -38,6 +40,7 @@ struct Survey {
     partitions: BTreeMap<Partition, RowCounts>,
     /// Partitions with rows of a dropped keyspace.
     dropped: Vec<(Partition, KeyspaceId)>,
+    index_tasks: Vec<IndexTask>,
 }
 
 struct DueRow {
@@ -88,8 +91,9 @@ impl RowsWriter {
         let mut swept = Swept::default();
         let mut survey = self.reader().snapshot().survey(work)?;
 
+        self.sweep_indexes(std::mem::take(&mut survey.index_tasks), work.free_space, &mut swept)?;
         if let Some(partition) = self.next_uncounted(&survey)?.filter(|_| work.free_space < DiskSpace::None) {
-            swept.written = self.recount(partition)?;
+            swept.written.add(&self.recount(partition)?);
             swept.is_recounting = true;
         }
         if !survey.dropped.is_empty() {
@@ -162,7 +166,13 @@ impl RowsWriter {
         self.change_rows(|transaction, tables| {
             // A chunk alone trains no dictionary.
             let (digest_key, no_dictionary) = (&tables.objects.digest_key.clone(), &Default::default());
-            let rules = RowRules { lww: &work.lww, no_dictionary, digest_key, free_space: work.free_space };
+            let rules = RowRules {
+                lww: &work.lww,
+                no_dictionary,
+                indexes: &work.indexes,
+                digest_key,
+                free_space: work.free_space,
+            };
             while !smaller.is_empty() {
                 let (done, chunk) = write_chunk(tables, smaller, rules, bounds)?;
                 written.add(&chunk);
@@ -218,6 +228,7 @@ impl RowsWriter {
                 continue;
             };
             bytes += due.object.weight();
+            bytes += entry::weight(&entries_of(work.indexes.get(&key.keyspace()), &key, Some(&due.object)));
             if due.ends_at.is_some_and(|end| end <= by) {
                 swept.ended.push(key);
             } else if let Some(object) = due.expired(&key, work, by) {
@@ -276,15 +287,18 @@ impl RowsWriter {
 
 impl Snapshot {
     fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
-        let mut survey = Survey::default();
+        let (mut survey, mut indexed) = (Survey::default(), BTreeMap::new());
         row_counts::read(&self.row_counts, &[], |partition, keyspace, counts| {
             survey.row_stats.keyspaces.entry(keyspace).or_default().add(&counts);
             survey.row_stats.entries_count += 1;
             survey.partitions.entry(partition).or_default().add(&counts);
             if work.dropped.contains(&keyspace) {
                 survey.dropped.push((partition, keyspace));
+            } else if work.indexes.contains_key(&keyspace) && !is_hint_partition(partition) {
+                indexed.insert(Extent { partition, keyspace: Some(keyspace) }, counts.rows());
             }
         })?;
+        survey.index_tasks = self.survey_indexes(&work.indexes, &indexed, &mut survey.row_stats)?;
         let first = self.expiries.first().map_err(failed)?;
         survey.row_stats.next_expiry =
             first.map(|(entry, _)| expiries::decode(entry.value()).0).filter(|at| *at < expiries::PURGE);

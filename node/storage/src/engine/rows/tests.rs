@@ -1,7 +1,7 @@
 //! Compares the rows file with a simple model of it.
 //!
 //! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and damage, the
-//! ranges, counts, row counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
+//! ranges, counts, row counts, indexes and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
 //! of a stored value.
 
 mod bounded;
@@ -13,6 +13,7 @@ mod compactions;
 mod compression;
 mod damage;
 mod documents;
+mod indexes;
 mod ranges;
 mod space;
 mod sweeps;
@@ -68,6 +69,8 @@ enum Step {
     Compact,
     /// The disk has this free space from now on.
     FreeSpace(DiskSpace),
+    /// Chooses other indexes, and makes this many sweeps.
+    Index(u8, usize),
     SpoilRow(usize, usize),
     SpoilRanges(u8, usize),
     SpoilCounts(u8, usize),
@@ -84,6 +87,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..2u16, any::<Option<bool>>(), 0..8u64, 0..3usize).prop_map(|(at, lww, kept, chunks)| Step::Drop(at, lww, kept, chunks)),
         3 => (any::<u8>(), any::<Option<bool>>()).prop_map(|(by, lww)| Step::Sweep(by, lww)),
         8 => Just(Step::Compact),
+        3 => (0..16u8, 0..4usize).prop_map(|(bits, sweeps)| Step::Index(bits, sweeps)),
         2 => prop_oneof![Just(DiskSpace::Enough), Just(DiskSpace::Scarce)].prop_map(Step::FreeSpace),
         1 => (0..KEYS_COUNT, any::<usize>()).prop_map(|(row, bit)| Step::SpoilRow(row, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilRanges(which, bit)),
@@ -95,7 +99,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn ranges_counts_and_feed_describe_exactly_the_rows(steps in steps()) {
-        let mut world = World::new();
+        let mut world = World { indexes: indexes::chosen(9), ..World::new() };
         for step in steps {
             world.step(step);
             world.check();
@@ -136,6 +140,10 @@ const BOUNDS: Bounds = Bounds {
 struct World {
     writer: RowsWriter,
     lww: Arc<LwwKeyspaces>,
+    /// While there are any, writes go to the indexed field.
+    indexes: Arc<Indexes>,
+    /// Whether any row has ever been damaged.
+    was_unreadable: bool,
     /// Expected content of the rows, except for damaged ones.
     model: BTreeMap<RowKey, Object>,
     /// Rows without their whole state in the file.
@@ -158,7 +166,19 @@ impl World {
         let damaged = BTreeSet::new();
         let spoiled = BTreeSet::new();
         let lww = Arc::new(LwwKeyspaces([(LWW, None)].into()));
-        Self { writer, lww, model, damaged, spoiled, last_flush: None, free_space: DiskSpace::Enough, dots: 0, lsn: 0 }
+        Self {
+            writer,
+            lww,
+            indexes: Arc::default(),
+            was_unreadable: false,
+            model,
+            damaged,
+            spoiled,
+            last_flush: None,
+            free_space: DiskSpace::Enough,
+            dots: 0,
+            lsn: 0,
+        }
     }
 
     /// Creates a world in which every row was written once.
@@ -207,12 +227,19 @@ impl World {
             Step::Sweep(by, lww) => {
                 let row_stats = self.sweep(by.into(), lww.map(keyspace));
                 self.check_swept(by.into(), &row_stats);
+                self.check_indexes(&row_stats);
+            }
+            Step::Index(bits, sweeps_count) => {
+                self.indexes = indexes::chosen(bits);
+                let work = self.idle_sweep();
+                (0..sweeps_count).for_each(|_| _ = self.writer.sweep(&work, &mut |_| ()).unwrap());
             }
             Step::Compact => _ = self.compact(),
             Step::FreeSpace(free_space) => self.free_space = free_space,
             Step::SpoilRow(row, bit) => {
                 if !self.damaged.contains(&row_key(row)) && self.spoil(ROWS, row_key(row).as_bytes(), bit) {
                     self.damaged.insert(row_key(row));
+                    self.was_unreadable = true;
                 }
             }
             Step::SpoilRanges(which, bit) => self.spoil_any(RANGES, which, bit),
@@ -277,22 +304,11 @@ impl World {
         let rules = RowRules {
             lww: &self.lww,
             no_dictionary: &BTreeSet::new(),
+            indexes: &self.indexes,
             digest_key: &DIGEST_KEY,
             free_space: self.free_space,
         };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
-    }
-
-    /// Checks that `replay_from` rises only when all of `work` is in the rows.
-    fn check_replay_from(&self, work: &Flush) {
-        if Some(self.writer.reader().at().replay_from) < work.replay_from {
-            return;
-        }
-        let rows: BTreeMap<_, _> = self.pairs(ROWS).into_iter().collect();
-        for (key, entry) in work.rows.iter() {
-            let row = Row::decode(key.as_bytes(), &rows[key.as_bytes()]).unwrap();
-            assert!(row.lsn >= entry.lsn, "{key:?} is not flushed");
-        }
     }
 
     fn heal(&mut self, rows: &BTreeSet<usize>) {
@@ -328,6 +344,7 @@ impl World {
             is_urgent: false,
             lww: Arc::clone(&self.lww),
             no_dictionary: Arc::default(),
+            indexes: Arc::clone(&self.indexes),
             digest_key: DIGEST_KEY,
         }
     }
@@ -358,6 +375,9 @@ impl World {
             3 => Operation::SetClear,
             _ => Operation::Replace { value },
         };
+        let is_plain = self.indexes.is_empty() || operation == Operation::Delete;
+        let operation =
+            if is_plain { operation } else { Operation::MapUpdate { field: "a".into(), operation: operation.into() } };
         self.dots += 1;
         let mint = Mint { dot: Dot { actor: Actor(1), n: self.dots }, prev: 0, hlc: Hlc(self.dots), total: None };
         let object = self.model.entry(key.clone()).or_default();
@@ -421,26 +441,6 @@ impl World {
             Ok(())
         });
         removed.unwrap();
-    }
-
-    /// Flips a bit of the value at `key`, if there is one.
-    fn spoil(&self, table: Pairs, key: &[u8], bit: usize) -> bool {
-        let value = self.pairs(table).into_iter().find(|(found, _)| found == key);
-        if let Some((_, value)) = &value {
-            self.put(table, key, &flipped(value, bit % (value.len() * 8)));
-        }
-        value.is_some()
-    }
-
-    fn spoil_any(&mut self, table: Pairs, which: u8, bit: usize) {
-        let pairs = self.pairs(table);
-        if pairs.is_empty() {
-            return;
-        }
-        let (key, _) = &pairs[usize::from(which) % pairs.len()];
-        self.spoil(table, key, bit);
-        let found = decode_partition(*key.first_chunk().unwrap());
-        self.spoiled.insert(found);
     }
 }
 

@@ -9,8 +9,8 @@ use std::cell::{Cell, RefCell};
 use std::ops::{Bound, RangeBounds};
 
 use redb::{
-    AccessGuard, Cursor, CursorMut, Database, ExtractIf, Range, ReadableTable, ReadableTableMetadata, StorageError,
-    Table, TableError, TableStats, WriteTransaction,
+    AccessGuard, Cursor, CursorMut, Database, ExtractIf, Range, ReadableDatabase, ReadableTable, ReadableTableMetadata,
+    StorageError, Table, TableError, TableStats, WriteTransaction,
 };
 
 use crate::effect::StoreFailure;
@@ -18,7 +18,7 @@ use crate::engine::failed;
 use crate::row::{SealedKind, seal, unseal};
 
 use super::copy::{TableKey, followed_table};
-use super::{Pairs, STATE};
+use super::{Pairs, RowsWriter, STATE, state_number};
 
 pub(super) struct Transaction {
     /// Writes that bypass the counting and the list.
@@ -83,6 +83,24 @@ impl Usage {
                 .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{USAGE}` is unreadable") })?;
         Ok(Self { number, commits, bytes, peak_bytes, overhead_bytes, absorbed: absorbed.checked_sub(1) })
     }
+}
+
+/// Raises each number in the table `state` to that of another file. These numbers never fall.
+pub(super) fn merge_state(transaction: &Transaction, from: &RowsWriter) -> Result<(), StoreFailure> {
+    let source = from.database.begin_read().map_err(failed)?.open_table(STATE).map_err(failed)?;
+    let mut state = transaction.raw.open_table(STATE).map_err(failed)?;
+    for entry in source.iter().map_err(failed)? {
+        let (name, sealed) = entry.map_err(failed)?;
+        let (name, sealed) = (name.value(), sealed.value());
+        if name == USAGE {
+            continue;
+        }
+        let own = state.get(name).map_err(failed)?.map(|own| state_number(name, Some(own.value()))).transpose()?;
+        if own < Some(state_number(name, Some(sealed))?) {
+            state.insert(name, sealed).map_err(failed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Splits big-endian numbers off the beginning of `bytes`.

@@ -195,7 +195,7 @@ impl<'a> Fields<'a> {
         let (key_bytes, delta_bytes) = (self.length()?, self.length()?);
         let key = RowKey::decode(self.bytes(key_bytes)?)?;
         let delta = Bytes::copy_from_slice(self.bytes(delta_bytes)?);
-        (flags <= 1).then_some(WalRecord { lsn, key, delta, heals: flags == 1 })
+        (flags <= 1).then_some(WalRecord { lsn, key, delta, heals: flags == 1, index_bytes: 0 })
     }
 }
 
@@ -218,7 +218,13 @@ mod tests {
     fn record(lsn: u64, delta_bytes: usize) -> WalRecord {
         let place = address::Place { keyspace: KeyspaceId(9), collection: "c".into(), key: format!("{lsn}").into() };
         let key = RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 7 }, &place);
-        WalRecord { lsn: Lsn(lsn), key, delta: vec![b'd'; delta_bytes].into(), heals: lsn.is_multiple_of(2) }
+        WalRecord {
+            lsn: Lsn(lsn),
+            key,
+            delta: vec![b'd'; delta_bytes].into(),
+            heals: lsn.is_multiple_of(2),
+            index_bytes: 0,
+        }
     }
 
     /// Creates a file with one group after its first block.

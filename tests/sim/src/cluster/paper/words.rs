@@ -166,6 +166,8 @@ impl Tale {
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }
+            | PeerResponse::Entries(_)
+            | PeerResponse::Indexes(_)
             | PeerResponse::Decided(_)
             | PeerResponse::Leases { .. }
             | PeerResponse::Members(_)

@@ -346,7 +346,7 @@ const fn is_repair(request: &PeerRequest) -> bool {
         request,
         PeerRequest::Repair(_)
             | PeerRequest::Replica(ReplicaRequest::StoreHint { .. } | ReplicaRequest::Held { .. })
-            | PeerRequest::Node(NodeRequest::NoteHandoff { .. } | NodeRequest::Report)
+            | PeerRequest::Node(NodeRequest::NoteHandoff { .. } | NodeRequest::Report | NodeRequest::Indexes(_))
     )
 }
 

@@ -38,7 +38,7 @@ impl Ledger {
         self.writes_count += 1;
         let mut random = random(self.writes_count);
         let digits: Vec<String> = (0..bytes / 8).map(|_| format!("{:016x}", below(&mut random, u64::MAX))).collect();
-        let value = Value::json(format!("\"{}\"", digits.concat()));
+        let value = Value::json(format!(r#"{{"a":"{}","b":"{}"}}"#, self.writes_count, digits.concat()));
         let dot = Dot { actor: Actor::session(30_000, self.writes_count), n: 1 };
         let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
         bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap()
@@ -167,6 +167,7 @@ impl Files {
             let mut merged = found.clone();
             merged.merge_into(acknowledged);
             assert!(merged == found, "{what}: {key:?} has lost a write");
+            self.rig.check_index(key, what);
         }
         for key in self.ledger.dropped.iter().flat_map(|index| (0..ROWS_COUNT).map(|number| key(*index, number))) {
             assert!(self.rig.read(&key) == Some(Object::default()), "{what}: {key:?} is back");

@@ -227,7 +227,7 @@ impl World {
             let kind = match &done {
                 StoreDone::Synced { .. } => 0,
                 StoreDone::Loaded { .. } => 1,
-                StoreDone::Scanned(_) => 2,
+                StoreDone::Scanned(_) | StoreDone::LookedUp(_) => 2,
                 StoreDone::Flushed { .. } => 3,
                 StoreDone::Leased(_) => 4,
                 StoreDone::Persisted { .. } => 5,

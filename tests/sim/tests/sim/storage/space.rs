@@ -16,7 +16,7 @@ fn space_is_scarce_before_a_flush_would_take_it() {
     disk.set_space(Space::Reserve(used as u64 + (18 << 20)));
 
     // The WAL takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
-    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
+    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false, index_bytes: 0 };
     let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
     assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");
 

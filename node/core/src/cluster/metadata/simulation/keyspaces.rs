@@ -12,7 +12,7 @@ fn name(text: &str) -> KeyspaceName {
     KeyspaceName::new(text).unwrap()
 }
 
-fn create(text: &str) -> KeyspaceCommand {
+pub(super) fn create(text: &str) -> KeyspaceCommand {
     let class = ReplicationClass { n: 3, r: 0, w: 0 };
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;

@@ -76,7 +76,8 @@ impl World {
         while let Some(from) = next {
             let pass = Some(Pass { horizon: Day(horizon), partitions: Arc::new([partition(0)].into()), from });
             let (dropped, lww, free_space) = Default::default();
-            let work = Sweep { dropped, expired_by: None, lww, may_compact: false, pass, free_space };
+            let work =
+                Sweep { dropped, expired_by: None, lww, indexes: Arc::default(), may_compact: false, pass, free_space };
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
             swept.ended.iter().for_each(|key| _ = self.model.remove(key));
             swept.rewritten.iter().for_each(|key| self.model.get_mut(key).unwrap().purge(Day(horizon)));
@@ -211,4 +212,15 @@ fn an_entry_that_damage_has_moved_to_another_partition_stays_a_gap_after_its_rem
     assert_eq!([17, 18].map(|after| world.named(after, FeedContent::Keys)), [None, Some(Vec::new())]);
     world.remove(COUNTS, &encode_partition(partition(0)));
     assert_eq!(world.named(18, FeedContent::Keys), None);
+}
+
+#[test]
+fn a_lookup_reads_a_few_pages_of_a_large_index() {
+    let (mut rig, file) = (indexes::IndexedStore::new(1), CountingFile::default());
+    file.cold(&mut rig.world, |_| ());
+    (0..3_000).for_each(|number| rig.put(&format!("c/{number}"), number));
+    rig.flush();
+    file.cold(&mut rig.world, |_| ());
+    assert_eq!(rig.page(&indexes::lookup(false)).unwrap().entries.len(), 20);
+    assert!(file.1.load(Relaxed) <= 3 * 4096, "{:?}", file.1);
 }

@@ -76,6 +76,7 @@ fn two_rows_with_one_lsn_are_refused() {
     let rules = RowRules {
         lww: &LwwKeyspaces::default(),
         no_dictionary: &BTreeSet::new(),
+        indexes: &Indexes::new(),
         digest_key: &DIGEST_KEY,
         free_space: DiskSpace::Enough,
     };

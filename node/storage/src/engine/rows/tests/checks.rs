@@ -17,6 +17,7 @@ impl World {
             }
         }
         let report = self.verified();
+        assert!(report.lost_entries.is_empty(), "{report:?}");
         // A damaged range hides the bounds of its neighbors, also in another partition.
         assert!(report.ranges_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
         assert!(report.counts_wrong.is_empty() || !self.spoiled.is_empty(), "{report:?}");
@@ -50,6 +51,18 @@ impl World {
         self.check_pieces();
         self.check_scan(false);
         self.check_scan(true);
+    }
+
+    /// Checks that `replay_from` rises only when all of `work` is in the rows.
+    pub(super) fn check_replay_from(&self, work: &Flush) {
+        if Some(self.writer.reader().at().replay_from) < work.replay_from {
+            return;
+        }
+        let rows: BTreeMap<_, _> = self.pairs(ROWS).into_iter().collect();
+        for (key, entry) in work.rows.iter() {
+            let row = Row::decode(key.as_bytes(), &rows[key.as_bytes()]).unwrap();
+            assert!(row.lsn >= entry.lsn, "{key:?} is not flushed");
+        }
     }
 
     /// Checks that no piece has outlived its row.

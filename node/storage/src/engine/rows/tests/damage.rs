@@ -5,6 +5,26 @@ use redb::StorageBackend;
 use super::*;
 
 impl World {
+    /// Flips a bit of the value at `key`, if there is one.
+    pub(super) fn spoil(&self, table: Pairs, key: &[u8], bit: usize) -> bool {
+        let value = self.pairs(table).into_iter().find(|(found, _)| found == key);
+        if let Some((_, value)) = &value {
+            self.put(table, key, &flipped(value, bit % (value.len() * 8)));
+        }
+        value.is_some()
+    }
+
+    pub(super) fn spoil_any(&mut self, table: Pairs, which: u8, bit: usize) {
+        let pairs = self.pairs(table);
+        if pairs.is_empty() {
+            return;
+        }
+        let (key, _) = &pairs[usize::from(which) % pairs.len()];
+        self.spoil(table, key, bit);
+        let found = decode_partition(*key.first_chunk().unwrap());
+        self.spoiled.insert(found);
+    }
+
     /// Scrubs all partitions, checks the suspects, and finishes the recounts.
     pub(super) fn repair_ranges(&mut self) {
         for partition in self.partitions() {
@@ -48,7 +68,7 @@ impl World {
     }
 
     /// Continues with another file.
-    fn open(&mut self, file: &SharedFile) {
+    pub(super) fn open(&mut self, file: &SharedFile) {
         let is_new = file.0.len().unwrap() == 0;
         let database = Database::builder().create_with_backend(file.clone()).unwrap();
         if is_new {
@@ -59,7 +79,23 @@ impl World {
 }
 
 #[derive(Clone, Debug, Default)]
-struct SharedFile(Arc<InMemoryBackend>);
+pub(super) struct SharedFile(Arc<InMemoryBackend>);
+
+impl SharedFile {
+    pub(super) fn bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![0; usize::try_from(self.len().unwrap()).unwrap()];
+        self.read(0, &mut bytes).unwrap();
+        bytes
+    }
+
+    pub(super) fn flipped(bytes: &[u8], at: usize, bit: u8) -> Self {
+        let file = Self::default();
+        file.set_len(bytes.len() as u64).unwrap();
+        file.write(0, bytes).unwrap();
+        file.write(at as u64, &[bytes[at] ^ bit]).unwrap();
+        file
+    }
+}
 
 impl StorageBackend for SharedFile {
     fn len(&self) -> std::io::Result<u64> {
@@ -93,8 +129,7 @@ fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World
     world.open(&file);
     world.add_rows(0..ROWS_COUNT);
     world.writer = World::new().writer;
-    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read(0, &mut bytes).unwrap();
+    let bytes = file.bytes();
 
     let pages = (0..bytes.len()).step_by(4096).filter(|page| bytes[*page] == page_kind);
     let names: Vec<_> =
@@ -103,10 +138,7 @@ fn with_flipped_keys(page_kind: u8, stride: usize) -> impl Iterator<Item = World
     // The bits are in the name, in the end of the collection, and in the keyspace.
     let flips = names.into_iter().flat_map(|at| [(at + 4, 1), (at + 4, 0x20), (at + 3, 4), (at, 0x40)]);
     flips.step_by(stride).map(move |(at, bit)| {
-        let file = SharedFile::default();
-        file.set_len(bytes.len() as u64).unwrap();
-        file.write(0, &bytes).unwrap();
-        file.write(at as u64, &[bytes[at] ^ bit]).unwrap();
+        let file = SharedFile::flipped(&bytes, at, bit);
         let mut damaged = World { model: world.model.clone(), dots: world.dots, lsn: world.lsn, ..World::new() };
         damaged.open(&file);
         damaged

@@ -61,6 +61,7 @@ fn while_space_is_scarce_a_row_that_is_due_again_keeps_a_small_expired_value() {
             dropped: Arc::default(),
             expired_by,
             lww: Arc::clone(&lww),
+            indexes: Arc::default(),
             may_compact: false,
             pass: None,
             free_space,

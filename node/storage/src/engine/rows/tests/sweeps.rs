@@ -6,15 +6,8 @@ impl World {
     /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace `dropped` is removed.
     pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> RowStats {
         let by = WallTime(by);
-        let lww = Arc::clone(&self.lww);
-        let work = Sweep {
-            dropped: Arc::new(dropped.into_iter().collect()),
-            expired_by: Some(by),
-            lww,
-            may_compact: false,
-            pass: None,
-            free_space: DiskSpace::Enough,
-        };
+        let work =
+            Sweep { dropped: Arc::new(dropped.into_iter().collect()), expired_by: Some(by), ..self.idle_sweep() };
         for _ in 0..SWEEPS_MAX {
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
             self.model.retain(|key, _| !swept.ended.contains(key));
@@ -37,6 +30,12 @@ impl World {
             }
         }
         panic!("the sweeps do not end");
+    }
+
+    /// Returns a sweep that changes no rows.
+    pub(super) fn idle_sweep(&self) -> Sweep {
+        let (dropped, lww, indexes) = (Arc::default(), Arc::clone(&self.lww), Arc::clone(&self.indexes));
+        Sweep { dropped, expired_by: None, lww, indexes, may_compact: false, pass: None, free_space: DiskSpace::Enough }
     }
 
     /// Compares the result of `sweep` with the model.
@@ -88,6 +87,7 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
         dropped: Arc::default(),
         expired_by: Some(WallTime(204)),
         lww,
+        indexes: Arc::default(),
         may_compact: false,
         pass: None,
         free_space: world.free_space,
@@ -109,7 +109,15 @@ fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
 fn rows_that_a_lap_leaves_out_count_against_the_chunk_of_a_sweep() {
     let mut world = expiring();
     let (dropped, lww, free_space) = Default::default();
-    let work = Sweep { dropped, expired_by: Some(WallTime(204)), lww, may_compact: false, pass: None, free_space };
+    let work = Sweep {
+        dropped,
+        expired_by: Some(WallTime(204)),
+        lww,
+        indexes: Arc::default(),
+        may_compact: false,
+        pass: None,
+        free_space,
+    };
     world.writer.sweep(&work, &mut |_| ()).unwrap();
     world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 204)).collect()));
     assert!(world.writer.sweep(&work, &mut |_| ()).unwrap().expired.is_empty() && world.writer.lap.is_some());
@@ -227,6 +235,7 @@ fn sweeps_list_all_held_locks_in_chunks_and_no_other_rows() {
         dropped: Arc::default(),
         expired_by: None,
         lww: Arc::default(),
+        indexes: Arc::default(),
         may_compact: false,
         pass: None,
         free_space: world.free_space,

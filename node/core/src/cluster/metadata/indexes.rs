@@ -1,0 +1,168 @@
+//! The definitions of a keyspace's indexes, as an observed-remove set without tombstones.
+//!
+//! Shape: each change has a *stamp*, a Lamport time with its store. A definition that one side of a join has seen and lacks
+//! was dropped. Of concurrent definitions the oldest of each name counts, up to the limit. A creator that sees a conflict
+//! does not succeed, and of two creators at least one sees the other, because both wait for a majority.
+//! Sources: docs/design/layouts.md#cluster-metadata; Bieniusa et al., "An Optimized Conflict-free Replicated Set" (2012).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use shoal_protocol::address::COLLECTION_BYTES_MAX;
+use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::index::{INDEXES_COUNT_MAX, Index, IndexSpec};
+
+use super::keyspaces::KeyspaceTable;
+
+/// A client's command about an index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexCommand {
+    pub keyspace: KeyspaceId,
+    pub name: String,
+    /// `None` drops the index.
+    pub spec: Option<IndexSpec>,
+    /// The incarnation of this node's store.
+    pub store: Actor,
+}
+
+/// A command that was applied at this time.
+#[derive(Clone, Debug)]
+pub(super) struct IndexChange {
+    command: IndexCommand,
+    time: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct IndexTable {
+    /// The time of each store's last change.
+    seen: BTreeMap<Actor, u64>,
+    definitions: BTreeSet<IndexDefinition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct IndexDefinition {
+    stamp: (u64, Actor),
+    name: String,
+    spec: IndexSpec,
+}
+
+impl IndexTable {
+    pub(super) fn join(&mut self, other: &Self) {
+        let new: Vec<_> = other.definitions.iter().filter(|one| !self.has_seen(one.stamp)).cloned().collect();
+        self.definitions.retain(|one| !other.has_seen(one.stamp) || other.definitions.contains(one));
+        self.definitions.extend(new);
+        for (&store, &time) in &other.seen {
+            self.seen.entry(store).and_modify(|own| *own = time.max(*own)).or_insert(time);
+        }
+    }
+
+    /// Returns the indexes that count, in the order of their names.
+    pub(super) fn indexes(&self) -> Vec<Index> {
+        let mut names = BTreeSet::new();
+        let oldest = self.definitions.iter().filter(|one| names.insert(&one.name)).take(INDEXES_COUNT_MAX);
+        let mut indexes: Vec<_> =
+            oldest.map(|one| Index { id: one.spec.id(), name: one.name.clone(), spec: one.spec.clone() }).collect();
+        indexes.sort_by(|a, b| a.name.cmp(&b.name));
+        indexes
+    }
+
+    fn has_seen(&self, stamp: (u64, Actor)) -> bool {
+        let (time, store) = stamp;
+        self.seen.get(&store).is_some_and(|seen| time <= *seen)
+    }
+
+    fn has(&self, name: &str, spec: &IndexSpec) -> bool {
+        self.indexes().iter().any(|index| index.name == name && index.spec == *spec)
+    }
+
+    /// Checks that a definition has no conflict with the others.
+    fn admit(&self, name: &str, spec: &IndexSpec) -> Result<(), RequestError> {
+        if self.definitions.iter().any(|one| one.name == name && one.spec != *spec) {
+            return Err(bad(format!(
+                "the index `{name}` exists with another definition; drop it, or choose another name"
+            )));
+        }
+        let names: BTreeSet<&str> = self.definitions.iter().map(|one| one.name.as_str()).chain([name]).collect();
+        within("indexes", names.len(), INDEXES_COUNT_MAX)
+    }
+}
+
+impl IndexCommand {
+    /// Changes the definitions, or refuses to.
+    pub(super) fn apply(mut self, keyspaces: &mut KeyspaceTable) -> Result<IndexChange, RequestError> {
+        let all_count: usize = keyspaces.records.values().map(|record| record.indexes.definitions.len()).sum();
+        let record =
+            keyspaces.records.get_mut(&self.keyspace).ok_or(RequestError::KeyspaceGone { id: self.keyspace })?;
+        let (table, name) = (&mut record.indexes, &self.name);
+        let time = table.seen.values().max().map_or(0, |last| last.saturating_add(1));
+
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) || name.bytes().all(|byte| byte == b'.') {
+            return Err(bad(format!("invalid index name: use 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 _ - .")));
+        }
+        if let Some(spec) = &mut self.spec {
+            spec.across |= record.created_as.layout == KeyspaceLayout::Key;
+            if spec.across && !spec.collection.is_empty() {
+                return Err(bad(
+                    "an index with `across` or under layout `key` covers its whole keyspace; name no collection".into(),
+                ));
+            }
+            within("collection", spec.collection.len(), COLLECTION_BYTES_MAX)?;
+            table.admit(name, spec)?;
+            if !table.has(name, spec) {
+                within("cluster_indexes", all_count + 1, CLUSTER_COUNT_MAX)?;
+                // A slice would keep the client's whole frame in memory.
+                let spec = IndexSpec { collection: spec.collection.to_vec().into(), ..spec.clone() };
+                table.definitions.insert(IndexDefinition { stamp: (time, self.store), name: name.clone(), spec });
+            }
+        } else if table.definitions.extract_if(.., |one| one.name == *name).count() == 0 {
+            return Err(bad(format!("the keyspace `{}` has no index `{name}`", record.name)));
+        }
+        table.seen.insert(self.store, time);
+        Ok(IndexChange { command: self, time })
+    }
+}
+
+impl IndexChange {
+    pub(super) fn is_in(&self, keyspaces: &KeyspaceTable) -> bool {
+        let IndexCommand { keyspace, store, .. } = self.command;
+        keyspaces.dropped.contains(&keyspace)
+            || keyspaces.records.get(&keyspace).is_some_and(|record| record.indexes.has_seen((self.time, store)))
+    }
+
+    /// Returns the verdict on a change that a majority has stored. In a conflict, the oldest creation waits for the others
+    /// to be withdrawn, until its time `is_over`. A creation that fails is withdrawn.
+    pub(super) fn verdict(&self, keyspaces: &mut KeyspaceTable, is_over: bool) -> Option<Result<(), RequestError>> {
+        let IndexCommand { keyspace, name, spec: Some(spec), store } = &self.command else { return Some(Ok(())) };
+        let Some(table) = keyspaces.records.get_mut(keyspace).map(|record| &mut record.indexes) else {
+            return Some(Err(RequestError::KeyspaceGone { id: *keyspace }));
+        };
+        match (table.admit(name, spec), table.has(name, spec)) {
+            (Ok(()), true) => Some(Ok(())),
+            (Ok(()), false) => Some(Err(bad(format!("the index `{name}` was dropped while it was created")))),
+            (Err(_), true) if !is_over => None,
+            (Err(conflict), _) => {
+                table.definitions.retain(|one| one.stamp != (self.time, *store));
+                Some(Err(conflict))
+            }
+        }
+    }
+}
+
+fn within(limit: &str, actual: usize, max: usize) -> Result<(), RequestError> {
+    if actual <= max {
+        Ok(())
+    } else {
+        Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
+    }
+}
+
+const fn bad(reason: String) -> RequestError {
+    RequestError::BadRequest { reason }
+}
+
+const NAME_BYTES_MAX: usize = 64;
+/// Most indexes of all keyspaces. The longest definitions then take a quarter of the largest cluster metadata.
+const CLUSTER_COUNT_MAX: usize = 1_024;

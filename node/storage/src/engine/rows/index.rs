@@ -1,0 +1,265 @@
+//! The table `indexes`: the entries of all indexes, which change in the transaction of their rows.
+//!
+//! Shape: each section begins with a *header*, which has the definition and the progress of the build. Entries without a
+//! header are garbage, which sweeps remove. So removing a header drops a section, or has it built again.
+//! Source: docs/design/storage.md#indexes, docs/formats/rows.md#indexes.
+//! Invariants: every change of rows follows the headers in the file, whatever indexes the store knows. Each readable row
+//! that a build has passed has all its entries.
+
+mod building;
+mod lookup;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use redb::ReadableTableMetadata;
+use shoal_protocol::codec;
+use shoal_protocol::index::IndexSpec;
+use shoal_protocol::object::Object;
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::index::entry::{Section, entries_of, weight};
+use crate::index::{IndexSpecs, Indexes};
+use crate::key::{Extent, RowKey, successor};
+use crate::row::{SealedKind, seal, unseal};
+
+pub(super) use self::building::IndexTask;
+pub(super) use self::lookup::IndexScrub;
+use super::flush::RowTables;
+use super::objects::ReadPairs;
+use super::sorted::{KeyValue, write_sorted};
+use super::strays::{Search, is_stray, out_of_order, remove_beside};
+
+#[derive(Clone, Debug)]
+pub(super) struct SectionHeader {
+    spec: IndexSpec,
+    /// The first position that the build has not passed; `None` once it has ended.
+    next: Option<Bytes>,
+    /// The rows that the build has passed.
+    rows_count: u64,
+    entries_count: u64,
+    bytes: u64,
+}
+
+/// The sections in a part of the table.
+#[derive(Default)]
+struct Sections {
+    /// `None` for a section that has only garbage.
+    headers: BTreeMap<Section, Option<SectionHeader>>,
+    /// A key beside a stray, which may hide a section.
+    stray: Option<Vec<u8>>,
+}
+
+/// The indexes that a change of rows must keep.
+#[derive(Default)]
+pub(super) struct KeptIndexes(BTreeMap<Extent, IndexSpecs>);
+
+#[derive(Debug, Default)]
+pub(super) struct EntryChanges {
+    pub(super) removed: Vec<Vec<u8>>,
+    pub(super) added: Vec<Vec<u8>>,
+}
+
+impl KeptIndexes {
+    /// See `entries_of`.
+    pub(super) fn entries(&self, key: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
+        entries_of(self.0.get(&Extent { partition: key.partition(), keyspace: Some(key.keyspace()) }), key, object)
+    }
+}
+
+impl EntryChanges {
+    /// Compares the sorted entries of a row. Unless the row was readable, it may never have had those `before`.
+    pub(super) fn between(before: &[Vec<u8>], mut added: Vec<Vec<u8>>, was_readable: bool) -> Self {
+        let removed = before.iter().filter(|entry| added.binary_search(entry).is_err()).cloned().collect();
+        added.retain(|entry| !was_readable || before.binary_search(entry).is_err());
+        Self { removed, added }
+    }
+
+    /// Adds the changes of another row, and returns their weight.
+    pub(super) fn add(&mut self, other: Self) -> usize {
+        let weight = weight(&other.removed) + weight(&other.added);
+        self.removed.extend(other.removed);
+        self.added.extend(other.added);
+        weight
+    }
+}
+
+impl KeyValue for Vec<u8> {
+    const CHECKED: Option<SealedKind> = Some(SealedKind::Index);
+
+    fn key(&self) -> &[u8] {
+        self
+    }
+}
+
+impl RowTables<'_> {
+    /// Returns the indexes of sorted extents. One without rows first gets the `wanted` ones, which need no build there.
+    pub(super) fn kept_indexes(
+        &mut self,
+        extents: impl Iterator<Item = Extent>,
+        wanted: &Indexes,
+    ) -> Result<KeptIndexes, StoreFailure> {
+        let (mut kept, mut last) = (KeptIndexes::default(), None);
+        if wanted.is_empty() && self.indexes.is_empty().map_err(failed)? {
+            return Ok(kept);
+        }
+        for extent in extents.filter(|extent| last.replace(*extent) != Some(*extent)) {
+            let mut sections = Sections::read(&self.indexes, &extent.prefix())?;
+            while let Some(key) = &sections.stray {
+                self.remove_index_stray(key)?;
+                sections = Sections::read(&self.indexes, &extent.prefix())?;
+            }
+            for (section, spec) in wanted_sections(wanted, extent) {
+                if !matches!(sections.headers.get(&section), Some(Some(_))) && !may_have_rows(&self.rows, extent)? {
+                    let header = SectionHeader::new(spec, None);
+                    self.put_header(section, &header)?;
+                    sections.headers.insert(section, Some(header));
+                }
+            }
+            for (section, header) in sections.headers {
+                kept.0.entry(section.extent()).or_default().extend(header.map(|header| (section.index, header.spec)));
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Changes entries, and the sums in their headers. Returns the number of bytes written.
+    pub(super) fn change_entries(&mut self, changes: EntryChanges) -> Result<u64, StoreFailure> {
+        let EntryChanges { mut removed, mut added } = changes;
+        removed.sort_unstable();
+        added.sort_unstable();
+        let mut growth = BTreeMap::<Option<Section>, [i64; 2]>::new();
+        let mut count = |entry: &[u8], sign: i64| {
+            let [entries_count, bytes] = growth.entry(Section::of(entry)).or_default();
+            *entries_count += sign;
+            *bytes += sign * stored_bytes(entry).cast_signed();
+        };
+
+        let mut ahead = self.ahead.clone();
+        for (at, entry) in removed.iter().enumerate() {
+            ahead.entries(&removed[at..]);
+            let sealed = self.indexes.remove(entry).map_err(failed)?;
+            match sealed.map(|sealed| is_stray(SealedKind::Index, entry, sealed.value())) {
+                Some(false) => count(entry, -1),
+                Some(true) => _ = self.discard_section(entry)?,
+                None => {}
+            }
+        }
+
+        let (mut ahead, mut rest) = (self.ahead.clone(), &added[..]);
+        while !rest.is_empty() {
+            write_sorted(
+                &mut self.indexes,
+                rest,
+                || false,
+                |entry, stored| {
+                    ahead.entries(rest);
+                    rest = &rest[1..];
+                    count(entry, stored.is_none().into());
+                    Ok(stored.is_none().then(|| Cow::Owned(seal(SealedKind::Index, entry, &[]))))
+                },
+            )?;
+            rest.first().map_or(Ok(()), |entry| self.remove_index_stray(entry))?;
+        }
+
+        for (section, [entries_count, bytes]) in growth {
+            if let Some(section) = section.filter(|_| (entries_count, bytes) != (0, 0))
+                && let Some(mut header) = SectionHeader::read(&self.indexes, section)?
+            {
+                header.entries_count = header.entries_count.saturating_add_signed(entries_count);
+                header.bytes = header.bytes.saturating_add_signed(bytes);
+                self.put_header(section, &header)?;
+            }
+        }
+        Ok(added.iter().map(|entry| stored_bytes(entry)).sum())
+    }
+
+    /// Removes the header of the section of `key`, the strays beside `key`, and the headers of their sections. Returns
+    /// whether there was a stray.
+    pub(super) fn discard_section(&mut self, key: &[u8]) -> Result<bool, StoreFailure> {
+        let header_of = |key: &[u8]| Section::of(key).map(|section| (section.prefix().to_vec(), true));
+        let mut places: Vec<_> = header_of(key).into_iter().chain([(key.to_vec(), false)]).collect();
+        let mut has_stray = false;
+        while let Some((key, is_header)) = places.pop() {
+            if let Some(gap) = remove_beside(&mut self.indexes, SealedKind::Index, &key)? {
+                has_stray = true;
+                places.push((key, is_header));
+                // The stray was a header, or belonged to the section before it.
+                places.extend(gap.before.as_deref().and_then(header_of));
+            } else if is_header {
+                self.indexes.remove(&key).map_err(failed)?;
+            }
+        }
+        Ok(has_stray)
+    }
+
+    /// Removes a stray that this transaction has met.
+    fn remove_index_stray(&mut self, key: &[u8]) -> Result<(), StoreFailure> {
+        self.discard_section(key)?.then_some(()).ok_or_else(out_of_order)
+    }
+
+    fn put_header(&mut self, section: Section, header: &SectionHeader) -> Result<(), StoreFailure> {
+        let (key, SectionHeader { spec, next, rows_count, entries_count, bytes }) = (section.prefix(), header);
+        let body = codec::encode(&(spec, next, rows_count, entries_count, bytes));
+        self.indexes.insert(&key, &seal(SealedKind::Index, &key, &[&body])).map(drop).map_err(failed)
+    }
+}
+
+impl SectionHeader {
+    fn new(spec: &IndexSpec, next: Option<Bytes>) -> Self {
+        Self { spec: spec.clone(), next, rows_count: 0, entries_count: 0, bytes: 0 }
+    }
+
+    fn read(table: &impl ReadPairs, section: Section) -> Result<Option<Self>, StoreFailure> {
+        let key = section.prefix();
+        Ok(table.get(key.as_slice()).map_err(failed)?.and_then(|sealed| Self::decode(&key, sealed.value())))
+    }
+
+    /// Returns `None` for an entry, whose body is empty.
+    fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
+        let (spec, next, rows_count, entries_count, bytes) =
+            codec::decode(unseal(SealedKind::Index, key, sealed)?).ok()?;
+        Some(Self { spec, next, rows_count, entries_count, bytes })
+    }
+}
+
+impl Sections {
+    /// Finds the sections whose keys begin with `prefix`, with one search for each.
+    fn read(table: &impl ReadPairs, prefix: &[u8]) -> Result<Self, StoreFailure> {
+        let (mut found, mut from) = (Self::default(), Some(prefix.to_vec()));
+        while let Some(start) = from.take() {
+            let stray = Search::ascending(SealedKind::Index, &start).run(table, |key, sealed| {
+                if let Some(section) = Section::of(key).filter(|_| key.starts_with(prefix)) {
+                    found.headers.insert(section, SectionHeader::decode(key, sealed));
+                    from = successor(section.prefix().to_vec());
+                }
+                Ok(false)
+            })?;
+            found.stray = found.stray.or(stray);
+        }
+        Ok(found)
+    }
+}
+
+fn wanted_sections(wanted: &Indexes, extent: Extent) -> impl Iterator<Item = (Section, &IndexSpec)> {
+    let specs = extent.keyspace.and_then(|keyspace| wanted.get_key_value(&keyspace));
+    specs.into_iter().flat_map(move |(&keyspace, specs)| {
+        specs.iter().map(move |(&index, spec)| (Section { partition: extent.partition, keyspace, index }, spec))
+    })
+}
+
+fn may_have_rows(rows: &impl ReadPairs, extent: Extent) -> Result<bool, StoreFailure> {
+    let (prefix, mut has_rows) = (extent.prefix(), false);
+    let stray = Search::ascending(SealedKind::Row, &prefix).run(rows, |key, _| {
+        has_rows = key.starts_with(&prefix);
+        Ok(false)
+    })?;
+    Ok(has_rows || stray.is_some())
+}
+
+/// Returns the length of an entry with its checksum.
+const fn stored_bytes(entry: &[u8]) -> u64 {
+    entry.len() as u64 + 8
+}

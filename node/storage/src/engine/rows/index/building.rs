@@ -1,0 +1,182 @@
+//! Building and dropping indexes: each sweep compares the sections with the wanted indexes, and does one chunk of work.
+//!
+//! Source: docs/design/storage.md#indexes.
+//! Invariant: the cursor of a build is committed with its entries, so the build goes on after a restart.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::Unbounded;
+
+use bytes::Bytes;
+
+use crate::effect::{DiskSpace, StoreFailure};
+use crate::engine::failed;
+use crate::engine::rows::RowsWriter;
+use crate::engine::rows::ahead::RowsLeft;
+use crate::engine::rows::flush::{Bounds, RowTables};
+use crate::engine::rows::ranges::rows_within;
+use crate::engine::rows::snapshot::Snapshot;
+use crate::engine::rows::strays::Search;
+use crate::index::entry::{Section, entries_of};
+use crate::index::{IndexSpecs, IndexStats, Indexes, ids};
+use crate::key::{Extent, push_escaped, successor};
+use crate::maintenance::row_counts::RowStats;
+use crate::maintenance::sweeping::Swept;
+use crate::row::SealedKind;
+use crate::rowset::WriteVolume;
+use crate::tree::KeySpan;
+use shoal_protocol::index::IndexSpec;
+use shoal_protocol::object::Object;
+
+use super::{EntryChanges, SectionHeader, Sections, may_have_rows, wanted_sections};
+
+pub(in crate::engine::rows) enum IndexTask {
+    /// Remove the stray beside this key.
+    Repair(Vec<u8>),
+    Clear(Section),
+    Build(Section, IndexSpec),
+}
+
+impl Snapshot {
+    /// Returns the work that is left, and adds the indexes to `stats`. `counts` has the rows of the indexed keyspaces.
+    pub(in crate::engine::rows) fn survey_indexes(
+        &self,
+        wanted: &Indexes,
+        counts: &BTreeMap<Extent, u64>,
+        stats: &mut RowStats,
+    ) -> Result<Vec<IndexTask>, StoreFailure> {
+        let Sections { headers, stray } = Sections::read(&self.indexes, &[])?;
+        stats.indexes = ids(wanted).into_iter().map(|id| (id, IndexStats::default())).collect();
+
+        let mut tasks = Vec::new();
+        for (section, header) in &headers {
+            let is_kept = header.is_some()
+                && stats.indexes.contains_key(&(section.keyspace, section.index))
+                && (counts.contains_key(&section.extent()) || may_have_rows(&self.rows, section.extent())?);
+            tasks.extend((!is_kept).then_some(IndexTask::Clear(*section)));
+        }
+        for (&extent, &rows_count) in counts {
+            for (section, spec) in wanted_sections(wanted, extent) {
+                let header = headers.get(&section).and_then(Option::as_ref);
+                let (passed, entries, bytes) =
+                    header.map_or((0, 0, 0), |of| (of.rows_count, of.entries_count, of.bytes));
+                let mut found = IndexStats { rows_count, rows_left: 0, entries, bytes };
+                if header.is_none_or(|header| header.next.is_some()) {
+                    found.rows_left = rows_count.saturating_sub(passed).max(1);
+                    tasks.push(IndexTask::Build(section, spec.clone()));
+                }
+                stats.indexes.entry((section.keyspace, section.index)).or_default().add(&found);
+            }
+        }
+
+        let tasks = stray.map_or(tasks, |key| vec![IndexTask::Repair(key)]);
+        stats.entries_count += SECTION_COST * headers.len();
+        stats.has_index_work = !tasks.is_empty();
+        Ok(tasks)
+    }
+}
+
+impl RowsWriter {
+    /// Works through `tasks` until a chunk is full. A build pauses before it would take the space of clients' writes.
+    pub(in crate::engine::rows) fn sweep_indexes(
+        &mut self,
+        mut tasks: Vec<IndexTask>,
+        free_space: DiskSpace,
+        swept: &mut Swept,
+    ) -> Result<(), StoreFailure> {
+        tasks.retain(|task| {
+            free_space < if matches!(task, IndexTask::Build(..)) { DiskSpace::Scarce } else { DiskSpace::None }
+        });
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        let mut chunk = IndexChunk { bounds: self.bounds, count: 0, weight: 0, written_bytes: 0 };
+        self.change_rows(|_, tables| {
+            tasks.iter().try_for_each(|task| match task {
+                _ if chunk.is_full() => Ok(()),
+                IndexTask::Repair(key) => tables.remove_index_stray(key),
+                IndexTask::Clear(section) => chunk.clear(tables, *section),
+                IndexTask::Build(section, spec) => chunk.build(tables, *section, spec),
+            })
+        })?;
+        swept.written.add(&WriteVolume { chunks: 1, feed_bytes: chunk.written_bytes, ..WriteVolume::default() });
+        swept.is_unfinished = true;
+        Ok(())
+    }
+}
+
+/// The work of one transaction.
+struct IndexChunk {
+    bounds: Bounds,
+    /// Rows that were read, and entries that were removed.
+    count: usize,
+    weight: usize,
+    written_bytes: u64,
+}
+
+impl IndexChunk {
+    const fn is_full(&self) -> bool {
+        self.count >= self.bounds.rows_max || self.weight >= self.bounds.bytes_max
+    }
+
+    /// Removes the beginning of a section, and so its header first.
+    fn clear(&mut self, tables: &mut RowTables<'_>, section: Section) -> Result<(), StoreFailure> {
+        let prefix = section.prefix();
+        let mut last = prefix.to_vec();
+        let stray = Search::ascending(SealedKind::Index, &prefix).run(&tables.indexes, |key, _| {
+            let goes_on = key.starts_with(&prefix) && !self.is_full();
+            if goes_on {
+                (self.count, self.weight) = (self.count + 1, self.weight + key.len());
+                key.clone_into(&mut last);
+            }
+            Ok(goes_on)
+        })?;
+        if let Some(key) = stray {
+            // The remaining tasks may be outdated now.
+            self.count = self.bounds.rows_max;
+            return tables.remove_index_stray(&key);
+        }
+        tables.indexes.retain_in::<&[u8], _>(&prefix[..]..=&last[..], |_, _| false).map_err(failed)
+    }
+
+    /// Adds the entries of the next rows.
+    fn build(&mut self, tables: &mut RowTables<'_>, section: Section, spec: &IndexSpec) -> Result<(), StoreFailure> {
+        // All covered collections begin with this.
+        let mut first = section.keyspace.0.to_be_bytes().to_vec();
+        push_escaped(&mut first, &spec.collection);
+        first.truncate(first.len() - 2);
+        let header = SectionHeader::read(&tables.indexes, section)?;
+        let mut header = header.unwrap_or_else(|| SectionHeader::new(spec, Some(first.clone().into())));
+        let Some(from) = header.next.take() else { return Ok(()) };
+
+        let (specs, mut changes) = (IndexSpecs::from([(section.index, spec.clone())]), EntryChanges::default());
+        let (span, mut ahead) = (KeySpan { from, to: successor(first).map(Bytes::from) }, tables.ahead.clone());
+        let stray = rows_within(&tables.rows, section.partition, &span, |key, value| {
+            if self.is_full() {
+                header.next = Some(Bytes::copy_from_slice(key.position()));
+                return Ok(false);
+            }
+            let left = RowsLeft::of_bytes(self.bounds.bytes_max - self.weight);
+            ahead.rows(key.as_bytes(), Unbounded, RowsLeft { count: self.bounds.rows_max - self.count, ..left });
+
+            let read = tables.objects.read(&key, value)?.filter(|(row, _)| !row.partial);
+            let object = read.and_then(|(_, bytes)| Object::decode(&bytes).ok());
+            let added = entries_of(Some(&specs), &key, object.as_ref());
+            self.weight += object.map_or(0, |object| object.weight());
+            self.weight += changes.add(EntryChanges { removed: Vec::new(), added });
+            self.count += 1;
+            header.rows_count += 1;
+            Ok(true)
+        })?;
+        if let Some(key) = stray {
+            return tables.remove_strays(&key, None, 1);
+        }
+
+        self.count += 1;
+        tables.put_header(section, &header)?;
+        self.written_bytes += tables.change_entries(changes)?;
+        Ok(())
+    }
+}
+
+/// Finding a section takes as long as reading so many row counts. Guess.
+const SECTION_COST: usize = 8;

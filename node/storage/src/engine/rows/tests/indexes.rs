@@ -1,0 +1,432 @@
+//! Indexes: their check in random histories, and single cases with a store in front of the file.
+
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::object::Totals;
+use shoal_protocol::peer::Refusal;
+use shoal_protocol::query::{FieldPath, Term};
+use shoal_protocol::time::Instant;
+
+use super::*;
+use crate::index::entry::{Section, entries_of};
+use crate::invariants::tests::empty_store;
+use crate::{LookedUp, ReadEffect, RepairEvent, RowsEffect, ScrubRequest, Store, StoreEffect, StoreEvent, WalEffect};
+
+/// Returns an index of the field `a`: across the keyspace, or in the collection `c`.
+fn spec(across: bool) -> IndexSpec {
+    IndexSpec { collection: if across { "" } else { "c" }.into(), path: FieldPath::parse("a").unwrap(), across }
+}
+
+/// Returns one index for each of the low four bits.
+pub(super) fn chosen(bits: u8) -> Arc<Indexes> {
+    let mut indexes = Indexes::new();
+    for bit in (0..4).filter(|bit| bits >> bit & 1 == 1) {
+        let spec = spec(bit % 2 == 1);
+        indexes.entry(keyspace(bit >= 2)).or_default().insert(spec.id(), spec);
+    }
+    Arc::new(indexes)
+}
+
+impl World {
+    /// Compares the entries with the model, after sweeps have ended. A row that was unreadable can have left old entries.
+    pub(super) fn check_indexes(&self, stats: &RowStats) {
+        let found = self.pairs(INDEXES).into_iter().map(|(key, _)| key);
+        let found: BTreeSet<_> = found.filter(|key| Section::of(key).unwrap().prefix().len() < key.len()).collect();
+        let sound = self.model.iter().filter(|(key, _)| !self.damaged.contains(key));
+        let expected: BTreeSet<_> =
+            sound.flat_map(|(key, object)| entries_of(self.indexes.get(&key.keyspace()), key, Some(object))).collect();
+        assert!(expected == found || self.was_unreadable && expected.is_subset(&found), "{expected:?} {found:?}");
+        assert_eq!(stats.indexes.values().map(|index| index.entries).sum::<u64>(), found.len() as u64);
+        assert!(stats.indexes.values().all(|index| index.rows_left == 0));
+    }
+}
+
+/// A store without a WAL, whose effects are performed on demand.
+pub(super) struct IndexedStore {
+    pub(super) world: World,
+    store: Store,
+    out: Vec<StoreEffect>,
+    events: Vec<StoreEvent>,
+    now: Instant,
+}
+
+impl IndexedStore {
+    pub(super) fn new(bits: u8) -> Self {
+        let mut out = Vec::new();
+        let mut store = empty_store(64 << 20, &mut out);
+        store.set_indexes(&chosen(bits));
+        store.set_digest_key(DIGEST_KEY, &mut out);
+        Self { world: World::new(), store, out, events: Vec::new(), now: Instant(0) }
+    }
+
+    /// Has ten rows, each with its number as its term.
+    fn filled(bits: u8) -> Self {
+        let mut rig = Self::new(bits);
+        (0..10).for_each(|number| rig.put(&format!("c/{number}"), number));
+        rig.flush();
+        rig
+    }
+
+    fn settle(&mut self) {
+        while !self.out.is_empty() {
+            std::mem::take(&mut self.out).into_iter().for_each(|effect| self.perform(effect));
+        }
+        self.store.check_invariants().unwrap();
+    }
+
+    fn perform(&mut self, effect: StoreEffect) {
+        if let Some(done) = self.complete(effect) {
+            self.store.handle(done, &mut self.out, &mut self.events);
+        }
+    }
+
+    fn complete(&mut self, effect: StoreEffect) -> Option<StoreDone> {
+        let (reader, writer) = (self.world.reader(), &mut self.world.writer);
+        Some(match effect {
+            StoreEffect::Wal(WalEffect::Append(record)) => StoreDone::Synced { through: record.lsn, wal_end: 0 },
+            StoreEffect::Wal(WalEffect::Lease(leases)) => StoreDone::Leased(leases),
+            StoreEffect::Rows(RowsEffect::Flush(work)) => {
+                let (written, paused_at) = writer.flush(&work, &mut |_| ()).unwrap();
+                StoreDone::Flushed { replay_from: work.replay_from.filter(|_| paused_at.is_none()), paused_at, written }
+            }
+            StoreEffect::Rows(RowsEffect::Sweep(work)) => {
+                StoreDone::Swept(writer.sweep(&work, &mut |_| ()).unwrap().into())
+            }
+            StoreEffect::Rows(RowsEffect::RangeRepair(work)) => {
+                StoreDone::RangesRepaired(writer.repair_ranges(work).unwrap().into())
+            }
+            StoreEffect::Reads(ReadEffect::Scrub(step)) => StoreDone::Repair(RepairEvent::Verified {
+                partition: step.partition,
+                report: reader.scrub(*step).unwrap(),
+            }),
+            StoreEffect::Reads(ReadEffect::Lookup(request)) => {
+                StoreDone::LookedUp(LookedUp { page: reader.look_up(&request).unwrap(), request: *request }.into())
+            }
+            StoreEffect::Wal(_) | StoreEffect::Rows(_) | StoreEffect::Reads(_) | StoreEffect::Reopen => return None,
+        })
+    }
+
+    fn bind(&mut self, name: &str, operation: &Operation) -> Object {
+        self.world.dots += 1;
+        let (n, total) = (self.world.dots, operation.counter_path().map(|_| Totals::default().plus(3).unwrap()));
+        let object = self.world.model.entry(key(name)).or_default();
+        let delta = bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, object)
+            .unwrap();
+        object.merge_into(&delta);
+        delta
+    }
+
+    fn apply(&mut self, name: &str, operation: &Operation) {
+        let delta = self.bind(name, operation);
+        self.store.apply(&key(name), &delta, delta.encode(), &mut self.out);
+    }
+
+    pub(super) fn put(&mut self, name: &str, field: impl std::fmt::Debug) {
+        self.apply(name, &Operation::Replace { value: document(field) });
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.store.flush_all(&mut self.out);
+        self.settle();
+    }
+
+    /// Makes up to `count` sweeps.
+    fn sweep(&mut self, count: usize) {
+        for _ in 0..count {
+            self.now.0 += 1_000_000;
+            self.store.sweep(self.now, None, false, &mut self.out);
+            self.settle();
+        }
+    }
+
+    fn take_page(&mut self) -> Option<Result<IndexPage, Refusal>> {
+        self.events
+            .drain(..)
+            .find_map(|event| if let StoreEvent::LookedUp { page, .. } = event { Some(page) } else { None })
+    }
+
+    pub(super) fn page(&mut self, lookup: &PeerLookup) -> Result<IndexPage, Refusal> {
+        self.store.look_up(lookup, &mut self.out)?;
+        self.settle();
+        self.take_page().unwrap()
+    }
+
+    /// Returns the keys that the index of `c` names, one after the other.
+    fn named(&mut self) -> Result<String, Refusal> {
+        Ok(self.page(&lookup(false))?.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key)).collect())
+    }
+
+    fn wild_count(&mut self) -> Option<usize> {
+        self.page(&PeerLookup { to: Some(IndexEntry::default()), ..lookup(false) }).unwrap().wild.map(|keys| keys.len())
+    }
+
+    fn percent(&self) -> u8 {
+        self.store.index_stats(keyspace(false), spec(false).id()).progress().percent
+    }
+
+    fn scrub(&mut self) {
+        self.store.verify(ScrubRequest::first(partition(0)), &mut self.out);
+        self.settle();
+    }
+}
+
+fn document(field: impl std::fmt::Debug) -> Value {
+    Value::json(format!(r#"{{"a":{field:?}}}"#))
+}
+
+fn key(name: &str) -> RowKey {
+    let (collection, key) = name.split_once('/').unwrap();
+    let place =
+        Place { keyspace: keyspace(false), collection: collection.to_owned().into(), key: key.to_owned().into() };
+    RowKey::new(partition(0), &place)
+}
+
+pub(super) fn lookup(across: bool) -> PeerLookup {
+    let (partition, keyspace, index, from) = (partition(0), keyspace(false), spec(across).id(), IndexEntry::default());
+    PeerLookup { partition, keyspace, index, collection: "c".into(), from, to: None, reverse: false, entries_max: 20 }
+}
+
+fn increment() -> Operation {
+    Operation::MapUpdate { field: "a".into(), operation: Operation::CounterAdd { by: 3 }.into() }
+}
+
+#[test]
+fn pages_have_the_entries_of_rows_and_memtables_between_any_bounds_in_both_directions() {
+    let (mut rig, mut all) = (IndexedStore::new(3), BTreeSet::new());
+    for (number, collection) in (0..24).zip(["b", "c", "c:\0", "cc"].into_iter().cycle()) {
+        rig.put(&format!("{collection}/{number}"), [number % 3, number % 5]);
+        let entry = |term: i32| IndexEntry {
+            term: Term::from(term).key().0,
+            collection: collection.into(),
+            key: number.to_string().into(),
+        };
+        all.extend([number % 3, number % 5].map(entry));
+        if number == 12 {
+            rig.flush();
+        }
+    }
+
+    let bounds: Vec<_> = all.iter().step_by(7).cloned().chain([IndexEntry::default()]).collect();
+    for (from, to) in bounds.iter().flat_map(|from| bounds.iter().map(move |to| (from, to))) {
+        for (collection, reverse) in ["", "c", "c:\0"].into_iter().flat_map(|name| [(name, false), (name, true)]) {
+            let mut rest =
+                PeerLookup { collection: collection.into(), reverse, entries_max: 3, ..lookup(collection.is_empty()) };
+            (rest.from, rest.to) = (from.clone(), Some(to.clone()));
+            let mut found = Vec::new();
+            loop {
+                let page = rig.page(&rest).unwrap();
+                assert!(page.finished || page.entries.len() == 3);
+                found.extend(page.entries);
+                let Some(last) = found.last().filter(|_| !page.finished) else { break };
+                if reverse { rest.to = Some(last.clone()) } else { rest.from = last.successor() }
+            }
+            if reverse {
+                found.reverse();
+            }
+            let within = all
+                .iter()
+                .filter(|one| (from..to).contains(one) && (collection.is_empty() || one.collection == collection));
+            assert_eq!(found, within.cloned().collect::<Vec<_>>());
+        }
+    }
+    assert_eq!(rig.page(&PeerLookup { collection: "cc".into(), ..lookup(false) }), Err(Refusal::NotIndexed));
+}
+
+#[test]
+fn a_flush_during_a_lookup_hides_no_entry() {
+    let mut rig = IndexedStore::new(1);
+    rig.put("c/k", 1);
+    rig.store.look_up(&lookup(false), &mut rig.out).unwrap();
+    let done = rig.out.pop().and_then(|read| rig.complete(read)).unwrap();
+    rig.flush();
+    rig.store.handle(done, &mut rig.out, &mut rig.events);
+    assert_eq!(rig.take_page().unwrap().unwrap().entries.len(), 1);
+}
+
+#[test]
+fn a_page_waits_for_the_sync_of_a_delete_that_has_emptied_it() {
+    let mut rig = IndexedStore::new(1);
+    rig.put("c/k", 1);
+    rig.settle();
+    rig.apply("c/k", &Operation::Delete);
+    rig.store.look_up(&lookup(false), &mut rig.out).unwrap();
+    let read = rig.out.pop().unwrap();
+    rig.perform(read);
+    assert_eq!(rig.take_page(), None);
+    rig.settle();
+    assert_eq!(rig.take_page().unwrap().unwrap().entries, []);
+}
+
+#[test]
+fn a_hot_key_has_one_posting_and_reads_no_row() {
+    let mut rig = IndexedStore::new(1);
+    (0..50).for_each(|number| rig.put("c/k", number));
+    assert!(rig.out.iter().all(|effect| matches!(effect, StoreEffect::Wal(_))));
+    assert_eq!(rig.named().unwrap(), "k");
+}
+
+#[test]
+fn a_page_of_stale_entries_causes_a_flush() {
+    let mut rig = IndexedStore::new(1);
+    (0..20).for_each(|number| rig.put(&format!("c/{number}"), 1));
+    rig.flush();
+    (0..20).for_each(|number| rig.put(&format!("c/{number}"), [0; 0]));
+    rig.sweep(10);
+    assert_ne!(rig.named().unwrap(), "");
+    rig.sweep(10);
+    assert_eq!(rig.named().unwrap(), "");
+}
+
+#[test]
+fn entries_count_for_memory_flush_debt_disk_and_chunks_only_in_their_own_keyspace() {
+    let [none, elsewhere, indexed] = [0, 4, 1].map(|bits| {
+        let mut rig = IndexedStore::new(bits);
+        rig.world.writer.bounds = Bounds { weight_max: 50_000, ..Bounds::default() };
+        ["c/k", "c/l"].into_iter().for_each(|name| rig.put(name, Vec::from_iter(0..100)));
+        let Some(StoreEffect::Wal(WalEffect::Append(record))) = rig.out.last() else { panic!("no record") };
+        let (memory, disk) = (rig.store.memory().memtables_bytes, record.index_bytes.into());
+        rig.flush();
+        assert_eq!(rig.store.memtables_bytes(), 0);
+        [memory, disk, rig.store.flush_debt(), rig.store.written().0.chunks]
+    });
+    assert_eq!(none, elsewhere);
+    assert!(none.iter().zip(indexed).all(|(none, indexed)| *none < indexed), "{none:?} {indexed:?}");
+}
+
+#[test]
+fn counters_and_long_arrays_are_wild_until_there_are_too_many() {
+    let mut rig = IndexedStore::new(1);
+    rig.apply("c/counter", &increment());
+    rig.apply("c:below/counter", &increment());
+    rig.put("c/array", Vec::from_iter(0..257));
+    assert_eq!(rig.wild_count(), Some(2));
+    rig.flush();
+    assert_eq!(rig.named().unwrap(), "");
+    (2..WILD_COUNT_MAX).for_each(|number| rig.apply(&format!("c/{number}"), &increment()));
+    assert_eq!(rig.wild_count(), Some(WILD_COUNT_MAX));
+    rig.apply("c/last", &increment());
+    assert_eq!(rig.wild_count(), None);
+}
+
+#[test]
+fn a_partial_row_is_wild_until_it_is_healed() {
+    let mut rig = IndexedStore::filled(1);
+    rig.world.spoil(ROWS, key("c/3").as_bytes(), 100);
+    rig.put("c/3", 3);
+    rig.flush();
+    assert_eq!(rig.wild_count(), Some(1));
+    let whole = &rig.world.model[&key("c/3")];
+    rig.store.heal(&key("c/3"), whole, whole.encode(), &mut rig.out);
+    rig.flush();
+    assert_eq!((rig.wild_count(), rig.named().unwrap().as_str()), (Some(0), "0123456789"));
+}
+
+#[test]
+fn a_transferred_value_has_its_entry_until_a_sweep_takes_its_bytes() {
+    let mut rig = IndexedStore::new(1);
+    let value = Value { expires_at: Some(WallTime(1)), ..document(1) };
+    let object = rig.bind("c/k", &Operation::Replace { value }).encode();
+    rig.world.indexes = chosen(1);
+    rig.world.ingest(&[IngestRow { key: key("c/k"), object, lsn: Lsn(1) }]);
+    assert_eq!(rig.named().unwrap(), "k");
+    rig.world.sweep(1, None);
+    assert_eq!(rig.named().unwrap(), "");
+}
+
+#[test]
+fn a_build_refuses_lookups_keeps_up_with_flushes_and_goes_on_after_a_restart() {
+    let mut rig = IndexedStore::filled(0);
+    rig.store.set_indexes(&chosen(1));
+    assert_eq!((rig.named(), rig.percent()), (Err(Refusal::NotIndexed), 0));
+    rig.sweep(3);
+    let percent = rig.percent();
+    assert!((1..100).contains(&percent) && rig.named() == Err(Refusal::NotIndexed), "{percent}");
+    rig.put("c/0", 10);
+    rig.put("c/9", -1);
+    rig.flush();
+
+    let mut rig = IndexedStore { world: rig.world, ..IndexedStore::new(1) };
+    rig.sweep(1);
+    assert!(rig.percent() > percent);
+    rig.sweep(10);
+    assert_eq!((rig.named().unwrap().as_str(), rig.percent()), ("9123456780", 100));
+}
+
+#[test]
+fn a_new_index_gets_the_postings_of_a_large_memtable_in_steps() {
+    let mut rig = IndexedStore::new(0);
+    (0..2_000).for_each(|number| rig.put(&format!("c/{number}"), number));
+    rig.store.set_indexes(&chosen(1));
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
+    rig.sweep(3);
+    assert_eq!(rig.page(&PeerLookup { entries_max: 2_000, ..lookup(false) }).unwrap().entries.len(), 2_000);
+}
+
+#[test]
+fn a_build_pauses_while_space_is_scarce() {
+    let mut rig = IndexedStore::filled(0);
+    rig.store.set_indexes(&chosen(1));
+    for (space, percent) in [(DiskSpace::Scarce, 0), (DiskSpace::Enough, 100)] {
+        rig.store.handle(StoreDone::Space(space), &mut rig.out, &mut rig.events);
+        rig.sweep(12);
+        assert_eq!(rig.percent(), percent);
+    }
+}
+
+#[test]
+fn an_index_is_dropped_in_chunks_and_its_rest_is_never_used() {
+    let mut rig = IndexedStore::filled(1);
+    rig.store.set_indexes(&chosen(0));
+    rig.sweep(1);
+    assert_eq!(rig.world.pairs(INDEXES).len(), 11 - BOUNDS.rows_max);
+    rig.put("c/9", -1);
+    rig.flush();
+    rig.store.set_indexes(&chosen(1));
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
+    rig.sweep(20);
+    assert_eq!(rig.named().unwrap(), "9012345678");
+}
+
+#[test]
+fn the_scrub_finds_a_lost_entry_and_has_its_index_built_again() {
+    let mut rig = IndexedStore::filled(1);
+    rig.world.remove(INDEXES, &rig.world.pairs(INDEXES)[4].0);
+    rig.scrub();
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
+    rig.sweep(20);
+    assert_eq!(rig.named().unwrap(), "0123456789");
+}
+
+#[test]
+fn an_index_names_no_keys_while_its_rows_are_in_quarantine() {
+    let mut rig = IndexedStore::filled(1);
+    rig.world.remove(ROWS, key("c/3").as_bytes());
+    rig.scrub();
+    assert_eq!(rig.named(), Err(Refusal::NotSynced));
+}
+
+#[test]
+fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_copies() {
+    let (mut whole, file) = (IndexedStore::new(1), damage::SharedFile::default());
+    whole.world.open(&file);
+    (0..6).for_each(|number| whole.put(&format!("c/{number}"), 2 * number));
+    whole.flush();
+    whole.world.writer = World::new().writer;
+    let (bytes, id) = (file.bytes(), spec(false).id().0.to_be_bytes());
+    let places = bytes.windows(8).enumerate().filter(|(_, window)| *window == id).map(|(at, _)| at);
+    let flips: Vec<_> = places.flat_map(|at| [(at, 0x40), (at + 7, 1), (at + 12, 0x80), (at - 1, 1)]).collect();
+    assert_eq!(flips.len(), 7 * 4);
+
+    for (case, (at, bit)) in flips.into_iter().enumerate() {
+        let mut rig = IndexedStore::new(1);
+        rig.world.open(&damage::SharedFile::flipped(&bytes, at, bit));
+        rig.put("c/k", 5);
+        match case % 3 {
+            0 => rig.flush(),
+            1 => while rig.world.compact() {},
+            _ => {}
+        }
+        assert_eq!(rig.named(), Err(Refusal::NotIndexed), "{case}");
+        rig.sweep(4);
+        assert_eq!(rig.named().unwrap(), "012k345", "{case}");
+    }
+}

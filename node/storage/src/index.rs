@@ -1,0 +1,223 @@
+//! Secondary indexes of a store: their definitions, and lookups.
+//!
+//! Shape: **index = entries in the rows file ∪ postings of the memtables.** Each term of a merge is a term of one of its
+//! sides, unless that side is wild. So no write reads its row.
+//! Source: docs/design/storage.md#indexes.
+//! Invariants: a page names every row that had a term in its range throughout the lookup, and may name others. It leaves
+//! only when the deltas that have shaped it are synced.
+
+pub(crate) mod entry;
+pub(crate) mod postings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{IndexId, KeyspaceId, Lsn};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexProgress, IndexSpec, PeerLookup};
+use shoal_protocol::peer::Refusal;
+use shoal_protocol::time::Instant;
+
+use self::entry::{EntryRange, Section};
+use crate::Store;
+use crate::effect::{ReadEffect, StoreEffect, StoreEvent};
+use crate::key::RowKey;
+
+/// The indexes of all keyspaces that have any.
+pub type Indexes = BTreeMap<KeyspaceId, IndexSpecs>;
+/// The indexes of one keyspace.
+pub type IndexSpecs = BTreeMap<IndexId, IndexSpec>;
+
+/// Identifies a lookup of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LookupId(pub u64);
+
+/// A request for a page of an index.
+#[derive(Clone, Debug)]
+pub struct LookupRequest {
+    pub(crate) id: LookupId,
+    pub(crate) section: Section,
+    pub(crate) across: bool,
+    /// The requested range and that of the wild rows, each with its first postings.
+    pub(crate) ranges: [(EntryRange, Vec<Arc<[u8]>>); 2],
+    /// The last delta that has changed the partition's postings.
+    pub(crate) lsn: Lsn,
+}
+
+/// The result of a `LookupRequest`.
+#[derive(Clone, Debug)]
+pub struct LookedUp {
+    pub(crate) request: LookupRequest,
+    pub(crate) page: Result<IndexPage, LookupError>,
+}
+
+/// Why a rows file cannot name all keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LookupError {
+    Unbuilt,
+    /// Rows may be missing, and their entries with them.
+    Quarantined,
+    /// There is a damaged entry beside this key.
+    Stray(Vec<u8>),
+}
+
+/// The size of an index, and the progress of its build.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IndexStats {
+    /// Rows of the keyspace.
+    pub rows_count: u64,
+    /// An estimate of the rows that the build has not passed. It is 0 only if the index is built.
+    pub rows_left: u64,
+    pub entries: u64,
+    /// Bytes of their keys and values.
+    pub bytes: u64,
+}
+
+impl IndexStats {
+    pub fn add(&mut self, other: &Self) {
+        self.rows_count += other.rows_count;
+        self.rows_left += other.rows_left;
+        self.entries += other.entries;
+        self.bytes += other.bytes;
+    }
+
+    #[must_use]
+    pub fn progress(&self) -> IndexProgress {
+        let left = u8::try_from((100 * self.rows_left).div_ceil(self.rows_count.max(1))).unwrap_or(100);
+        IndexProgress { percent: 100u8.saturating_sub(left), entries: self.entries, bytes: self.bytes }
+    }
+}
+
+/// The lookups of a store, and the indexes that are not ready for them.
+#[derive(Debug, Default)]
+pub(crate) struct Lookups {
+    count: u64,
+    /// Pages that wait for a sync.
+    held: Vec<(Lsn, StoreEvent)>,
+    /// The indexes that lack the postings of older deltas, after `backfilled`.
+    backfilling: BTreeSet<(KeyspaceId, IndexId)>,
+    backfilled: Option<RowKey>,
+    backfill_at: Instant,
+}
+
+impl Lookups {
+    pub(crate) fn release(&mut self, synced: Lsn, events: &mut Vec<StoreEvent>) {
+        events.extend(self.held.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, event)| event));
+    }
+
+    pub(crate) fn next_backfill(&self) -> Option<Instant> {
+        (!self.backfilling.is_empty()).then_some(self.backfill_at)
+    }
+}
+
+impl Store {
+    /// Sets the indexes. Sweeps build the new ones, and remove all others. Call it together with `set_lww`.
+    pub fn set_indexes(&mut self, indexes: &Arc<Indexes>) {
+        if self.rules.indexes != *indexes {
+            let before = ids(&self.rules.indexes);
+            self.rules.indexes = Arc::clone(indexes);
+            self.sweeper.rows_changed();
+            self.sweeper.hurry();
+            self.begin_backfill(&ids(indexes) - &before);
+        }
+    }
+
+    /// Returns the state of an index, as the last sweep has found it.
+    #[must_use]
+    pub fn index_stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
+        let mut stats = self.row_stats().indexes.get(&(keyspace, index)).copied().unwrap_or_else(|| {
+            let rows_count = self.row_stats().keyspaces.get(&keyspace).map_or(1, |counts| counts.rows());
+            IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
+        });
+        stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)));
+        stats
+    }
+
+    /// Reads a page of an index. `StoreEvent::LookedUp` follows with the returned id.
+    ///
+    /// # Errors
+    /// `NotIndexed`: the index is unknown, not built, or does not cover the collection. `Storage`: the engine has failed.
+    pub fn look_up(&mut self, lookup: &PeerLookup, out: &mut Vec<StoreEffect>) -> Result<LookupId, Refusal> {
+        let PeerLookup { partition, keyspace, index, .. } = *lookup;
+        if !self.progress.serving {
+            return Err(Refusal::Storage);
+        }
+        let spec = self.rules.indexes.get(&keyspace).and_then(|specs| specs.get(&index)).ok_or(Refusal::NotIndexed)?;
+        if !spec.covers(&lookup.collection) || self.lookups.backfilling.contains(&(keyspace, index)) {
+            return Err(Refusal::NotIndexed);
+        }
+
+        // The postings are read first. A flush moves entries only from them to the file, and so cannot hide one.
+        let (section, postings) = (Section { partition, keyspace, index }, &self.memtables.postings);
+        let ranges = section.ranges(lookup, spec.across).map(|range| {
+            let first = postings.first(&range);
+            (range, first)
+        });
+        self.lookups.count += 1;
+        let id = LookupId(self.lookups.count);
+        let request = LookupRequest { id, section, across: spec.across, ranges, lsn: postings.last(partition) };
+        out.push(StoreEffect::Reads(ReadEffect::Lookup(Box::new(request))));
+        Ok(id)
+    }
+
+    pub(crate) fn looked_up(&mut self, done: LookedUp, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let LookedUp { request, page } = done;
+        if page.as_ref().is_ok_and(|page| self.is_mostly_stale(&request, page)) {
+            self.sweeper.want_flush();
+        }
+        let page = page.map_err(|error| match error {
+            LookupError::Unbuilt => Refusal::NotIndexed,
+            LookupError::Quarantined => Refusal::NotSynced,
+            LookupError::Stray(key) => {
+                self.rebuild_index(request.section.partition, key, out);
+                Refusal::NotIndexed
+            }
+        });
+        self.lookups.held.push((request.lsn, StoreEvent::LookedUp { id: request.id, page }));
+        self.lookups.release(self.synced(), events);
+    }
+
+    /// Returns whether a flush would probably remove most entries of a page, as at the head of a queue.
+    fn is_mostly_stale(&self, request: &LookupRequest, page: &IndexPage) -> bool {
+        let LookupRequest { section, across, .. } = *request;
+        let is_stale = |IndexEntry { term, collection, key }: &&IndexEntry| {
+            let place = Place { keyspace: section.keyspace, collection: collection.clone(), key: key.clone() };
+            self.memtables.is_active(&RowKey::new(section.partition, &place))
+                && !self.memtables.postings.has(&section.entry(across, term, collection, key))
+        };
+        page.entries.iter().take(2 * STALE_COUNT).filter(is_stale).count() >= STALE_COUNT
+    }
+
+    /// Starts again with a replayed memtable, which has no postings.
+    pub(crate) fn reopen_indexes(&mut self) {
+        self.lookups.held.clear();
+        self.begin_backfill(ids(&self.rules.indexes));
+    }
+
+    fn begin_backfill(&mut self, indexes: BTreeSet<(KeyspaceId, IndexId)>) {
+        self.lookups.backfilling.extend(indexes);
+        self.lookups.backfilled = None;
+        self.backfill(self.lookups.backfill_at);
+    }
+
+    /// Adds the postings of some older deltas, if that is due.
+    pub(crate) fn backfill(&mut self, now: Instant) {
+        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
+            self.lookups.backfill_at = now + BACKFILL_PERIOD;
+            self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
+            if self.lookups.backfilled.is_none() {
+                self.lookups.backfilling.clear();
+            }
+        }
+    }
+}
+
+pub(crate) fn ids(indexes: &Indexes) -> BTreeSet<(KeyspaceId, IndexId)> {
+    indexes.iter().flat_map(|(keyspace, specs)| specs.keys().map(|index| (*keyspace, *index))).collect()
+}
+
+/// Stale entries at the beginning of a page that are worth an early flush. Guess: they double the cost of a short query.
+const STALE_COUNT: usize = 16;
+/// Time between the steps of a backfill. Guess: twice as long as a step takes.
+const BACKFILL_PERIOD: Duration = Duration::from_millis(5);

@@ -1,0 +1,127 @@
+//! The entries of indexes as bytes, which memtables and rows files share.
+//!
+//! Shape: partition (5), keyspace id (8), index id (8), collection, term, key. With `across`, the term precedes the
+//! collection. Both are escaped like the collection of a row key. Source: docs/formats/rows.md#indexes.
+//! Invariant: the entries of a row depend on its object alone, and on no clock.
+
+use bytes::Bytes;
+use shoal_protocol::id::{IndexId, KeyspaceId, Partition};
+use shoal_protocol::index::{IndexEntry, LOOKUP_BYTES_MAX, LOOKUP_COUNT_MAX, PeerLookup, WILD_COUNT_MAX};
+use shoal_protocol::object::Object;
+use shoal_protocol::query::{IndexTerms, TermKey};
+
+use super::IndexSpecs;
+use crate::key::{Extent, PARTITION_BYTES, RowKey, encode_partition, push_escaped, split_escaped, split_partition};
+
+/// The part of an index that lies in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Section {
+    pub(crate) partition: Partition,
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) index: IndexId,
+}
+
+/// The entries that a lookup asks for.
+#[derive(Clone, Debug)]
+pub(crate) struct EntryRange {
+    pub(crate) from: Vec<u8>,
+    /// Exclusive, and not below `from`.
+    pub(crate) to: Vec<u8>,
+    pub(crate) reverse: bool,
+    count_max: usize,
+}
+
+impl EntryRange {
+    /// Returns a function that takes the entries in order, and says of each whether it still belongs to the page.
+    pub(crate) fn limit(&self) -> impl FnMut(&[u8]) -> bool {
+        let (mut count, mut bytes) = (0, 0);
+        move |entry| {
+            (count, bytes) = (count + 1, bytes + entry.len());
+            count <= self.count_max && bytes <= LOOKUP_BYTES_MAX
+        }
+    }
+}
+
+impl Section {
+    /// Returns the section of an entry or a header.
+    pub(crate) fn of(entry: &[u8]) -> Option<Self> {
+        let (partition, rest) = split_partition(entry)?;
+        let [keyspace, index] = rest.as_chunks::<8>().0.first_chunk::<2>()?.map(u64::from_be_bytes);
+        Some(Self { partition, keyspace: KeyspaceId(keyspace), index: IndexId(index) })
+    }
+
+    pub(crate) const fn extent(self) -> Extent {
+        Extent { partition: self.partition, keyspace: Some(self.keyspace) }
+    }
+
+    /// Returns the common prefix of the entries.
+    pub(crate) fn prefix(self) -> [u8; SECTION_BYTES] {
+        let mut prefix = [0; SECTION_BYTES];
+        prefix[..PARTITION_BYTES].copy_from_slice(&encode_partition(self.partition));
+        prefix[PARTITION_BYTES..].copy_from_slice([self.keyspace.0, self.index.0].map(u64::to_be_bytes).as_flattened());
+        prefix
+    }
+
+    pub(crate) fn entry(self, across: bool, term: &[u8], collection: &[u8], key: &[u8]) -> Vec<u8> {
+        let mut entry = Vec::with_capacity(SECTION_BYTES + 2 * term.len() + collection.len() + 4 + key.len());
+        entry.extend_from_slice(&self.prefix());
+        for part in if across { [term, collection] } else { [collection, term] } {
+            push_escaped(&mut entry, part);
+        }
+        entry.extend_from_slice(key);
+        entry
+    }
+
+    /// Returns the range that a lookup requests, and that of the wild rows.
+    pub(crate) fn ranges(self, lookup: &PeerLookup, across: bool) -> [EntryRange; 2] {
+        let own: &[u8] = if across { &[] } else { &lookup.collection };
+        let before = |term: &[u8]| self.entry(across, term, own, &[]);
+        let after = |term: &[u8]| before(&[term, &[0]].concat());
+        let bound = |IndexEntry { term, collection, key }: &IndexEntry| {
+            if across || collection[..] == *own {
+                self.entry(across, term, collection, key)
+            } else if collection[..] < *own {
+                before(term)
+            } else {
+                after(term)
+            }
+        };
+
+        let wild = TermKey::WILD.0;
+        let wild = EntryRange { from: before(&wild), to: after(&wild), reverse: false, count_max: WILD_COUNT_MAX };
+        let from = bound(&lookup.from).max(wild.to.clone());
+        // No term begins with this byte.
+        let to = lookup.to.as_ref().map_or_else(|| before(&[u8::MAX]), bound).max(from.clone());
+        let count_max = lookup.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize;
+        [EntryRange { from, to, reverse: lookup.reverse, count_max }, wild]
+    }
+}
+
+/// Returns the entries of a row or a delta in ascending order. Without an `object`, the row is partial or unreadable.
+pub(crate) fn entries_of(specs: Option<&IndexSpecs>, row: &RowKey, object: Option<&Object>) -> Vec<Vec<u8>> {
+    let Some(specs) = specs else { return Vec::new() };
+    let ((collection, key), mut entries) = (row.names(), Vec::new());
+    for (&index, spec) in specs.iter().filter(|(_, spec)| spec.covers(&collection)) {
+        let section = Section { partition: row.partition(), keyspace: row.keyspace(), index };
+        let terms = object.map_or(IndexTerms::Wild, |object| IndexTerms::of(object, &spec.path)).into_keys();
+        entries.extend(terms.iter().map(|term| section.entry(spec.across, &term.0, &collection, key)));
+    }
+    entries
+}
+
+pub(crate) fn decode(entry: &[u8], across: bool) -> Option<IndexEntry> {
+    let (first, rest) = split_escaped(entry.get(SECTION_BYTES..)?)?;
+    let (second, key) = split_escaped(rest)?;
+    let [term, collection] =
+        if across { [first, second] } else { [second, first] }.map(|part| part.into_owned().into());
+    Some(IndexEntry { term, collection, key: Bytes::copy_from_slice(key) })
+}
+
+/// Returns the work of writing or finding entries, in bytes of weight.
+pub(crate) fn weight(entries: &[Vec<u8>]) -> usize {
+    entries.iter().map(|entry| ENTRY_WEIGHT + entry.len()).sum()
+}
+
+const SECTION_BYTES: usize = PARTITION_BYTES + 16;
+/// Work for an entry beside its bytes. Guess: it can change a page of its own, like a row of a full chunk.
+const ENTRY_WEIGHT: usize = 512;

@@ -1,0 +1,199 @@
+//! Postings: the index entries of the deltas in the memtables, in order.
+//!
+//! Shape: a delta adds its own entries. If its key had others, all are computed again from the memtables, so that a hot
+//! key leaves no trail of old terms. For a large object that happens only after many deltas.
+//! Source: docs/design/storage.md#indexes. Units: bytes of memory.
+//! Invariant: a key has postings only while a memtable has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use shoal_protocol::id::{Lsn, Partition};
+
+use super::entry::{EntryRange, entries_of, weight};
+use super::{IndexSpecs, Indexes};
+use crate::invariants::{Violation, ensure, ensure_count};
+use crate::key::{Extent, RowKey};
+use crate::memtable::flush_debt::flush_debt;
+use crate::memtable::pair::Memtables;
+use crate::memtable::row_map::RowMap;
+use crate::memtable::{Delta, MemtableEntry};
+
+#[derive(Debug, Default)]
+pub(crate) struct Postings {
+    entries: BTreeSet<Arc<[u8]>>,
+    keys: RowMap<KeyPostings>,
+    /// The last delta that may have changed the postings of each partition.
+    last: BTreeMap<Partition, Lsn>,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct KeyPostings {
+    entries: Vec<Arc<[u8]>>,
+    /// The size of an object whose entries may be computed again now. Each delta adds to it.
+    credit: usize,
+}
+
+impl Postings {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn last(&self, partition: Partition) -> Lsn {
+        self.last.get(&partition).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn has(&self, entry: &[u8]) -> bool {
+        self.entries.contains(entry)
+    }
+
+    /// Returns a page of a range, and the next entry if there is one.
+    pub(crate) fn first(&self, range: &EntryRange) -> Vec<Arc<[u8]>> {
+        let mut entries = self.entries.range::<[u8], _>((Included(&range.from[..]), Excluded(&range.to[..])));
+        let (mut first, mut fits) = (Vec::new(), range.limit());
+        while let Some(entry) = if range.reverse { entries.next_back() } else { entries.next() } {
+            first.push(Arc::clone(entry));
+            if !fits(entry) {
+                break;
+            }
+        }
+        first
+    }
+
+    fn add(&mut self, key: &RowKey, entries: Vec<Vec<u8>>, lsn: Lsn) {
+        self.last.insert(key.partition(), lsn.max(self.last(key.partition())));
+        let mut entries: Vec<Arc<[u8]>> = entries.into_iter().map(Arc::from).collect();
+        entries.retain(|entry| self.entries.insert(Arc::clone(entry)));
+        self.bytes += memory(&entries);
+        match self.keys.get_mut(key) {
+            Some(posted) => posted.entries.extend(entries),
+            None if entries.is_empty() => {}
+            None => _ = self.keys.insert(key.clone(), KeyPostings { entries, credit: 0 }),
+        }
+    }
+
+    /// Replaces the postings of a key by sorted `entries`.
+    fn replace(&mut self, key: &RowKey, mut entries: Vec<Vec<u8>>, lsn: Lsn) {
+        if let Some(posted) = self.keys.get_mut(key) {
+            let is_old = |old: &mut Arc<[u8]>| entries.binary_search_by(|entry| entry[..].cmp(old)).is_err();
+            for old in posted.entries.extract_if(.., is_old) {
+                self.entries.remove(&old);
+                self.bytes -= memory(&[old]);
+            }
+            posted.credit = 0;
+            if posted.entries.len() == entries.len() {
+                entries.clear();
+            }
+        }
+        self.add(key, entries, lsn);
+    }
+
+    fn remove(&mut self, key: &RowKey) {
+        let entries = self.keys.remove(key).unwrap_or_default().entries;
+        self.bytes -= memory(&entries);
+        entries.iter().for_each(|entry| _ = self.entries.remove(entry));
+    }
+}
+
+impl Memtables {
+    /// Updates the postings after a delta was joined. Returns the bytes of the delta's entries.
+    pub(crate) fn post(&mut self, specs: &IndexSpecs, key: &RowKey, delta: Delta<'_>) -> usize {
+        let entries = entries_of(Some(specs), key, Some(delta.object));
+        let credit = match self.postings.keys.get_mut(key) {
+            Some(posted) if posted.entries.iter().map(|old| &old[..]).eq(entries.iter().map(Vec::as_slice)) => {
+                return 0;
+            }
+            Some(posted) => {
+                posted.credit += DELTA_CREDIT_BYTES + 4 * delta.bytes.len();
+                Some(posted.credit)
+            }
+            None if entries.is_empty() => return 0,
+            None => None,
+        };
+
+        let bytes = entries.iter().map(Vec::len).sum();
+        self.add_work(flush_debt(weight(&entries), 0));
+        if credit.is_some_and(|credit| credit >= self.entries_bytes(key)) {
+            self.post_again(specs, key);
+        } else {
+            self.postings.add(key, entries, delta.lsn);
+        }
+        bytes
+    }
+
+    /// Computes the postings of the next keys. Returns the last of them; `None` if no more are left.
+    pub(crate) fn backfill(&mut self, indexes: &Indexes, after: Option<RowKey>) -> Option<RowKey> {
+        let bounds = (after.map_or(Unbounded, Excluded), Unbounded);
+        let tables = self.tables().into_iter().flatten();
+        let keys =
+            tables.flat_map(|table| table.range(bounds.clone()).take(BACKFILL_KEYS_MAX).map(|(key, _)| key.clone()));
+
+        let mut work = 0;
+        for key in keys.collect::<BTreeSet<_>>() {
+            work += BACKFILL_BYTES_MAX / BACKFILL_KEYS_MAX;
+            if let Some(specs) = indexes.get(&key.keyspace()) {
+                work += self.post_again(specs, &key) + self.entries_bytes(&key);
+            }
+            if work >= BACKFILL_BYTES_MAX {
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    /// Removes the postings of those keys that have left the memtables.
+    pub(crate) fn unpost<'a>(&mut self, keys: impl Iterator<Item = &'a RowKey>) {
+        for key in keys {
+            if self.postings.keys.get(key).is_some() && self.entries_bytes(key) == 0 {
+                self.postings.remove(key);
+            }
+        }
+    }
+
+    /// Does the same for all keys of an extent.
+    pub(crate) fn unpost_extent(&mut self, extent: &Extent) {
+        let keys: Vec<_> = self.postings.keys.range(extent.bounds()).map(|(key, _)| key.clone()).collect();
+        self.unpost(keys.iter());
+    }
+
+    /// Computes the postings of a key from the memtables, and returns their weight.
+    fn post_again(&mut self, specs: &IndexSpecs, key: &RowKey) -> usize {
+        let (mut entries, mut lsn) = (Vec::new(), Lsn::default());
+        for part in self.entries(key).into_iter().flatten() {
+            entries.extend(entries_of(Some(specs), key, Some(&part.object())));
+            lsn = lsn.max(part.lsn);
+        }
+        entries.sort_unstable();
+        entries.dedup();
+        let weight = weight(&entries);
+        self.postings.replace(key, entries, lsn);
+        weight
+    }
+
+    fn entries_bytes(&self, key: &RowKey) -> usize {
+        self.entries(key).into_iter().flatten().map(MemtableEntry::bytes).sum()
+    }
+
+    pub(crate) fn check_postings(&self) -> Result<(), Violation> {
+        let Postings { entries, keys, bytes, .. } = &self.postings;
+        ensure_count("bytes of postings", *bytes, keys.sum(|_, posted| memory(&posted.entries)))?;
+        ensure_count("postings", entries.len(), keys.sum(|_, posted| posted.entries.len()))?;
+        let is_held = keys.range((Unbounded, Unbounded)).all(|(key, _)| self.entries_bytes(key) > 0);
+        ensure("postings leave with their deltas", is_held)
+    }
+}
+
+/// Returns the memory of postings. Their bytes count twice, for the copy of a long row key.
+fn memory(entries: &[Arc<[u8]>]) -> usize {
+    entries.iter().map(|entry| POSTING_BYTES + 2 * entry.len()).sum()
+}
+
+/// Memory of a posting beside its bytes: its allocation, and its slots in both maps.
+const POSTING_BYTES: usize = 144;
+/// The postings of an object up to this size are computed again with every delta.
+const DELTA_CREDIT_BYTES: usize = 8 << 10;
+/// The limits of one step of a backfill. Guess: a few milliseconds.
+const BACKFILL_KEYS_MAX: usize = 1 << 11;
+const BACKFILL_BYTES_MAX: usize = 1 << 20;

@@ -1,0 +1,201 @@
+//! Secondary indexes: their definitions, their progress, and the request with which a replica names keys.
+//!
+//! An index lies beside the rows of each replica. It can name keys that no longer match, so a quorum read decides.
+//! Source: docs/design/storage.md#indexes.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::access::is_within;
+use crate::codec;
+pub use crate::id::IndexId;
+use crate::id::{KeyspaceId, Partition};
+use crate::query::FieldPath;
+
+/// An index of a keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// See `IndexSpec::id`.
+    pub id: IndexId,
+    /// Unique in the keyspace: 1 to 64 of `A-Z a-z 0-9 _ - .`, and not only dots.
+    pub name: String,
+    /// What is indexed. Cannot be changed.
+    pub spec: IndexSpec,
+}
+
+/// The rows and the field of an index.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IndexSpec {
+    /// A collection with those below it, as in grants; empty for the whole keyspace.
+    pub collection: Bytes,
+    /// The field.
+    pub path: FieldPath,
+    /// Whether the index serves queries of the whole keyspace, rather than of one collection at a time. `collection`
+    /// must then be empty. Under layout `key`, nodes set this themselves.
+    pub across: bool,
+}
+
+impl IndexSpec {
+    /// Returns the id, a hash. Equal indexes of a keyspace therefore share their entries.
+    #[must_use]
+    pub fn id(&self) -> IndexId {
+        let hash = blake3::hash(&codec::encode(&(&self.collection, &self.path, self.across)));
+        IndexId(u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at])))
+    }
+
+    /// Returns whether the rows of a collection are indexed.
+    #[must_use]
+    pub fn covers(&self, collection: &[u8]) -> bool {
+        self.collection.is_empty() || is_within(&self.collection, collection)
+    }
+}
+
+/// A client's request about the indexes of a keyspace. A change needs `admin` on the keyspace, and ends when a majority
+/// and all reachable nodes have stored it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IndexRequest {
+    /// List the indexes whose collections the client may read.
+    List,
+    /// Create an index, which the nodes then build. It can be repeated. `bad_request` if the name has another definition,
+    /// `limit` beyond `INDEXES_COUNT_MAX`.
+    Create {
+        /// See `Index::name`.
+        name: String,
+        /// What to index.
+        spec: IndexSpec,
+    },
+    /// Drop an index. `bad_request` if there is none of this name.
+    Drop {
+        /// See `Index::name`.
+        name: String,
+    },
+}
+
+/// An index with its state on every node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexInfo {
+    /// The definition.
+    pub index: Index,
+    /// All known members, in id order.
+    pub nodes: Vec<IndexNode>,
+}
+
+impl IndexInfo {
+    /// Returns whether all nodes that have responded have built the index.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.percent() == 100
+    }
+
+    /// Returns the progress of the slowest node that has responded, from 0 to 100.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        self.progress().map(|one| one.percent).min().unwrap_or(0)
+    }
+
+    /// Returns the entries of all replicas together.
+    #[must_use]
+    pub fn entries(&self) -> u64 {
+        self.progress().map(|one| one.entries).sum()
+    }
+
+    /// Returns the bytes of these entries.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.progress().map(|one| one.bytes).sum()
+    }
+
+    fn progress(&self) -> impl Iterator<Item = IndexProgress> {
+        self.nodes.iter().filter_map(|node| node.progress)
+    }
+}
+
+/// The state of an index on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexNode {
+    /// The node's name.
+    pub name: String,
+    /// `None` if the node did not respond in time.
+    pub progress: Option<IndexProgress>,
+}
+
+/// How far a node has built an index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexProgress {
+    /// An estimate from 0 to 99, or 100 when the index is built.
+    pub percent: u8,
+    /// Entries in the rows files. Those of recent writes are still in memtables, and do not count.
+    pub entries: u64,
+    /// Bytes of their keys and values.
+    pub bytes: u64,
+}
+
+/// A request for a page of an index in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerLookup {
+    /// The partition.
+    pub partition: Partition,
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The index.
+    pub index: IndexId,
+    /// The collection. An index with `across` ignores it.
+    pub collection: Bytes,
+    /// The lower bound, inclusive. Bounds can have any bytes.
+    pub from: IndexEntry,
+    /// The upper bound, exclusive.
+    pub to: Option<IndexEntry>,
+    /// Descending order.
+    pub reverse: bool,
+    /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
+    pub entries_max: u32,
+}
+
+/// One term of one row. Entries sort as in their index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IndexEntry {
+    /// The bytes of a `TermKey`.
+    pub term: Bytes,
+    /// The row's collection.
+    pub collection: Bytes,
+    /// The row's key.
+    pub key: Bytes,
+}
+
+impl IndexEntry {
+    /// Returns the least bound above this entry.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        Self { key: [&self.key[..], &[0]].concat().into(), ..self.clone() }
+    }
+}
+
+/// The response to a `PeerLookup`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexPage {
+    /// In the requested order. Only a finished page can be empty.
+    pub entries: Vec<IndexEntry>,
+    /// Whether the range ends with these entries.
+    pub finished: bool,
+    /// Collection and key of all wild rows, which can match any range. `None` if they exceed `WILD_COUNT_MAX` or
+    /// `LOOKUP_BYTES_MAX`.
+    pub wild: Option<Vec<(Bytes, Bytes)>>,
+}
+
+impl IndexPage {
+    /// Returns the bytes of all terms and names.
+    #[must_use]
+    pub fn bytes_count(&self) -> usize {
+        let entries = self.entries.iter().map(|entry| entry.term.len() + entry.collection.len() + entry.key.len());
+        entries.chain(self.wild.iter().flatten().map(|(collection, key)| collection.len() + key.len())).sum()
+    }
+}
+
+/// Most indexes of a keyspace.
+pub const INDEXES_COUNT_MAX: usize = 8;
+/// Most wild rows that a replica names.
+pub const WILD_COUNT_MAX: usize = 1_000;
+/// Most entries in a page: as many as a scan reads rows at a time.
+pub const LOOKUP_COUNT_MAX: u32 = 2_000;
+/// Bytes after which the entries of a page end. Its wild rows can have as many.
+pub const LOOKUP_BYTES_MAX: usize = 256 << 10;
