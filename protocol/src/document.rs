@@ -5,6 +5,7 @@
 //! Source: docs/documents.md; RFC 7396, "JSON Merge Patch".
 //! Invariant: JSON stays text, so numbers keep their digits.
 
+mod parts;
 mod plain;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+pub use parts::{NOT_AN_OBJECT, merge_patch, whole_write};
 pub use plain::apply_merge_patch;
 
 use crate::error::RequestError;

@@ -1,6 +1,89 @@
 //! The examples of RFC 7396, and documents with every type.
 
 use super::*;
+use crate::causality::Dot;
+use crate::id::Actor;
+use crate::object::{Conflict, Mint, Object, Operation, Patch, bind};
+use crate::query::QueryForm;
+use crate::time::{Hlc, WallTime};
+
+/// Returns the object after these operations of one writer.
+fn written(operations: impl IntoIterator<Item = Operation>) -> Object {
+    let (mut object, mut prev) = (Object::default(), 0);
+    for operation in operations {
+        let n = prev + operation.dots_count();
+        let mint = Mint { dot: Dot { actor: Actor(1), n }, prev, hlc: Hlc(n), total: None };
+        object.merge_into(&bind(&operation, &mint, &object).unwrap());
+        prev = n;
+    }
+    object
+}
+
+fn shown(object: &Object) -> String {
+    let document = Document::of(&object.view(Conflict::DeleteWins, WallTime(0))).unwrap();
+    assert_eq!(document.conflicts_json(), None);
+    document.json
+}
+
+#[test]
+fn the_examples_of_the_rfc_hold_for_documents_but_leave_no_empty_field() {
+    for [target, patch, result] in EXAMPLES {
+        match (whole_write(target), merge_patch(patch)) {
+            (Ok(first), Ok(second)) => {
+                assert_eq!(
+                    shown(&written([first, second])),
+                    result.replace(r#""a":{"bb":{}}"#, ""),
+                    "{target} {patch}"
+                );
+            }
+            _ => assert!(!target.starts_with('{') || !patch.starts_with('{'), "{target} {patch}"),
+        }
+    }
+}
+
+#[test]
+fn a_document_is_read_as_it_was_put_and_a_patch_can_change_its_types() {
+    let json = r#"{"":1.50,"a.b":{"c":null,"d":{}},"id":123456789012345678901,"list":[{},[]]}"#;
+    let put = || whole_write(json).unwrap();
+    assert_eq!(shown(&written([whole_write(r#"{"old":1,"id":{"x":1}}"#).unwrap(), put()])), json);
+
+    let patch = merge_patch(r#"{"": {}, "a.b": {"d": {"e": 1}}, "id": {"x": 1}, "list": 1, "list": null}"#).unwrap();
+    assert_eq!(shown(&written([put(), patch])), r#"{"":1.50,"a.b":{"c":null,"d":{"e":1}},"id":{"x":1}}"#);
+}
+
+#[test]
+fn queries_see_counters_sets_and_flags_as_the_document_shows_them() {
+    let parts = vec![
+        (vec!["n".into()], Operation::CounterAdd { by: -1 }),
+        (vec!["on".into()], Operation::Enable),
+        (vec!["tags".into()], Operation::SetAdd { element: Element::Text("b".into()) }),
+    ];
+    let patch = Operation::Patch(Patch::new(parts).unwrap());
+    let object = written([whole_write(r#"{"n":10,"tags":["a"]}"#).unwrap(), patch.clone()]);
+    let matches = |object: &Object, conditions: &str| {
+        let query = QueryForm::parse(&format!(r#"{{"where":{conditions}}}"#)).unwrap().query;
+        query.position(object, Conflict::DeleteWins, WallTime(0)).is_some()
+    };
+
+    assert_eq!(shown(&object), r#"{"n":9,"on":true,"tags":["a","b"]}"#);
+    assert!(matches(&object, r#"{"n":{"eq":9,"ne":10},"on":true,"tags":"b"}"#));
+    assert!(!matches(&written([patch]), r#"{"on":true}"#), "a fragment is hidden");
+}
+
+#[test]
+fn a_hostile_document_is_refused_before_it_takes_much_memory() {
+    let fields = |count| json::object((0..count).map(|n: u32| (n.to_string(), "0")));
+    assert!(whole_write(&fields(256)).is_ok());
+    for json in [
+        fields(20_000),
+        json::object((0..100).map(|n| (n.to_string(), fields(200)))),
+        json::object([("x".repeat(100_000), fields(256))]),
+        format!("{}1{}", r#"{"a":"#.repeat(10_000), "}".repeat(10_000)),
+    ] {
+        let used = allocation_counter::measure(|| assert!(merge_patch(&json).is_err()));
+        assert!(used.bytes_max < 5 * json.len() as u64, "{used:?} for {json:.30}");
+    }
+}
 
 #[test]
 fn the_examples_of_the_rfc_hold_for_plain_values() {

@@ -482,7 +482,7 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
 }
 
 /// Most bytes of the field names in one path. A merge compares the names once for each dot that it removes below them.
-const PATH_BYTES_MAX: usize = 4 << 10;
+pub(crate) const PATH_BYTES_MAX: usize = 4 << 10;
 /// More than the weight of the maps around a value.
 const PATH_WEIGHT_MAX: usize = 64 << 10;
 /// An operation that removes content may exceed a limit by this part of it.

@@ -8,6 +8,7 @@ use proptest::sample::select;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use shoal_protocol::codec;
+use shoal_protocol::document::whole_write;
 use shoal_protocol::object::{Conflict, Object, Operation, Value, merge};
 use shoal_protocol::query::{FieldPath, INDEX_TERMS_MAX, IndexTerms, Predicate, Query, QueryForm, Term, TermKey, Test};
 use shoal_protocol::time::WallTime;
@@ -51,11 +52,16 @@ fn path(text: &str) -> FieldPath {
 }
 
 #[test]
-fn each_shared_case_gives_its_keys_in_order() {
+fn each_shared_case_gives_its_keys_in_order_for_plain_values_and_documents() {
     let Cases { documents, queries, .. } = cases();
     for ValidCase { name, query, keys } in queries {
         let query = QueryForm::parse(query.get()).unwrap().query;
-        let position = |json: &RawValue| query.position(&plain(json.get()), Conflict::Lww, WallTime(0));
+        let position = |json: &RawValue| {
+            let objects = [plain(json.get()), written(whole_write(json.get()).unwrap())];
+            let [of_plain, of_document] = objects.map(|object| query.position(&object, Conflict::Lww, WallTime(0)));
+            assert_eq!(of_plain, of_document, "{name}: {json}");
+            of_plain
+        };
         let mut found: Vec<_> = documents.iter().filter_map(|(key, json)| Some((position(json)?, key))).collect();
         found.sort_by(|a, b| if query.reverse { b.cmp(a) } else { a.cmp(b) });
         assert_eq!(found.into_iter().map(|(_, key)| key.clone()).collect::<Vec<_>>(), keys, "{name}");
@@ -119,7 +125,11 @@ fn field_operation() -> impl Strategy<Value = Operation> {
     });
     let add = (1..9_i64).prop_map(|by| Operation::CounterAdd { by });
     (prop_oneof![3 => operation(), 3 => json, 1 => add], prop::bool::weighted(0.8)).prop_map(|(operation, is_field)| {
-        if is_field { Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) } } else { operation }
+        if is_field && !matches!(operation, Operation::Patch(_)) {
+            Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) }
+        } else {
+            operation
+        }
     })
 }
 
@@ -172,7 +182,7 @@ proptest! {
 
         for path in [path("f"), path("f.g")] {
             let mut needed = IndexTerms::of(&merged, &path).into_keys();
-            for (conflict, reverse) in [(Conflict::Lww | Conflict::DeleteWins, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
+            for (conflict, reverse) in [(Conflict::Lww, false), (Conflict::Siblings, false), (Conflict::Siblings, true)] {
                 let query = Query { conditions: Vec::new(), order: Some(path.clone()), reverse };
                 needed.extend(query.position(&merged, conflict, WallTime(5)));
             }

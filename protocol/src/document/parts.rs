@@ -1,0 +1,82 @@
+//! Takes a JSON object apart into the parts of a patch.
+//!
+//! Shape: each value that is not an object becomes one part. Of two members with one name the last counts.
+//! Invariant: the limits are checked before a path is copied, because each part repeats the names above it.
+
+use std::collections::BTreeMap;
+
+use super::{invalid, too_deep};
+use crate::error::RequestError;
+use crate::json;
+use crate::object::{
+    DEPTH_MAX, Operation, PATCH_PARTS_MAX, PATH_BYTES_MAX, Patch, PatchError, Path, ValidationError, Value,
+};
+
+/// Returns the patch for a JSON merge patch. `null` removes a field, and `{}` changes nothing.
+///
+/// # Errors
+/// `BadRequest`: the text is not a JSON object, has more than `PATCH_PARTS_MAX` values, or nests too deeply. `Limit`: the
+/// names of a path are too long.
+pub fn merge_patch(json: &str) -> Result<Operation, RequestError> {
+    Ok(Operation::Patch(Patch::new(PartList::default().of(json)?)?))
+}
+
+/// Returns the patch that replaces the content of a key by a document. It stores `null` and `{}` like other values.
+///
+/// # Errors
+/// As for `merge_patch`.
+pub fn whole_write(json: &str) -> Result<Operation, RequestError> {
+    Ok(Operation::Patch(Patch::whole(PartList { is_whole: true, ..PartList::default() }.of(json)?)?))
+}
+
+#[derive(Default)]
+struct PartList {
+    is_whole: bool,
+    path: Path,
+    parts: Vec<(Path, Operation)>,
+}
+
+impl PartList {
+    fn of(mut self, json: &str) -> Result<Vec<(Path, Operation)>, RequestError> {
+        let json = json::compact(json).map_err(invalid)?;
+        if !json.starts_with('{') {
+            return Err(RequestError::BadRequest { reason: NOT_AN_OBJECT.into() });
+        }
+        self.add_members(&json).map(|()| self.parts)
+    }
+
+    fn add_members(&mut self, object: &str) -> Result<(), RequestError> {
+        if self.path.len() == DEPTH_MAX {
+            return Err(too_deep());
+        }
+        let members = json::members(object, PATCH_PARTS_MAX)
+            .map_err(|error| if error.is_data() { PatchError::TooManyParts.into() } else { invalid(error) })?;
+
+        for (name, json) in BTreeMap::from_iter(members) {
+            self.path.push(name);
+            if json.starts_with('{') && !(self.is_whole && json == "{}") {
+                self.add_members(json)?;
+            } else if json == "null" && !self.is_whole {
+                self.add(Operation::Delete)?;
+            } else {
+                self.add(Operation::Put { value: Value::json(json.to_owned()) })?;
+            }
+            self.path.pop();
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, operation: Operation) -> Result<(), RequestError> {
+        let bytes = self.path.iter().map(String::len).sum();
+        if bytes > PATH_BYTES_MAX {
+            return Err(ValidationError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX }.into());
+        } else if self.parts.len() == PATCH_PARTS_MAX {
+            return Err(PatchError::TooManyParts.into());
+        }
+        self.parts.push((self.path.clone(), operation));
+        Ok(())
+    }
+}
+
+/// The reason for refusing other JSON as a document or a patch.
+pub const NOT_AN_OBJECT: &str = r#"a document or a merge patch must be a JSON object, such as {"done": true}"#;
