@@ -8,6 +8,7 @@ mod gathering;
 mod handles;
 mod locks;
 mod nearest;
+mod patches;
 mod queues;
 mod watching;
 

@@ -49,7 +49,8 @@ pub(crate) struct CreateArgs {
     #[arg(value_parser = name)]
     name: KeyspaceName,
     /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or be consistent:
-    /// a majority decides on each write, and refuses those whose condition does not hold.
+    /// a majority decides on each write, and refuses those whose condition does not hold. `delete_wins` is `lww` for documents:
+    /// a late patch does not bring a deleted one back.
     #[arg(long, value_enum, required_unless_present = "consistent")]
     conflict: Option<ConflictArg>,
     /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict consistent`.

@@ -231,6 +231,20 @@ mod tests {
     }
 
     #[test]
+    fn a_map_that_needs_a_marker_gets_one_that_lives_as_long_as_its_fields() {
+        let values = vec![Value { expires_at: Some(WallTime(7)), ..Value::json("1") }];
+        let (map, empty) =
+            (View::Map([("a".into(), vec![View::Register { values }])].into()), View::Map(SortedMap::new()));
+        let marker = |record: &View, there: &View, conflict| {
+            let first = steps(record, there, conflict, Counters::Add).unwrap().remove(0).operation();
+            matches!(&first, Operation::Patch(patch) if patch.is_whole()).then(|| first.value().unwrap().expires_at)
+        };
+        assert_eq!(marker(&map, &View::Absent, Conflict::DeleteWins), Some(Some(WallTime(7))));
+        assert_eq!(marker(&empty, &View::Absent, Conflict::Siblings), Some(None));
+        assert_eq!(marker(&map, &empty, Conflict::DeleteWins), None);
+    }
+
+    #[test]
     fn content_that_matches_the_record_is_not_written() {
         let map = View::Map(SortedMap::from([("f".to_owned(), vec![register(&["1"])])]));
         let set = View::Set(vec![Element::Int(1)]);

@@ -70,7 +70,7 @@ impl Key {
         self.items_of[kind as usize] |= item.unsigned_abs();
         let value = Value::json(item.to_string());
         let operation = match kind {
-            Kind::Register if self.spec.conflict == Conflict::Lww | Conflict::DeleteWins => Operation::Put { value },
+            Kind::Register if self.spec.conflict == Conflict::Lww => Operation::Put { value },
             Kind::Register => Operation::AddSibling { value },
             Kind::Set => Operation::SetAdd { element: Element::Int(item) },
             Kind::Counter | Kind::Map => Operation::CounterAdd { by: item },

@@ -17,6 +17,7 @@ mod histories;
 mod lost_votes;
 mod operating;
 mod oracle;
+mod patches;
 mod replay;
 mod storage;
 mod stories;

@@ -1,0 +1,67 @@
+//! Patches that are refused, or whose outcome is unknown.
+
+use shoal_protocol::object::{Patch, TypeTag, Value};
+
+use super::*;
+use crate::client::Key;
+
+const WRONG_TYPE: RequestError = RequestError::WrongType { found: TypeTag::Flag, wanted: TypeTag::Counter };
+
+fn vote() -> Operation {
+    let voter = (vec!["last".into()], Operation::Put { value: Value::json("true") });
+    Operation::Patch(Patch::new(vec![voter, (vec!["votes".into()], Operation::CounterAdd { by: 1 })]).unwrap())
+}
+
+async fn start(nodes_count: u8) -> (FakeCluster, Client, Key) {
+    let cluster = FakeCluster::start(nodes_count);
+    let client = connect(&cluster).await;
+    let key = client.keyspace("cache").await.unwrap().key("k").unwrap();
+    (cluster, client, key)
+}
+
+async fn votes(key: &Key) -> Option<View> {
+    key.read().await.unwrap().view_at(&vec!["votes".into()], TypeTag::Counter).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_patch_does_not_deliver_the_addition_of_an_unknown_one() {
+    let (cluster, client, key) = start(1).await;
+    cluster.script("a", &[Act::DropBefore]);
+    cluster.set_up("a", false);
+    let error = key.operate(vote()).await.unwrap_err();
+    cluster.set_up("a", true);
+
+    key.operate(vote()).await.unwrap();
+    assert_eq!(votes(&key).await, Some(View::Counter(1)));
+    client.repeat(error.operation().unwrap()).await.unwrap();
+    assert_eq!(votes(&key).await, Some(View::Counter(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_superseded_patch_counts_once_even_if_an_earlier_attempt_was_stored() {
+    let superseded = Act::Say(RequestError::Superseded { hlc: Hlc(1) });
+    for (at_a, at_b) in [(superseded.clone(), Act::Respond), (Act::ApplyThenDrop, superseded)] {
+        let (cluster, _client, key) = start(2).await;
+        cluster.script("a", &[at_a]);
+        cluster.script("b", &[at_b]);
+        key.operate(vote()).await.unwrap();
+        assert_eq!(votes(&key).await, Some(View::Counter(1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_node() {
+    let (cluster, client, key) = start(1).await;
+    key.operate(crate::nested::wrap(&["votes".into()], Operation::Enable)).await.unwrap();
+    cluster.script("a", &[Act::Say(WRONG_TYPE)]);
+    assert!(!key.operate(vote()).await.unwrap().at_least_once);
+
+    cluster.script("a", &[Act::Respond, Act::SayForItem(WRONG_TYPE)]);
+    let mut batch = client.batch();
+    batch.operate(&key, vote());
+    batch.send().await.unwrap().remove(0).unwrap();
+    assert_eq!(votes(&key).await, Some(View::Counter(2)));
+
+    cluster.script("a", &[Act::Say(WRONG_TYPE), Act::Respond, Act::Say(WRONG_TYPE)]);
+    assert!(key.operate(vote()).await.unwrap().at_least_once);
+}
