@@ -11,10 +11,10 @@
 use bytes::Bytes;
 use shoal_client::value::latest_expiry;
 use shoal_protocol::codec;
-use shoal_protocol::object::{Conflict, ContentType, Element, Operation, Value, View};
-use shoal_protocol::time::WallTime;
+use shoal_protocol::object::{Conflict, ContentType, Element, Object, Operation, Value, View};
+use shoal_protocol::time::{Hlc, WallTime};
 
-use crate::replica::Reading;
+use crate::replica::{Reading, preview};
 
 /// JSON text, and the bytes to which it refers by their index.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -80,11 +80,22 @@ pub fn operation(operation: &Operation) -> String {
         Operation::CounterReset => "reset".into(),
         Operation::MapUpdate { field, operation } => format!("{field}: {}", self::operation(operation)),
         Operation::MapRemove { field } => format!("{field}: delete"),
-        Operation::Patch(_) => "patch".into(),
+        Operation::Patch(patch) => {
+            let mut text = String::from(if patch.is_whole() { "put document" } else { "patch" });
+            for (path, part) in patch.parts() {
+                text.push_str("; ");
+                for field in path {
+                    text.push_str(field);
+                    text.push_str(": ");
+                }
+                text.push_str(&self::operation(part));
+            }
+            text
+        }
     }
 }
 
-/// Writes the argument of an operation: a value or an element as in views, or `null`.
+/// Writes the argument of an operation: a value or an element as in views, the view of a patch alone, or `null`.
 pub fn argument(operation: &Operation, out: &mut Plain) {
     match operation {
         Operation::Put { value: of } | Operation::Replace { value: of } | Operation::AddSibling { value: of } => {
@@ -93,13 +104,16 @@ pub fn argument(operation: &Operation, out: &mut Plain) {
         Operation::SetAdd { element: of } | Operation::SetRemove { element: of } => element(of, out),
         Operation::CounterAdd { by } => element(&Element::Int(*by), out),
         Operation::MapUpdate { operation, .. } => argument(operation, out),
+        Operation::Patch(_) => {
+            let alone = preview(operation, Hlc::default(), &Object::default()).unwrap_or_default();
+            view(&alone.view(Conflict::Siblings, WallTime(0)), out);
+        }
         Operation::Delete
         | Operation::Enable
         | Operation::Disable
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. }
-        | Operation::Patch(_) => out.push("null"),
+        | Operation::MapRemove { .. } => out.push("null"),
     }
 }
 

@@ -14,6 +14,7 @@
 mod combined;
 mod crowded;
 mod delivery;
+mod documents;
 mod dropped;
 mod held;
 mod journal;
@@ -44,6 +45,7 @@ pub use journal::{StoredRecord, Table};
 use minting::Minter;
 pub use minting::Witness;
 use outbox::Outbox;
+pub(crate) use outbox::preview;
 pub use outbox::{EntryId, Failure};
 pub use reading::{GivenUp, NotAvailableOffline, Reading};
 pub use store::StoreError;
@@ -180,6 +182,9 @@ pub enum Basis {
     Now,
     /// An earlier reading, identified by its context.
     Reading(Context),
+    /// For a patch, put or delete of a document: like `Reading` or, without a context, like `Now`. But if the replica does
+    /// not hold the place, or if newer content is in the way, the write replaces the newest state (`documents`).
+    Document(Option<Context>),
 }
 
 /// The state of one key, as a node sent it.
@@ -232,9 +237,10 @@ pub enum WriteError {
     /// A node would refuse the write, judging by the state that is held here.
     #[error(transparent)]
     Refused(ValidationError),
-    /// The write resets a counter that may have additions which its reading has not shown.
-    #[error("{}", RequestError::CounterChanged)]
-    CounterChanged,
+    /// The write resets a counter that may have additions which its reading has not shown, or changes fields of a key that
+    /// has no document.
+    #[error(transparent)]
+    Unmet(RequestError),
     /// The operation is invalid and cannot be bound.
     #[error("{reason}")]
     Invalid {

@@ -28,11 +28,14 @@ use shoal_protocol::object::{Conflict, Limits, Object, floors_known, validate};
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 
+use crate::plain::{self, Plain};
+use crate::replica::Reading;
+
 /// A cluster of one node without a disk.
 #[derive(Debug)]
 pub struct Sandbox {
-    /// Names of the keyspaces with `Conflict::Lww`.
-    lww: BTreeSet<String>,
+    /// The keyspaces that do not keep siblings, by name.
+    conflicts: BTreeMap<String, Conflict>,
     keyspaces: BTreeMap<KeyspaceName, KeyspaceInfo>,
     objects: BTreeMap<Place, Object>,
     /// The place of every change, in order. The cursor of a watch is an index of this list.
@@ -51,12 +54,11 @@ struct Connection {
 }
 
 impl Sandbox {
-    /// Creates an empty node. In keyspaces with one of the names `lww` the last write wins; all others keep
-    /// siblings.
+    /// Creates an empty node. Keyspaces whose names are not in `conflicts` keep siblings.
     #[must_use]
-    pub fn new(lww: BTreeSet<String>) -> Self {
+    pub fn new(conflicts: BTreeMap<String, Conflict>) -> Self {
         Self {
-            lww,
+            conflicts,
             keyspaces: BTreeMap::new(),
             objects: BTreeMap::new(),
             feed: Vec::new(),
@@ -134,6 +136,21 @@ impl Sandbox {
         }
     }
 
+    /// Returns the readings of all keys of a keyspace, on which the package evaluates queries.
+    pub fn readings(&self, keyspace: &str, wall: WallTime) -> impl Iterator<Item = (&Place, Plain)> {
+        let info = self.keyspaces.values().find(|info| info.name.as_str() == keyspace);
+        self.objects.iter().filter_map(move |(place, object)| {
+            let conflict = info.filter(|info| info.id == place.keyspace)?.spec.conflict;
+            let reading = Reading {
+                object: object.clone(),
+                context: Context::default(),
+                is_pending: false,
+                last_writes: Vec::new(),
+            };
+            Some((place, plain::reading(&reading, conflict, wall)))
+        })
+    }
+
     fn grant(&self, connection: u32, wall: WallTime) -> SessionGrant {
         let last_day = Day::of(wall).plus(Actor::BIND_DAYS).0;
         SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16], lag_days: 0 }
@@ -207,7 +224,8 @@ impl Sandbox {
 
     fn keyspace(&mut self, name: KeyspaceName) -> KeyspaceInfo {
         let id = KeyspaceId(self.keyspaces.len() as u64 + 1);
-        let conflict = if self.lww.contains(name.as_str()) { Conflict::Lww } else { Conflict::Siblings };
+        let conflict = self.conflicts.get(name.as_str()).copied().unwrap_or(Conflict::Siblings);
+        let id = if conflict == Conflict::DeleteWins { id.with_delete_wins() } else { id };
         let spec = KeyspaceSpec {
             class: ReplicationClass { n: 1, r: 0, w: 0 },
             layout: KeyspaceLayout::Collection,
@@ -356,7 +374,7 @@ mod tests {
 
     #[test]
     fn two_clients_see_each_others_writes_and_their_sum() {
-        let mut rig = Rig { sandbox: Sandbox::new(BTreeSet::new()), tabs: Vec::new() };
+        let mut rig = Rig { sandbox: Sandbox::new(BTreeMap::new()), tabs: Vec::new() };
         let collection = Collection { keyspace: KeyspaceId(1), name: "list".into() };
         for index in 0..2 {
             let connection = rig.sandbox.open();

@@ -14,7 +14,7 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout};
 use shoal_protocol::codec;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::object::{Conflict, ContentType, DEPTH_MAX, Element, Operation, OperationKind, Value};
+use shoal_protocol::object::{Conflict, ContentType, DEPTH_MAX, Element, Operation, OperationKind, Patch, Value};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::*;
@@ -153,16 +153,21 @@ impl Engine {
 
     /// Writes. `path` names the map fields that lead to the changed place. `change` is an array: the operation,
     /// the form of its argument, the argument, and, if the write is based on a reading, the context of that
-    /// reading, and the expiry that a value keeps.
+    /// reading, and the expiry that a value keeps. The argument of a patch is an array of parts, each an operation, a form,
+    /// an argument and a path. The form `document` makes a patch a whole write, and a delete that of a document.
     ///
     /// # Errors
-    /// The operation is unknown, or the keyspace was never looked up.
+    /// The operation is invalid, or the keyspace was never looked up.
     pub fn write(&mut self, id: f64, place: Array, path: Array, change: Array) -> Result<Array, JsValue> {
         let place = self.place(&place)?;
-        let is_lww = self.conflict(place.keyspace) == Conflict::Lww;
+        let is_lww = self.conflict(place.keyspace).is_lww();
         let [what, form] = texts(&change);
-        let operation = operation(&what, &form, change.get(2), is_lww);
-        let mut operation = operation.ok_or_else(|| failed("bad_request", &format!("unknown operation `{what}`")))?;
+        let is_patch = OperationKind::from_browser_name(&what) == Some(OperationKind::Patch);
+        let mut operation = if is_patch {
+            patch(&change.get(2).unchecked_into(), form == "document")
+        } else {
+            single(&change, is_lww)
+        }?;
         operation.expire_by_default(change.get(4).as_f64().map(|at| WallTime(at as u64)));
         // `bind` refuses a path that is too deep by one field. More nesting could overflow the stack, so
         // further fields are left out.
@@ -172,8 +177,13 @@ impl Engine {
         }
         // An empty text is the context of a reading without an object, which has seen nothing.
         let seen = |context: String| unhex(&context).and_then(|context| codec::decode(&context).ok());
-        let basis = change.get(3).as_string().map(|context| Basis::Reading(seen(context).unwrap_or_default()));
-        let write = LocalWrite { id: WriteId(id as u64), place, operation, basis: basis.unwrap_or(Basis::Now) };
+        let context = change.get(3).as_string().map(|context| seen(context).unwrap_or_default());
+        let basis = if is_patch || form == "document" {
+            Basis::Document(context)
+        } else {
+            context.map_or(Basis::Now, Basis::Reading)
+        };
+        let write = LocalWrite { id: WriteId(id as u64), place, operation, basis };
         Ok(self.act(|tab, now, out| tab.write(now, write, out)))
     }
 
@@ -201,12 +211,13 @@ impl Engine {
         Some(keys.iter().filter_map(|key| utf8(key)).map(JsValue::from).collect())
     }
 
-    /// Returns the known keyspaces as JSON, with `name` and `layout`.
+    /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is `delete_wins`.
     #[must_use]
     pub fn keyspaces(&self) -> JsValue {
         let keyspaces = list(self.tab.replica().keyspaces(), |KeyspaceInfo { name, spec, .. }, out| {
             let layout = if spec.layout == KeyspaceLayout::Key { "key" } else { "collection" };
-            members(&[("name", name.as_str()), ("layout", layout)], out);
+            let conflict = if spec.conflict == Conflict::DeleteWins { "delete_wins" } else { "" };
+            members(&[("name", name.as_str()), ("layout", layout), ("conflict", conflict)], out);
         });
         keyspaces.into()
     }
@@ -317,9 +328,7 @@ impl Engine {
                         let (code, message) = failure(&why);
                         ("failed", code, message)
                     }
-                    Outcome::NotTaken(error @ WriteError::CounterChanged) => {
-                        ("failed", "counter_changed", error.to_string())
-                    }
+                    Outcome::NotTaken(WriteError::Unmet(error)) => ("failed", error.code(), error.to_string()),
                     Outcome::NotTaken(error) => ("failed", "not_taken", error.to_string()),
                 };
                 let id = JsValue::from(write.0 as f64);
@@ -339,6 +348,26 @@ impl Engine {
 
 fn now() -> Now {
     Now { instant: Instant((monotonic() * 1e3) as u64), wall: WallTime(wall() as u64) }
+}
+
+fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
+    let mut parts = Vec::new();
+    for at in 0..given.length() {
+        let part: Array = given.get(at).unchecked_into();
+        let path: Array = part.get(3).unchecked_into();
+        let mut fields = Vec::new();
+        (0..path.length()).for_each(|at| fields.push(path.get(at).as_string().unwrap_or_default()));
+        parts.push((fields, single(&part, true)?));
+    }
+    let patch = if is_whole { Patch::whole(parts) } else { Patch::new(parts) };
+    patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
+}
+
+/// Reads an operation from its name, the form of its argument, and the argument.
+fn single(change: &Array, is_lww: bool) -> Result<Operation, JsValue> {
+    let [what, form] = texts(change);
+    operation(&what, &form, change.get(2), is_lww)
+        .ok_or_else(|| failed("bad_request", &format!("invalid operation `{what}`")))
 }
 
 /// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the form `form`.

@@ -38,3 +38,38 @@ export class SigningKey {
  * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
  */
 export function grant(texts: TemplateStringsArray, ...names: string[]): string;
+
+export interface IndexDefinition {
+  /** The field, as in a query: `'customer.city'`. */
+  path: string;
+  /** The collection, with those below it as in grants. Default: all of them. */
+  collection?: string;
+  /** Whether it serves queries of the whole keyspace. */
+  across?: boolean;
+}
+
+export interface Index extends Readonly<IndexDefinition> {
+  readonly name: string;
+  /** Whether all replicas have built it. */
+  readonly ready: boolean;
+  /** The part that is built, from 0 to 1. */
+  readonly progress: number;
+}
+
+/**
+ * The secondary indexes of a keyspace, of which it can have 8. Browsers need none for the collections that they keep.
+ * Calls fail with a `ShoalError`: `offline` if no node responds, `forbidden` if the token lacks `admin` for a change.
+ *
+ * ```js
+ * await new Indexes({ nodes, keyspace: 'docs', token }).create('due', { collection: 'todos', path: 'due' }, { wait: true });
+ * ```
+ */
+export class Indexes {
+  constructor(options: { nodes: string | URL | (string | URL)[]; keyspace: string; token?: string });
+  /** Creates an index, which the nodes build in the background. With `wait`, resolves when it is ready. */
+  create(name: string, definition: IndexDefinition, options?: { wait?: boolean; signal?: AbortSignal }): Promise<Index>;
+  get(name: string, options?: { signal?: AbortSignal }): Promise<Index>;
+  list(options?: { signal?: AbortSignal }): Promise<Index[]>;
+  /** Drops an index, and returns what it was. */
+  drop(name: string, options?: { signal?: AbortSignal }): Promise<Index>;
+}

@@ -1,8 +1,10 @@
-// A collection: its typed handles, and live queries over its keys.
+// A collection: its typed handles, and its queries.
 
 import { ShoalError } from './errors.js';
-import { COUNTER, FLAG, Handle, MAP, REGISTER, SET } from './handles.js';
+import { COUNTER, DOCUMENT, FLAG, Handle, MAP, REGISTER, SET } from './handles.js';
+import { count, find } from './http.js';
 import { Observable } from './observable.js';
+import { Query } from './query.js';
 
 export class Collection extends Observable {
   #parts;
@@ -52,6 +54,7 @@ export class Collection extends Observable {
     this.#parts.tabs.release([this.#keyspace, this.name], forget);
   }
 
+  document(key) { return this.#handle(key, DOCUMENT); }
   register(key) { return this.#handle(key, REGISTER); }
   counter(key) { return this.#handle(key, COUNTER); }
   set(key) { return this.#handle(key, SET); }
@@ -63,15 +66,36 @@ export class Collection extends Observable {
     return this.#handle(key, REGISTER).delete();
   }
 
-  // Returns a live query: the rows whose keys begin with `prefix`, from `start` on.
-  live(query = {}) {
-    return new Live(this.#rows, query);
+  async find(query, options) {
+    const checked = new Query(query);
+    if (await this.#mustAsk(options)) {
+      const page = await find(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
+      return { ...page, rows: page.rows.map(({ collection, ...row }) => row) };
+    }
+    const page = checked.page(checked.matches(this.name, this.#rows.entries()));
+    return { ...page, complete: true, index: null, examined: this.#rows.size, fromCache: this.state !== 'live' };
+  }
+
+  async count(query, options) {
+    const checked = new Query(query);
+    if (await this.#mustAsk(options)) return count(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
+    return checked.matches(this.name, this.#rows.entries()).length;
+  }
+
+  // Returns the rows of a query that this browser has, and keeps them up to date.
+  live(query) {
+    return new Live(this.name, this.#rows, new Query(query));
   }
 
   // Returns the current rows of such a query.
-  scan(query = {}) {
+  scan(query) {
     if (!this.#rows.isComplete) throw this.error ?? new ShoalError('not_available_offline', `call sync() on ${this.name} first`);
     return this.live(query).value;
+  }
+
+  async #mustAsk({ signal, fromNodes } = {}) {
+    await this.#rows.until(() => fromNodes || this.#rows.isTold, signal);
+    return fromNodes || !this.#rows.isComplete;
   }
 
   #held(isHeld) {
@@ -86,12 +110,18 @@ export class Collection extends Observable {
 
 class Live extends Observable {
   #rows;
+  #name;
   #query;
-  #seen = null;
+  // All matches in order and by key, as of the first `#seenCount` of the changes `#seen`.
+  #matches;
+  #byKey;
+  #seen;
+  #seenCount;
   #value = [];
 
-  constructor(rows, query) {
+  constructor(name, rows, query) {
     super();
+    this.#name = name;
     this.#rows = this.source = rows;
     this.#query = query;
     const subscribe = this.subscribe;
@@ -103,34 +133,42 @@ class Live extends Observable {
   }
 
   get value() {
-    const sorted = this.#rows.sorted();
-    if (sorted === this.#seen) return this.#value;
-    const { prefix = '', start = '', limit = Infinity, reverse = false } = this.#query;
-    let found = sorted.filter(([key]) => key.startsWith(prefix) && (start === '' || (reverse ? key <= start : key >= start)));
-    if (reverse) found = found.reverse();
-    const rows = found.slice(0, limit).map(([key, reading]) => rowOf(key, reading));
+    const { changes } = this.#rows;
+    if (changes !== this.#seen) {
+      this.#matches = this.#query.matches(this.#name, this.#rows.entries());
+      this.#byKey = null;
+    } else if (changes.length === this.#seenCount) {
+      return this.#value;
+    } else {
+      for (const key of new Set(changes.slice(this.#seenCount))) this.#update(key);
+    }
+    [this.#seen, this.#seenCount] = [changes, changes.length];
+
     // Return the same array as long as it has the same rows, so that React does not render again.
-    if (rows.length !== this.#value.length || rows.some((row, at) => row !== this.#value[at])) this.#value = rows;
-    this.#seen = sorted;
+    const { rows, cursor } = this.#query.page(this.#matches, Infinity);
+    const isSame = cursor === this.#value.cursor && rows.length === this.#value.length && rows.every((row, at) => row === this.#value[at]);
+    if (!isSame) this.#value = Object.defineProperty(rows, 'cursor', { value: cursor });
     return this.#value;
   }
 
   getSnapshot = () => this.value;
-}
 
-const made = new WeakMap();
+  #update(key) {
+    this.#byKey ??= new Map(this.#matches.map((match) => [match.key, match]));
+    const [before, after] = [this.#byKey.get(key), this.#query.match(this.#name, key, this.#rows.get(key))];
+    if (before) this.#matches.splice(this.#indexOf(before), 1);
+    if (after) this.#matches.splice(this.#indexOf(after), 0, after);
+    this.#byKey.set(key, after);
+  }
 
-// Returns a row for live queries; always the same object for the same reading.
-function rowOf(key, reading) {
-  if (!made.has(reading)) made.set(reading, { key, value: plain(reading.view), pending: reading.pending });
-  return made.get(reading);
-}
-
-// Converts a view to a plain value: the first sibling of a register, an object with the fields of a map.
-function plain(view) {
-  if (view.length === 0) return undefined;
-  const [{ type, value }] = view;
-  if (type === 'register') return value[0];
-  if (type === 'map') return Object.fromEntries(Object.entries(value).map(([field, view]) => [field, plain(view)]));
-  return value;
+  // Returns the number of matches before this one.
+  #indexOf(match) {
+    let [low, high] = [0, this.#matches.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (this.#query.compare(this.#matches[middle], match) < 0) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
 }

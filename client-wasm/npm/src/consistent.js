@@ -4,6 +4,8 @@
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: index.d.ts.
 
 import { ShoalError } from './errors.js';
+import { parse, stringify } from './json.js';
+import { Query } from './query.js';
 
 const CALL_MS = 10_000;
 const ATTEMPT_MS = 3000;
@@ -11,7 +13,7 @@ const PAUSE_MS = 100;
 const LOOK_EVERY_MS_MAX = 1000;
 const CHANGED = ['changed', 'exists', 'absent'];
 // The refusals that hold for all attempts of a write.
-const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced'];
+const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced', 'unmatched', 'not_json', 'too_large'];
 
 // The result of an attempt for which there was no token. An earlier attempt may have been stored all the same.
 const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: message, retry_after_ms: 1000 });
@@ -26,7 +28,7 @@ export class Nodes {
 
   // `check` throws if no call may begin now.
   constructor(urls, token, check) {
-    this.#urls = [...new Set(urls.map((url) => String(url).split('/', 3).join('/')))];
+    this.#urls = [...urls];
     this.#token = token;
     this.#check = check;
   }
@@ -54,7 +56,7 @@ export class Nodes {
       if (!result.code || result.code === 'not_found' || UNMET.includes(result.code)) this.#node = node;
       if (!result.code || result.code === 'not_found') return result;
 
-      const error = Object.assign(new ShoalError(result.code, result.detail), { problem: result });
+      const error = new ShoalError(result.code, result.detail, result);
       if (UNMET.includes(error.code)) throw error;
       mayBeStored ||= !operation.get && ['unknown', 'offline'].includes(error.code);
       const isRestamped = result.idempotency_key && !mayBeStored;
@@ -73,10 +75,10 @@ export class Nodes {
     const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
     const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, this.#urls[node % this.#urls.length]);
     const headers = token ? { authorization: `Bearer ${token}` } : {};
-    const request = { method: 'POST', headers, body: JSON.stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
+    const request = { method: 'POST', headers, body: stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {
       const response = await fetch(url, request);
-      const result = await response.json();
+      const result = parse(await response.text());
       if (response.ok ? result[0] : result.code) return response.ok ? result[0] : result;
     } catch {
       // The response is lost, or does not come from a node.
@@ -112,6 +114,12 @@ export class Versioned {
     if (!version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
     const value = 'json' in values[0] ? values[0].json : Uint8Array.from(atob(values[0].base64), (byte) => byte.charCodeAt(0));
     return { value, version, fence: lease?.fence ?? null };
+  }
+
+  async patch(patch, { where, version } = {}) {
+    // A condition on `undefined` would be lost in JSON.
+    new Query({ where });
+    return (await this.apply({ patch, where, if_version: version ?? undefined, if_absent: version === null || undefined })).version;
   }
 
   async update(change) {

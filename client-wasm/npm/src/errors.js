@@ -3,10 +3,11 @@
 const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'rate_limited', 'not_serving', 'not_available_offline', 'unknown', 'no_token']);
 
 export class ShoalError extends Error {
-  constructor(code, message) {
+  constructor(code, message, problem) {
     super(message);
     this.name = 'ShoalError';
     this.code = code;
+    if (problem) this.problem = problem;
     this.retryable = RETRYABLE.has(code);
   }
 }

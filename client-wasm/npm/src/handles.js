@@ -4,8 +4,9 @@
 // operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
 
 import { ShoalError } from './errors.js';
+import { isObject, stringify } from './json.js';
 import { Observable } from './observable.js';
-import { NOTHING, Reading, at, pick } from './views.js';
+import { NOTHING, Reading, at, pick, rowOf } from './views.js';
 
 export class Handle extends Observable {
   #parts;
@@ -56,6 +57,11 @@ export class Handle extends Observable {
     return this.#live() ?? NONE;
   }
 
+  // The values that concurrent writes have left in the fields of a document, by path.
+  get conflicts() {
+    return this.#type === DOCUMENT ? this.#live()?.conflicts : undefined;
+  }
+
   // When the last of the siblings expires, in milliseconds since 1970.
   get expiresAt() {
     return at(this.#reading()?.view ?? [], this.#path).find(({ type }) => type === 'register')?.expiresAt;
@@ -76,11 +82,16 @@ export class Handle extends Observable {
   // Returns the value: from this browser if it keeps the whole collection, otherwise from a node.
   async get({ signal } = {}) {
     await this.#rows.until(() => this.#rows.isTold, signal);
-    if (this.#reading()) return this.value;
+    const value = this.#reading() ? this.value : await this.#fetch(signal);
+    // The caller may change a document, and put it back.
+    return this.#type === DOCUMENT ? structuredClone(value) : value;
+  }
+
+  async #fetch(signal) {
     const { keyspace, collection, key } = this.#place;
     const reading = new Reading(await this.#parts.request('fetch', [keyspace, collection, key], signal));
     this.#rows.fetched.set(key, reading);
-    return this.#type.shown(pick(reading.view, this.#path, this.#type.name) ?? null);
+    return this.#type.shown(this.#pick(reading));
   }
 
   // Removes the content, whatever its type.
@@ -109,9 +120,14 @@ export class Handle extends Observable {
   #live() {
     const reading = this.#reading();
     if (reading !== this.#seen.reading) {
-      this.#seen = { reading, live: reading && (pick(reading.view, this.#path, this.#type.name) ?? null) };
+      this.#seen = { reading, live: reading && this.#pick(reading) };
     }
     return this.#seen.live;
+  }
+
+  #pick(reading) {
+    if (this.#type === DOCUMENT) return reading.view.length > 0 ? rowOf(this.key, reading) : null;
+    return pick(reading.view, this.#path, this.#type.name) ?? null;
   }
 }
 
@@ -122,7 +138,7 @@ const NO_FIELDS = Object.freeze({});
 // The types: how each one shows its live content (`undefined`: unknown, `null`: none), and its operations.
 const shows = (empty, of = (live) => live) => (live) => (live === undefined ? undefined : live === null ? empty : of(live));
 
-export const REGISTER = { name: 'register', shown: shows(null, ([first]) => first), operations: { put } };
+export const REGISTER = { name: 'register', shown: shows(null, (siblings) => siblings.at(-1)), operations: { put } };
 export const FLAG = {
   name: 'flag',
   shown: shows(false),
@@ -143,10 +159,49 @@ export const SET = {
   },
 };
 export const MAP = { name: 'map', shown: shows(NO_FIELDS, plainMap), operations: {} };
+export const DOCUMENT = {
+  shown: shows(null, ({ value }) => value),
+  operations: {
+    put: (value) => ['patch', 'document', partsOf(value, [], true)],
+    patch: (patch) => ['patch', '', partsOf(patch, [], false)],
+    delete: () => ['delete', 'document'],
+  },
+};
+
+// Operations on a counter or a set, as a field of a patch.
+class Change {
+  constructor(operations) {
+    this.operations = operations;
+  }
+
+  and = (other) => new Change([...this.operations, ...other.operations]);
+
+  toJSON() {
+    throw new ShoalError('bad_request', 'counters and sets can only be fields of a document()');
+  }
+}
+
+export const add = (by) => new Change([COUNTER.operations.add(by)]);
+export const addToSet = (...elements) => new Change(elements.map(SET.operations.add));
+export const removeFromSet = (...elements) => new Change(elements.map(SET.operations.remove));
+
+// Splits a document or a merge patch (RFC 7396) into operations, each followed by its path.
+function partsOf(value, path, isWhole) {
+  if (isObject(value) && !value.toJSON) {
+    const parts = Object.entries(value).flatMap(([name, field]) => (field === undefined ? [] : partsOf(field, [...path, name], isWhole)));
+    return parts.length === 0 && isWhole && path.length > 0 ? [[...put({}), path]] : parts;
+  }
+  if (path.length === 0) throw new ShoalError('bad_request', 'a document or a patch must be an object');
+  if (value instanceof Change) return value.operations.map((operation) => [...operation, path]);
+  if (value === null && !isWhole) return [['delete', '', '', path]];
+  // `JSON` would write a `Set` or a `Map` as an empty object.
+  if (value?.entries && !Array.isArray(value)) throw new ShoalError('bad_request', `\`${path.join('.')}\` is not JSON`);
+  return [[...put(value), path]];
+}
 
 function put(value) {
   if (value instanceof Uint8Array) return ['put', 'binary', new Uint8Array(value)];
-  const text = JSON.stringify(value);
+  const text = stringify(value);
   if (text === undefined) throw new ShoalError('bad_request', `${typeof value} is not JSON; delete() removes a value`);
   return ['put', 'json', text];
 }
@@ -169,7 +224,7 @@ const maps = new WeakMap();
 // Converts a map to plain values; always the same object for the same map.
 function plainMap(fields) {
   if (!maps.has(fields)) {
-    const plain = ([field, view]) => [field, view[0] && (TYPES[view[0].type].shown(view[0].value))];
+    const plain = ([field, view]) => [field, view[0] && TYPES[view.at(-1).type].shown(view.at(-1).value)];
     maps.set(fields, Object.freeze(Object.fromEntries(Object.entries(fields).map(plain))));
   }
   return maps.get(fields);

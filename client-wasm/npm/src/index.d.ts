@@ -3,14 +3,16 @@
  *
  * ```js
  * const shoal = await connect({ nodes: 'http://127.0.0.1:7400' });
- * const app = await shoal.keyspace('app');
- * const groceries = await app.collection('groceries').sync();
- * await groceries.counter('milk').add(1);
+ * const docs = await shoal.keyspace('docs');
+ * const todos = await docs.collection('todos').sync();
+ * await todos.document('7').put({ title: 'Milk', done: false });
+ * const { rows } = await todos.find({ where: { done: false } });
  * ```
  */
 
-/** Any value that JSON can express. */
-export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
+/** Any value that JSON can express. Integers beyond 2^53 are `bigint`s. */
+export type Json = Scalar | Json[] | { [name: string]: Json };
+export type Scalar = null | boolean | number | bigint | string;
 /** The value of a register: JSON or bytes. */
 export type Value = Json | Uint8Array;
 /**
@@ -43,7 +45,8 @@ export interface Options {
    * takes more than 10 s or returns a text that is no token, it is called again after a pause.
    *
    * It is called before each connection, before a JWT expires, for each request of `versioned`, `lock`, `keyspaces` and
-   * `collections`, and when another request is forbidden. That request is repeated if the new token has other grants.
+   * `collections`, for each page that a query asks of a node, and when another request is forbidden. That request
+   * is repeated if the new token has other grants.
    */
   token?: string | ((options: { signal: AbortSignal }) => Promise<string | null>);
   /** The class for WebSockets, if there is no global one. */
@@ -176,6 +179,11 @@ export interface Versioned<T = unknown> {
   replace(version: number | null, value: T): Promise<number>;
   /** Writes the value without a condition, and returns its version. */
   put(value: T): Promise<number>;
+  /**
+   * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
+   * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
+   */
+  patch(patch: unknown extends T ? object : Patch<T, never>, conditions?: { where?: Where; version?: number | null }): Promise<number>;
   /** Deletes the value; with a version, only if the key still has it. */
   delete(version?: number): Promise<void>;
   /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
@@ -237,27 +245,93 @@ export interface Rejected {
   readonly message: string;
   /** The operation as text, to show to a person. */
   readonly operation: string;
-  /** The value of the register, the element of the set, or the amount for the counter. */
+  /** The value of the register, the element of the set, the amount for the counter, or the fields that a patch writes. */
   readonly value: Value | Element | undefined;
 }
 
 export interface Keyspace {
   readonly name: string;
   collection(name: string): Collection;
+  /** Asks the nodes for rows of all collections, as `Collection.find` does. The token must allow reading the whole keyspace. */
+  find<T = unknown>(query?: Query, options?: { signal?: AbortSignal }): Promise<Page<Row<T> & { readonly collection: string }>>;
+  /** Asks the nodes for the number of those rows. */
+  count(query?: Query, options?: { signal?: AbortSignal }): Promise<number>;
 }
 
+/** Keys and texts sort by their bytes in UTF-8. An invalid query gives `bad_query`, which names the place and the remedy. */
 export interface Query {
-  prefix?: string;
-  /** The first key; with `reverse` the last one. */
-  start?: string;
-  limit?: number;
+  where?: Where;
+  /** The path of the field to sort by; rows without it are left out. Default: the only field with a range, or else the key. */
+  order?: string;
   reverse?: boolean;
+  /** Most rows, from 1. Default: 100 for `find`, all for `live` and `scan`. `count` ignores it. */
+  limit?: number;
+  /** Continues after an earlier page of this query, which any client or node may have returned. */
+  cursor?: string | null;
+  /** The least key, inclusive, also with `reverse`. */
+  from?: string;
+  /** The key before which the range ends, also with `reverse`. */
+  to?: string;
+  /** The beginning of all keys. */
+  prefix?: string;
 }
+
+/**
+ * Up to 16 conditions that must all hold: `{ done: false, due: { ge: 1, lt: 20 }, 'customer.city': { in: ['Oslo'] } }`.
+ * In a path a dot separates fields, and a backslash escapes a dot or a backslash.
+ */
+export type Where = { readonly [path: string]: Scalar | Conditions };
+
+/** A comparison holds only within one type. Of an array, a set or siblings, one element must meet all comparisons. */
+export interface Conditions {
+  eq?: Scalar;
+  lt?: Scalar;
+  le?: Scalar;
+  gt?: Scalar;
+  ge?: Scalar;
+  prefix?: string;
+  /** Up to 100 values. */
+  in?: readonly Scalar[];
+  /** The opposite of `eq`, so a missing field meets it. */
+  ne?: Scalar;
+  exists?: boolean;
+}
+
+export interface FindOptions {
+  /** Asks the nodes even if this browser keeps the collection. */
+  fromNodes?: boolean;
+  signal?: AbortSignal;
+}
+
+export interface Page<R> {
+  /** As many as `limit`, except on the last page. */
+  readonly rows: readonly R[];
+  /** URL-safe text that leads to the next page, which can be empty; `undefined` on the last one. */
+  readonly cursor: string | undefined;
+  /** False if rows may be missing, because too few replicas responded. */
+  readonly complete: boolean;
+  /** The index that the nodes have used. */
+  readonly index: string | null;
+  /** Number of rows that were looked at. */
+  readonly examined: number;
+  /** Whether the rows come from a copy that is not `live`. */
+  readonly fromCache: boolean;
+}
+
+/** Rows in order. `cursor` leads to those that `limit` has cut off. */
+export type Rows<T = unknown> = readonly Row<T>[] & { readonly cursor?: string };
+
+/** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
+export type Conflicts = { readonly [path: string]: readonly Json[] };
 
 export interface Row<T = unknown> {
+  /** Nodes return a key that is not UTF-8 as `{ base64 }`. A browser does not list such keys. */
   readonly key: string;
-  /** The value of a register, an object for a map, a `Set` for a set. */
+  /** Plain JSON, which must not be changed: counters are numbers, sets are arrays, and bytes are `{ base64, content_type }`. */
   readonly value: T;
+  readonly conflicts?: Conflicts;
+  /** In a consistent keyspace, if the row comes from a node. */
+  readonly version?: number;
   /** Whether a write to the row has not reached enough nodes yet. */
   readonly pending: boolean;
 }
@@ -290,6 +364,7 @@ export interface Collection extends Observable<CollectionState> {
    * Writes that wait are still sent.
    */
   release(): void;
+  document<T extends object & Storable<T> = { [field: string]: Json }>(key: string): DocumentHandle<T>;
   register<T extends Value | Storable<T> = Value>(key: string): Register<T>;
   counter(key: string): Counter;
   set<T extends Element = Element>(key: string): SetHandle<T>;
@@ -298,11 +373,19 @@ export interface Collection extends Observable<CollectionState> {
   /** Deletes the content of a key, whatever its type. */
   delete(key: string): Write;
   /**
-   * Returns rows in order, and keeps them up to date. A row is the same object as long as its content is the same.
+   * Returns a page of rows. If this browser keeps the collection, they come from its copy, and include pending writes. Otherwise
+   * they come from the nodes, without pending writes, and the call can fail with `not_available_offline` or `needs_index`.
    */
-  live<T = unknown>(query?: Query): Observable<readonly Row<T>[]> & { readonly value: readonly Row<T>[] };
+  find<T = unknown>(query?: Query, options?: FindOptions): Promise<Page<Row<T>>>;
+  /** Returns the number of rows on all pages. Fails like `find`, and with `unavailable` if too few replicas respond. */
+  count(query?: Query, options?: FindOptions): Promise<number>;
+  /**
+   * Returns the rows of this browser's copy (`sync`) with pending writes, and keeps them up to date. A row is the same object as
+   * long as its content is the same.
+   */
+  live<T = unknown>(query?: Query): Observable<Rows<T>> & { readonly value: Rows<T> };
   /** Returns the current rows once. Throws `error` or `not_available_offline` before `sync()` has resolved. */
-  scan<T = unknown>(query?: Query): readonly Row<T>[];
+  scan<T = unknown>(query?: Query): Rows<T>;
 }
 
 /**
@@ -343,6 +426,42 @@ export interface Handle<T> extends Observable<T | undefined> {
   /** Removes the content, whatever its type. */
   delete(): Write;
 }
+
+/**
+ * A JSON object that merges by field; `null` if it is absent. Like every handle it is live: `value` follows all changes. `get`
+ * returns a copy. Each write has up to 256 fields, and shows whole or not at all, here and for all other readers.
+ *
+ * A write replaces what this tab shows. If the browser does not keep the collection, or if another writer has changed the type
+ * of one of its fields, it replaces what the nodes have when it is delivered.
+ */
+export interface DocumentHandle<T> extends Handle<T | null> {
+  /** `undefined` if there are none. Writing a field resolves its conflict. */
+  readonly conflicts: Conflicts | undefined;
+  /** Creates the document, or replaces all of it. */
+  put(value: T): Write;
+  /**
+   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. Fails with
+   * `wrong_type` if the key has a plain value. Under `delete_wins` it fails with `not_found` if the document is absent, and has no
+   * effect if the document is deleted concurrently. In other keyspaces it creates an absent document.
+   */
+  patch(patch: Patch<T>): Write;
+}
+
+export type Patch<T, C = Change> = { readonly [K in keyof T]?: FieldPatch<T[K], C> | null };
+export type FieldPatch<V, C> = V extends number | bigint | readonly unknown[] ? V | C : V extends object ? Patch<V, C> : V;
+
+/** A field of a patch that merges with concurrent changes. */
+export interface Change {
+  /** Joins changes of one set: `addToSet('done').and(removeFromSet('open'))`. */
+  and(other: Change): Change;
+}
+
+/** Adds a whole number (default: 1) to a field that is an integer or missing. Concurrent additions all count. */
+export function add(by?: number | bigint): Change;
+/** Adds elements to a field that is an array of texts and integers, or missing. It then shows sorted, without duplicates. */
+export function addToSet(...elements: (string | number | bigint)[]): Change;
+/** Removes elements from such a field. A concurrent addition wins. */
+export function removeFromSet(...elements: (string | number | bigint)[]): Change;
 
 export interface Register<T = Value> extends Handle<T | null> {
   /** All values that were written at the same time. The array is the same as long as nothing changes. */
@@ -388,6 +507,6 @@ export class ShoalError extends Error {
   readonly code: string;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
-  /** For versioned keys and locks: the node's response, with the key's `version`, `value` or `fence`. */
-  readonly problem?: { readonly version?: number; readonly value?: number; readonly fence?: number };
+  /** Details: a versioned key's `version`, `value` or `fence`, the `place` of a `bad_query`, the `command` for `needs_index`. */
+  readonly problem?: Readonly<{ version?: number; value?: number; fence?: number; place?: string; command?: string }>;
 }

@@ -2,3 +2,4 @@
 
 export { connect } from './connect.js';
 export { ShoalError } from './errors.js';
+export { add, addToSet, removeFromSet } from './handles.js';

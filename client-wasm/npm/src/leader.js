@@ -15,7 +15,7 @@ const ENDS = /^{"ends":(\d+)/;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 2;
+export const TAB_PROTOCOL = 3;
 
 export class Leader {
   #engine;

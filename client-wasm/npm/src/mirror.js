@@ -6,6 +6,9 @@ import { Observable } from './observable.js';
 import { preview } from './preview.js';
 import { NOTHING, Reading } from './views.js';
 
+// Most changes that live queries apply one by one. After more of them, sorting again is cheaper.
+const CHANGES_MAX = 1000;
+
 export class Mirror {
   #collections = new Map();
   #request;
@@ -63,7 +66,7 @@ function previewed(told, writes) {
     pending: true,
     told,
     get view() {
-      return (view ??= writes.reduce((view, write) => preview(view, write.path, write), before.view));
+      return (view ??= writes.reduce(preview, before.view));
     },
   };
 }
@@ -76,7 +79,8 @@ class Rows extends Observable {
   // Those of them that a reading of the leading tab has included. A reading no longer names a write once a node has
   // acknowledged it, and the news that the write is durable may have been lost with an earlier leading tab.
   included = new WeakSet();
-  #sorted = null;
+  // The keys that have changed, in order. A new array means that any row may have changed.
+  changes = [];
   // Readings that nodes returned for single keys, while the collection was not kept here.
   fetched = new Map();
   // Whether the leading tab has reported the collection.
@@ -142,7 +146,7 @@ class Rows extends Observable {
     const shown = later.length > 0 && (told || this.isComplete) ? previewed(told, later) : told;
     if (shown === this.#rows.get(key)) return;
     shown ? this.#rows.set(key, shown) : this.#rows.delete(key);
-    this.#sorted = null;
+    if (this.changes.push(key) > CHANGES_MAX) this.changes = [];
     this.changed();
   }
 
@@ -157,13 +161,12 @@ class Rows extends Observable {
     this.isComplete = rows !== undefined;
     this.#rows = new Map(rows?.map(([key, told]) => [key, new Reading(told)]));
     for (const key of this.#own.keys()) this.#show(key, this.#rows.get(key));
-    this.#sorted = null;
+    this.changes = [];
     this.changed();
   }
 
-  // Returns the rows with content, in the order of the server.
-  sorted() {
-    this.#sorted ??= [...this.#rows].filter(([, reading]) => reading.view.length > 0).sort(([a], [b]) => (a < b ? -1 : 1));
-    return this.#sorted;
+  // Returns pairs of key and reading, in no particular order.
+  entries() {
+    return this.#rows.entries();
   }
 }

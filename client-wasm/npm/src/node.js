@@ -5,6 +5,7 @@ import { WebSocket } from 'ws';
 import { connect as open } from './connect.js';
 
 export { ShoalError } from './errors.js';
+export { add, addToSet, removeFromSet } from './handles.js';
 
 export async function connect(options = {}) {
   const wasm = await readFile(new URL('./engine_bg.wasm', import.meta.url));

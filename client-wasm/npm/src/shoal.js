@@ -4,7 +4,7 @@
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
-import { collections, keyspaces } from './catalog.js';
+import { collections, count, find, keyspaces, pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
@@ -45,6 +45,7 @@ export class Shoal extends Observable {
   // The error of all requests while a tab leads that would not understand them.
   #mismatch;
   #nodes;
+  #http;
   #offeredAt = -Infinity;
   #closed = new AbortController();
   outbox;
@@ -54,7 +55,9 @@ export class Shoal extends Observable {
     this.#name = name;
     this.#options = options;
     this.#cluster = cluster;
-    this.#nodes = new Nodes([...options.urls, ...addresses(cluster)], options.token, () => {
+    const urls = [...options.urls, ...addresses(cluster)].map((url) => String(url).split('/', 3).join('/'));
+    this.#http = { urls: [...new Set(urls)], token: options.token };
+    this.#nodes = new Nodes(this.#http.urls, options.token, () => {
       if (this.isOver) throw closed();
       if (this.#status.state === 'offline' && this.#status.auth === 'ok') throw new ShoalError('offline', 'consistent keys and locks need a connection');
     });
@@ -103,18 +106,19 @@ export class Shoal extends Observable {
       const isKnown = this.until(() => this.#keyspaces.has(name), signal);
       await Promise.race([this.#request('lookUp', [name], signal), isKnown]);
     }
-    const layout = this.#keyspaces.get(name);
-    const parts = { mirror: this.#mirror, tabs: this.#tabs, write: this.#write, request: this.#request };
+    const { layout } = this.#keyspaces.get(name);
+    const parts = { mirror: this.#mirror, tabs: this.#tabs, write: this.#write, request: this.#request, ask: this.#ask };
     const collection = (within) => new Collection(parts, name, within);
-    return layout === 'key' ? collection('') : { name, collection };
+    const atNodes = (verb) => (query, { signal } = {}) => verb(this.#ask(name), query, signal);
+    return layout === 'key' ? collection('') : { name, collection, find: atNodes(find), count: atNodes(count) };
   }
 
   keyspaces({ signal } = {}) {
-    return keyspaces(this.#options, signal);
+    return keyspaces(this.#http, signal);
   }
 
   collections(keyspace, { prefix = '', signal } = {}) {
-    return collections(this.#options, keyspace, prefix, signal);
+    return collections(this.#http, keyspace, prefix, signal);
   }
 
   versioned(address) {
@@ -185,8 +189,21 @@ export class Shoal extends Observable {
     this.close();
   }
 
+  // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
+  #ask = (keyspace, collection) => async (query, signal) => {
+    const offline = new ShoalError('not_available_offline', 'no node responds; only collections after sync() can be queried offline');
+    if (this.isOver) throw closed();
+    if (this.#status.state === 'offline' && this.#status.auth === 'ok') throw offline;
+    try {
+      const path = pathOf('query', keyspace, ...(collection ? [collection] : []));
+      return await (this.#options.query?.(keyspace, collection, query) ?? request(this.#http, path, signal, 'POST', query));
+    } catch (error) {
+      throw error?.code === 'offline' ? offline : error;
+    }
+  };
+
   #write = (write) => {
-    write = { ...write, id: ++this.#numbers };
+    write = { ...write, id: ++this.#numbers, conflict: this.#keyspaces.get(write.keyspace)?.conflict };
     const written = new Write();
     const fail = (error) => written.become('failed', error);
     if (this.isOver) {
@@ -329,7 +346,7 @@ export class Shoal extends Observable {
   }
 
   #know(keyspaces = []) {
-    for (const { name, layout } of keyspaces) this.#keyspaces.set(name, layout);
+    for (const keyspace of keyspaces) this.#keyspaces.set(keyspace.name, keyspace);
   }
 }
 

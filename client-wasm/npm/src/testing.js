@@ -6,16 +6,18 @@
 import { ShoalError } from './errors.js';
 import { Link } from './link.js';
 import { load } from './module.js';
+import { Query } from './query.js';
 import init, { Sandbox } from './sandbox.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore } from './store.js';
+import { Reading } from './views.js';
 
 // How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;
 
-export async function sandbox({ replicas = 2, lww = [], wasm, module } = {}) {
+export async function sandbox({ replicas = 2, lww = [], deleteWins = ['docs'], wasm, module } = {}) {
   await Promise.all([load(wasm), init(module === undefined ? undefined : { module_or_path: module })]);
-  const node = new Node(new Sandbox(lww));
+  const node = new Node(new Sandbox(lww, deleteWins));
   const all = Array.from({ length: replicas }, (_, number) => replica(node, `replica ${number + 1}`));
   const close = () => {
     for (const { shoal } of opened) shoal.close();
@@ -31,7 +33,11 @@ async function replica(node, name) {
     if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
     return (line.link = node.connect());
   };
-  const shoal = new Shoal(name, { dial, urls: [], token: async () => {} }, { nodes: [], certificate_hashes: [] });
+  const query = async (...about) => {
+    if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
+    return node.query(...about);
+  };
+  const shoal = new Shoal(name, { dial, query, urls: [], token: async () => {} }, { nodes: [], certificate_hashes: [] });
   shoal.versioned = () => {
     throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
   };
@@ -78,6 +84,17 @@ class Node {
     };
     this.#links.set(number, link);
     return link;
+  }
+
+  // Responds to a query as the JSON API does. Without `scope`, it reads all collections.
+  query(keyspace, scope, { count, ...form }) {
+    const query = new Query(form);
+    const all = this.#sandbox.readings(keyspace, Date.now()).filter(([collection]) => !scope || collection === scope);
+    const matches = all.map(([collection, key, ...told]) => ({ collection, ...query.match(collection, key, new Reading(told)) }));
+    const sorted = matches.filter(({ position }) => position).sort(query.compare);
+    const { rows, cursor } = query.page(sorted);
+    const found = count ? { count: rows.length } : { rows: rows.map((row, at) => ({ collection: sorted[at].collection, ...row })) };
+    return { ...found, cursor, complete: true, index: null, examined: all.length };
   }
 
   stop() {

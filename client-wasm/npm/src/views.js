@@ -1,5 +1,12 @@
 // Converts the engine's readings of keys (`client-wasm/src/plain.rs`) to JavaScript values.
 
+import { binary, number, parse, stringify } from './json.js';
+
+const CONFLICTS_MAX = 256;
+// The media types of the values that are bytes.
+const contentTypes = new WeakMap();
+const rows = new WeakMap();
+
 // One reading. `view` is decoded once, so all its users get the same objects.
 export class Reading {
   // `told`: a JSON text, and the bytes to which it refers by their positions.
@@ -23,6 +30,30 @@ export const at = (view, path) =>
 // Returns the content of one type at a path; `undefined` if there is none.
 export const pick = (view, path, type) => at(view, path).find((one) => one.type === type)?.value;
 
+// Returns the row of a query; always the same object for the same reading.
+export function rowOf(key, reading) {
+  if (!rows.has(reading)) {
+    const conflicts = [];
+    const row = { key, value: plain(reading.view, [], conflicts), pending: reading.pending };
+    if (conflicts.length > 0) row.conflicts = Object.fromEntries(conflicts.slice(0, CONFLICTS_MAX));
+    rows.set(reading, row);
+  }
+  return rows.get(reading);
+}
+
+// Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
+function plain(view, path, conflicts) {
+  const encoded = (one, more) => (one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one);
+  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.\\]/g, '\\$&')], conflicts)];
+  const values = view.flatMap(({ type, value }) => {
+    if (type === 'register') return value.map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));
+    if (type === 'set') return [[...value].map((one) => encoded(one))];
+    return type === 'map' ? Object.fromEntries(Object.entries(value).map(field)) : value;
+  });
+  if (values.length > 1 && new Set(values.map(stringify)).size > 1) conflicts.push([path.join('.'), values]);
+  return values.at(-1);
+}
+
 // Returns the live content by type: usually one type, several after concurrent writes of different types.
 function decoded(view, bytes) {
   if (view === null) return [];
@@ -39,24 +70,21 @@ const VALUES = {
   map: (fields, bytes) => Object.fromEntries(Object.entries(fields).map(([field, view]) => [field, decoded(view, bytes)])),
 };
 
-// Returns the value of a register, the element of a set, or the amount of an addition; `undefined` if there is
-// none.
+// Returns the value of a register, the element of a set, the amount of an addition, or the fields of a patch;
+// `undefined` if there is none.
 export function argument(about, bytes) {
   if (about === null) return undefined;
   if (typeof about === 'string') return about;
   if (about.int !== undefined) return number(about.int);
-  if (about.json === undefined) return bytes[about.bytes];
+  if (about.map) return plain(decoded(about, bytes), [], []);
+  if (about.json === undefined) return typed(bytes[about.bytes], about.type);
   try {
-    return JSON.parse(about.json);
+    return parse(about.json);
   } catch {
-    return about.json;
+    return typed(new TextEncoder().encode(about.json), 'application/json');
   }
 }
 
-// Returns a number if that is exact, otherwise a BigInt.
-export function number(digits) {
-  const plain = Number(digits);
-  return Number.isSafeInteger(plain) ? plain : BigInt(digits);
-}
+const typed = (bytes, type) => (contentTypes.set(bytes, type), bytes);
 
 export const unhex = (text) => Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));

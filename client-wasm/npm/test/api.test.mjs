@@ -67,10 +67,11 @@ test('a live query has the range, the order and the number of rows that were ask
   for (const key of ['a', 'item/1', 'item/2', 'item/3', 'z']) await here.register(key).put(key);
   const keys = (query) => here.scan(query).map(({ key }) => key);
   assert.deepEqual(keys({ prefix: 'item/' }), ['item/1', 'item/2', 'item/3']);
-  assert.deepEqual(keys({ prefix: 'item/', start: 'item/2' }), ['item/2', 'item/3']);
-  assert.deepEqual(keys({ prefix: 'item/', start: 'item/2', reverse: true }), ['item/2', 'item/1']);
+  assert.deepEqual(keys({ prefix: 'item/', from: 'item/2' }), ['item/2', 'item/3']);
+  assert.deepEqual(keys({ prefix: 'item/', to: 'item/3', reverse: true }), ['item/2', 'item/1']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 2 }), ['item/1', 'item/2']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 1, reverse: true }), ['item/3']);
+  assert.deepEqual(keys({ prefix: 'item/', cursor: here.scan({ prefix: 'item/', limit: 2 }).cursor }), ['item/3']);
   const live = here.live({ prefix: 'item/', limit: 1 });
   const before = live.getSnapshot();
   assert.equal(live.getSnapshot(), before);

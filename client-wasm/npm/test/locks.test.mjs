@@ -14,7 +14,7 @@ function start(t) {
   t.mock.method(globalThis, 'fetch', async (url, { body }) => {
     world.sent.push(...JSON.parse(body));
     await world.delay[url.host];
-    return { ok: true, json: () => [{ fence: 7 }] };
+    return { ok: true, text: () => '[{"fence":7}]' };
   });
 
   const nodes = new Nodes(['http://a', 'http://b', 'http://c'], null, () => {

@@ -99,8 +99,7 @@ test('a tab that does not lead shows its writes at once, as every tab shows them
       'delete field': () => item.map('inner').counter('constructor').delete(),
       'replace all': () => shown.register('item').put('text'),
     };
-    const plain = (_, value) =>
-      value instanceof Set ? [...value].map((one) => `${typeof one} ${one}`).sort() : typeof value === 'bigint' ? `${value}` : value;
+    const plain = (_, value) => (typeof value === 'bigint' ? `${value}` : value);
     const show = () => JSON.stringify(shown.live().value.map(({ key, value }) => [key, value]), plain);
     const wrong = [];
     for (const [name, write] of Object.entries(writes)) {

@@ -1,6 +1,6 @@
 // Example programs that the TypeScript compiler checks; nothing runs them.
 
-import { connect, ShoalError, type Collection, type Row, type Value } from 'shoal-client';
+import { add, addToSet, connect, ShoalError, type Collection, type Row, type Value } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 
 interface Note {
@@ -25,6 +25,18 @@ export async function example(): Promise<number> {
   list.register<{ at(): void }>('function');
   await list.register<Uint8Array>('picture').put(Uint8Array.of(1));
   const anything: Value | null | undefined = list.register('anything').value;
+
+  const card = list.document<Note>('card');
+  await card.patch({ title: 'b', place: { column: add(1), tags: addToSet('x') } });
+  await card.patch({ place: null });
+  await list.document('any').patch({ votes: add(), nested: { id: 1n, gone: null } });
+  // @ts-expect-error a title is not a counter
+  await card.patch({ title: add(1) });
+  const page = await app.find<Note>({ where: { 'place.column': { lt: 3 } }, order: 'title' });
+  console.log(page.rows[0]?.collection, useShoal(card)?.title, await list.count({ cursor: page.cursor }));
+  // @ts-expect-error the operator is `le`
+  list.live({ where: { due: { lte: 3 } } });
+  await shoal.versioned<Note>('core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
 
   const visits = list.counter('visits');
   await visits.add(1).acked;

@@ -1,9 +1,9 @@
 //! Combines operations that wait in the outbox: a hundred clicks without a connection become one request.
 //!
 //! Rule: the later operation has seen the earlier one, and no other client has. So only the last of several values
-//! is sent, and additions are summed.
+//! is sent, and additions are summed. Patches are combined only if they have the same fields.
 
-use shoal_protocol::object::Operation;
+use shoal_protocol::object::{Operation, Patch};
 
 /// Returns the operation with the same effect as `earlier` followed by `later`, if there is one.
 pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operation> {
@@ -20,6 +20,16 @@ pub(super) fn combined(earlier: &Operation, later: &Operation) -> Option<Operati
         ) if a == b => {
             let operation = Box::new(combined(earlier, later)?);
             Some(Operation::MapUpdate { field: a.clone(), operation })
+        }
+        (Operation::Patch(a), Operation::Patch(b)) if a.is_whole() && b.is_whole() => Some(later.clone()),
+        (Operation::Patch(a), Operation::Patch(b))
+            if !a.is_whole() && !b.is_whole() && earlier.dots_count() == later.dots_count() =>
+        {
+            let mut parts = Vec::new();
+            for ((path, earlier), (other, later)) in a.parts().zip(b.parts()) {
+                parts.push((path.clone(), combined(earlier, later).filter(|_| path == other)?));
+            }
+            Patch::new(parts).ok().map(Operation::Patch)
         }
         _ => None,
     }

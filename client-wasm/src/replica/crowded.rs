@@ -58,7 +58,9 @@ impl Replica {
 /// Returns the request for a sessionless entry that is the first of its place.
 pub(super) fn request(entry: &Entry) -> OperateOnCopy {
     let mut seen = Seen::default();
-    let removes = observes(&entry.operation) || entry.operation.is_blind_put();
+    // A read of a busy key is outdated at once, so the node reads instead.
+    let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
+    let removes = !has_read && (observes(&entry.operation) || entry.operation.is_blind_put());
     if removes {
         seen.merge(&entry.seen);
         seen.merge(&entry.acked);

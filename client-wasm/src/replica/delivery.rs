@@ -1,4 +1,4 @@
-//! Delivery: which bound outbox entries are ready, in flight, or waiting for another attempt.
+//! Delivery: which outbox entries are ready, in flight, or waiting for another attempt.
 //!
 //! Invariant: an entry is *in doubt* as soon as an attempt may have reached a node, until a node reports its
 //! outcome. An entry in doubt is never reported as refused.
@@ -26,6 +26,8 @@ pub(super) struct Delivery {
     crowded_out: SortedSet<EntryId>,
     /// Entries that were written during this connection. All others are ordered by their dates.
     online: SortedSet<EntryId>,
+    /// Entries whose request is a read, which puts nothing in doubt.
+    reading: SortedSet<EntryId>,
     last_request: u64,
     /// Draws the length of pauses only. ChaCha would add 6 KB to the code that browsers load.
     rng: Pcg32,
@@ -52,6 +54,7 @@ impl Delivery {
             doubted: sent,
             crowded_out: SortedSet::new(),
             online: SortedSet::new(),
+            reading: SortedSet::new(),
             last_request: 0,
             rng: Pcg32::seed_from_u64(seed),
         }
@@ -72,7 +75,7 @@ impl Delivery {
         self.is_connected = false;
         self.online = SortedSet::new();
         for (_, id) in std::mem::take(&mut self.flying) {
-            self.doubted.insert(id);
+            self.doubt(id);
             self.ready.insert(id);
         }
         for failures in std::mem::take(&mut self.failures) {
@@ -91,6 +94,24 @@ impl Delivery {
 
     pub(super) fn is_written_online(&self, id: EntryId) -> bool {
         self.online.contains(&id)
+    }
+
+    /// Lets the date of an entry decide from now on. Returns whether it was written online.
+    pub(super) fn waive_winning(&mut self, id: EntryId) -> bool {
+        let was_online = self.is_written_online(id);
+        self.online.remove(&id);
+        was_online
+    }
+
+    /// Begins to read the key of an entry, unless that has begun. It goes on until the entry is withdrawn.
+    pub(super) fn read(&mut self, id: EntryId) {
+        if self.reading.insert(id) {
+            self.ready.insert(id);
+        }
+    }
+
+    pub(super) fn is_reading(&self, id: EntryId) -> bool {
+        self.reading.contains(&id)
     }
 
     /// Marks an entry as ready, after its bytes became durable in the browser.
@@ -136,7 +157,9 @@ impl Delivery {
     }
 
     pub(super) fn doubt(&mut self, id: EntryId) {
-        self.doubted.insert(id);
+        if !self.is_reading(id) {
+            self.doubted.insert(id);
+        }
     }
 
     pub(super) fn crowd_out(&mut self, id: EntryId) {
@@ -166,6 +189,7 @@ impl Delivery {
     /// Stops sending an entry until it `may_go` again. It stays in doubt if it was.
     pub(super) fn withdraw(&mut self, id: EntryId) {
         self.ready.remove(&id);
+        self.reading.remove(&id);
         self.crowded_out.remove(&id);
         self.flying.retain(|(_, flying)| *flying != id);
         self.failures.retain(|failures| failures.id != id);

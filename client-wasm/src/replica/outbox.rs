@@ -14,11 +14,12 @@ use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Mint, Object, Operation, bind, own_total};
+use shoal_protocol::object::{BindError, Mint, Object, Operation, bind};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Hlc;
 
 use super::combined::combined;
+use super::documents::Reads;
 use super::seen::Seen;
 use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 
@@ -40,6 +41,8 @@ pub(super) struct Entry {
     /// seen them, too.
     pub(super) acked: Seen,
     pub(super) stage: Stage,
+    /// `None` unless the entry writes a document.
+    pub(super) reads: Option<Reads>,
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
 }
@@ -78,19 +81,12 @@ impl Entry {
     }
 
     fn preview(&self, before: &Object) -> Result<Object, BindError> {
-        let added = self.operation.counter_path().zip(self.operation.counter_by());
-        let total = match added {
-            Some((path, by)) => own_total(before, PREVIEW, &path).plus(by),
-            None => None,
-        };
-        let prev = before.context().max(PREVIEW);
-        let mint = Mint { dot: Dot { actor: PREVIEW, n: prev + 1 }, prev, hlc: self.hlc, total };
         if self.seen.object == Object::default() {
-            return bind(&self.operation, &mint, before);
+            return preview(&self.operation, self.hlc, before);
         }
         let mut observed = before.clone();
         observed.merge_into(&self.seen.object);
-        bind(&self.operation, &mint, &observed)
+        preview(&self.operation, self.hlc, &observed)
     }
 
     pub(super) const fn bound(&self) -> Option<&BoundOperation> {
@@ -108,6 +104,10 @@ impl Entry {
         matches!(self.stage, Stage::Sessionless)
     }
 
+    pub(super) fn is_unread(&self) -> bool {
+        self.reads.is_some_and(|reads| reads.is_due)
+    }
+
     pub(super) fn dot(&self) -> Option<Dot> {
         self.bound().map(|bound| bound.dot)
     }
@@ -123,6 +123,13 @@ impl Entry {
     fn bytes_count(&self) -> usize {
         codec::encode(self).len()
     }
+}
+
+/// Binds an operation under the actor of previews.
+pub(crate) fn preview(operation: &Operation, hlc: Hlc, observed: &Object) -> Result<Object, BindError> {
+    let prev = observed.context().max(PREVIEW);
+    let dot = Dot { actor: PREVIEW, n: prev + operation.dots_count() };
+    bind(operation, &Mint { dot, prev, hlc, total: None }, observed)
 }
 
 /// Decodes the delta of a bound operation.
@@ -271,7 +278,7 @@ impl Outbox {
         let waits = last.filter(|id| self.waiting.contains(id));
         let combined = waits.and_then(|id| {
             let earlier = self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
-            let operation = combined(&earlier.operation, &entry.operation)?;
+            let operation = combined(&earlier.operation, &entry.operation).filter(|_| earlier.reads == entry.reads)?;
             let mut seen = earlier.seen.clone();
             seen.merge(&entry.seen);
             let mut writes = earlier.writes.clone();
@@ -313,9 +320,33 @@ impl Outbox {
         Ok(id)
     }
 
-    /// Returns whether an earlier counter operation on the place of `id` has no verdict yet.
-    pub(super) fn is_counting_before(&self, id: EntryId) -> bool {
-        self.earlier(id).filter_map(|id| self.entries.get(&id)).any(|earlier| earlier.operation.binds_counters())
+    /// Returns whether an open entry before `id` on its place meets `condition`.
+    pub(super) fn has_before(&self, id: EntryId, condition: fn(&Entry) -> bool) -> bool {
+        self.earlier(id).filter_map(|id| self.entries.get(&id)).any(condition)
+    }
+
+    /// Bases the first waiting entry of a place on another state.
+    pub(super) fn base_on(&mut self, id: EntryId, seen: Seen, reads: Reads) {
+        let Some(place) = self.entries.get(&id).map(|entry| entry.place.clone()) else { return };
+        self.set_basis(id, seen, Some(reads));
+        self.due.insert(id);
+        self.refresh(&place);
+    }
+
+    /// Bases the previews of the unread entries of `place` on `state`.
+    pub(super) fn base_unread_on(&mut self, place: &Place, state: &Seen) {
+        let mut is_changed = false;
+        for id in self.queues.get(place).map(|queue| queue.open.clone()).unwrap_or_default() {
+            if let Some(entry) = self.entries.get(&id).filter(|entry| entry.is_unread())
+                && let Ok(seen) = Seen::by(&entry.operation, entry.hlc, &state.object, &state.proofs)
+            {
+                self.set_basis(id, seen, entry.reads);
+                is_changed = true;
+            }
+        }
+        if is_changed {
+            self.refresh(place);
+        }
     }
 
     /// Returns the joint effect of the entries before `id` on its place.
@@ -366,7 +397,7 @@ impl Outbox {
         }
     }
 
-    /// Takes back the binding of an entry. It may wait again only if it was not sent.
+    /// Takes back the binding of an entry. It may wait again only if no node has stored it.
     pub(super) fn unbind(&mut self, id: EntryId, stage: Stage) {
         if let Some(entry) = self.entries.get_mut(&id) {
             let before = entry.bytes_count();
@@ -453,6 +484,14 @@ impl Outbox {
         seen.proofs.join(&entry.seen.proofs);
         let effect = entry.effect(&seen.object).unwrap_or_default();
         seen.object.merge_into(&effect);
+    }
+
+    fn set_basis(&mut self, id: EntryId, seen: Seen, reads: Option<Reads>) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            let before = entry.bytes_count();
+            (entry.seen, entry.reads) = (seen, reads);
+            self.bytes_count = self.bytes_count + entry.bytes_count() - before;
+        }
     }
 
     fn set_stage(&mut self, id: EntryId, stage: Stage) {

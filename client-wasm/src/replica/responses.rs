@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_client::session::Verdict;
-use shoal_protocol::client::{ClientResponse, DataRequest, SessionGrant, Written};
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, SessionGrant, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::object::Object;
@@ -56,7 +56,7 @@ impl Replica {
         self.journal.note(Record::Identity);
     }
 
-    /// Handles the response to a write.
+    /// Handles the response to a write, or to the read before it.
     pub(super) fn on_response(
         &mut self,
         now: Now,
@@ -67,6 +67,7 @@ impl Replica {
         let Some(id) = self.delivery.landed(request) else { return };
 
         match response {
+            Ok(ClientResponse::Got(got)) if self.delivery.is_reading(id) => self.on_read(now, id, &got, out),
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
             Ok(_) => {
                 self.delivery.doubt(id);
@@ -79,6 +80,7 @@ impl Replica {
                 self.disconnected();
                 out.push(Effect::Reconnect);
             }
+            Err(error) if self.read_again(now, id, &error) => {}
             Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
             // Without the session, a replica gives the value a date that wins.
             Err(RequestError::Superseded { .. }) if self.outbox.entry(id).is_some_and(Entry::is_bound) => {
@@ -163,6 +165,8 @@ impl Replica {
             let Some(entry) = self.outbox.entry(id) else { continue };
             let body = if let Some(bound) = entry.bound() {
                 DataRequest::Write(bound.request_with_fallback(self.delivery.is_written_online(id)))
+            } else if entry.is_unread() {
+                DataRequest::Get(Get { place: entry.place.clone(), r: None, min_ctx: None })
             } else {
                 let operate = crowded::request(entry);
                 self.freeze(&operate.place);
@@ -181,7 +185,9 @@ impl Replica {
             self.disconnected();
             out.push(Effect::Reconnect);
         }
-        if !self.held.learn(&told) {
+        let is_held = self.held.learn(&told);
+        self.preview_unread(&told.place);
+        if !is_held {
             return;
         }
         self.journal.note(Record::Row(told.place.clone()));

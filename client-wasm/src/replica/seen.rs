@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{BindError, Mint, Object, Operation, Totals, bind};
+use shoal_protocol::object::{BindError, Object, Operation};
 use shoal_protocol::time::Hlc;
 
-use super::outbox::PREVIEW;
+use super::outbox::{PREVIEW, preview};
 
 /// A part of an object, and the proofs that it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,17 +22,19 @@ impl Seen {
     /// Returns the part of `base` that `operation` can remove. With this part, the operation has the same effect as
     /// with all of `base`.
     pub(super) fn by(operation: &Operation, hlc: Hlc, base: &Object, proofs: &Proofs) -> Result<Self, BindError> {
-        let dot = Dot { actor: PREVIEW, n: 1 };
-        let mint = Mint { dot, prev: 0, hlc, total: Some(Totals::default()) };
-        let delta = bind(operation, &mint, base)?;
+        let delta = preview(operation, hlc, base)?;
         let removed = base.removed_by(&delta);
-        let known = delta.reach().minus(&Context::from_iter([dot]));
-        let resets = operation.binds_counters() && operation.counter_by().is_none();
-        if removed.is_empty() && !resets {
+        if removed.is_empty() && !operation.resets_counters() {
             return Ok(Self::default());
         }
-        // These two operations use only the context and the counters, and need no other content.
-        let is_whole = matches!(operation, Operation::Replace { .. } | Operation::Delete);
+        let (known, is_whole) = if let Operation::Patch(patch) = operation {
+            // At a crowded key, only the context tells the node which additions the writer had seen.
+            (base.context().clone(), patch.is_whole())
+        } else {
+            let own = Context::from_iter([Dot { actor: PREVIEW, n: 1 }]);
+            (delta.reach().minus(&own), matches!(operation, Operation::Replace { .. } | Operation::Delete))
+        };
+        // An operation that replaces everything uses only the context and the counters.
         let removed = if is_whole { Context::default() } else { removed };
         Ok(Self { object: base.part(&removed, &known), proofs: proofs.clone() })
     }

@@ -144,4 +144,4 @@ fn entry(table: Table, value: &[u8]) -> Result<Entry, StoreError> {
 }
 
 /// Version of all values.
-const FORMAT: u16 = 4;
+const FORMAT: u16 = 5;

@@ -2,13 +2,14 @@
 
 mod browser;
 mod crowded;
+mod documents;
 mod model;
 mod server;
 mod store;
 
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
-use shoal_protocol::object::{Conflict, Element, Value, View, merge};
+use shoal_protocol::object::{Conflict, Element, Patch, Value, View, merge};
 use shoal_protocol::time::{Day, WallTime};
 
 use super::journal::Record;
@@ -63,6 +64,10 @@ fn element(n: i64) -> Operation {
 
 fn field(name: &str, operation: Operation) -> Operation {
     Operation::MapUpdate { field: name.into(), operation: Box::new(operation) }
+}
+
+fn patch(parts: [(&str, Operation); 2]) -> Operation {
+    Operation::Patch(Patch::new(parts.map(|(name, part)| (vec![name.to_owned()], part)).into()).unwrap())
 }
 
 fn replace(text: &'static str) -> Operation {
@@ -223,7 +228,7 @@ fn a_reset_does_not_take_an_addition_that_its_tab_had_not_shown() {
         Basis::Reading(browser.replica.read(&note()).unwrap().context)
     });
     let refused = browser.write_on(&note(), Operation::CounterReset, old);
-    assert_eq!(browser.outcomes[&refused], [Outcome::NotTaken(WriteError::CounterChanged)]);
+    assert_eq!(browser.outcomes[&refused], [Outcome::NotTaken(WriteError::Unmet(RequestError::CounterChanged))]);
     browser.write_on(&note(), Operation::CounterReset, new);
     assert_eq!(browser.view(&note()), Ok(View::Absent));
 }

@@ -7,10 +7,11 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{self, Limits, Object, validate};
+use shoal_protocol::object::{self, Limits, Object, Operation, validate};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 
+use super::documents::Reads;
 use super::journal::Record;
 use super::outbox::{Entry, Left, Stage, delta};
 use super::seen::{Proofs, Seen};
@@ -20,7 +21,10 @@ impl Replica {
     pub(super) fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Effect>) {
         let id = write.id;
         let place = write.place.clone();
-        match self.take(now, write) {
+        // A tab shows the replica's state a moment later. What has arrived in between must not make a document's write fail.
+        let again = matches!(write.basis, Basis::Document(Some(_)))
+            .then(|| LocalWrite { basis: Basis::Document(None), ..write.clone() });
+        match self.take(now, write).or_else(|error| self.take(now, again.ok_or(error)?)) {
             Ok(entry) => {
                 self.delivery.written(entry);
                 self.journal.note(Record::Entry(entry));
@@ -38,18 +42,38 @@ impl Replica {
         let spec = self.keyspace(place.keyspace).ok_or(unknown)?.spec;
         spec.prepare(&mut operation, now.wall).map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
         self.clock = self.clock.next_write(now.wall);
-        let shown = self.shown(&place);
+
+        let is_told = self.held.told(&place).is_some();
+        let (reading, reads) = match basis {
+            Basis::Now => (None, None),
+            Basis::Reading(context) => (Some(context), None),
+            Basis::Document(context) => (context.filter(|_| is_told), Some(Reads { is_due: !is_told, count: 0 })),
+        };
+        // A state that was fetched once may be outdated, and must not refuse a write that reads first.
+        let shown = if reads.is_some() && !is_told { Cow::default() } else { self.shown(&place) };
+        if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict)) {
+            shown.check_target(&operation, spec.conflict, now.wall).map_err(WriteError::Unmet)?;
+        }
+
         let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
-        let is_reading = matches!(basis, Basis::Reading(_));
-        let (base, proofs) = self.base(&place, basis);
+        let is_reading = reading.is_some();
+        let (base, proofs) = self.base(&place, reading);
         if is_reading
             && self.server_state(&place).is_some_and(|held| held.object.resets_unseen(&operation, base.context()))
         {
-            return Err(WriteError::CounterChanged);
+            return Err(WriteError::Unmet(RequestError::CounterChanged));
         }
         let seen = Seen::by(&operation, hlc, &base, &proofs).map_err(invalid)?;
-        let entry =
-            Entry { place, operation, hlc, seen, acked: Seen::default(), stage: Stage::Waiting, writes: vec![id] };
+        let entry = Entry {
+            place,
+            operation,
+            hlc,
+            seen,
+            acked: Seen::default(),
+            stage: Stage::Waiting,
+            reads,
+            writes: vec![id],
+        };
         let preview = self.outbox.preview(&entry).map_err(invalid)?;
         // If the key has no capacity for this session, the write falls back.
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
@@ -58,14 +82,14 @@ impl Replica {
     }
 
     /// Returns the server's state that the writer had read, with its proofs.
-    fn base(&self, place: &Place, basis: Basis) -> (Cow<'_, Object>, Proofs) {
-        match basis {
-            Basis::Now => self
+    fn base(&self, place: &Place, reading: Option<Context>) -> (Cow<'_, Object>, Proofs) {
+        match reading {
+            None => self
                 .held
                 .told(place)
                 .and_then(|_| self.server_state(place))
                 .map_or_else(Default::default, |seen| (Cow::Borrowed(&seen.object), seen.proofs.clone())),
-            Basis::Reading(context) => self.server_state(place).map_or_else(Default::default, |seen| {
+            Some(context) => self.server_state(place).map_or_else(Default::default, |seen| {
                 let own = self.minter.grant().map(|grant| grant.actor);
                 let context = with_all_of(context, seen.object.context(), own);
                 (Cow::Owned(seen.object.as_seen_by(&context)), seen.proofs.clone())
@@ -88,8 +112,13 @@ impl Replica {
             let counts = entry.operation.binds_counters();
             let is_first = !states.contains_key(&entry.place);
             let state = states.or_default(&entry.place);
-            state.is_counting |= is_first && self.outbox.is_counting_before(id);
+            state.is_counting |= is_first && self.outbox.has_before(id, |earlier| earlier.operation.binds_counters());
+            state.is_blocked |= is_first && self.outbox.has_before(id, |earlier| earlier.reads.is_some());
             state.is_blocked |= counts && state.is_counting || self.outbox.first_sessionless(&entry.place).is_some();
+            if !state.is_blocked && entry.is_unread() {
+                self.delivery.read(id);
+                state.is_blocked = true;
+            }
             if state.is_blocked {
                 continue;
             }
@@ -99,6 +128,7 @@ impl Replica {
             match self.minter.bind(now.wall, &spec, entry, seen) {
                 Ok(bound) => {
                     state.is_counting |= counts;
+                    state.is_blocked = entry.reads.is_some();
                     seen.proofs.join(&entry.seen.proofs);
                     seen.object.merge_into(&delta(&bound));
                     self.journal.next.bound.push((id, bound.dot));

@@ -1,7 +1,7 @@
 //! The JavaScript interface of the sandbox, for `npm/src/testing.js` and for the check of `traces`.
 
-use std::collections::BTreeSet;
-
+use js_sys::{Array, Uint8Array};
+use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use wasm_bindgen::prelude::*;
 
@@ -12,11 +12,23 @@ pub struct WebSandbox(super::Sandbox);
 
 #[wasm_bindgen(js_class = Sandbox)]
 impl WebSandbox {
-    /// Creates an empty node. In keyspaces with one of the names `lww` the last write wins.
+    /// Creates an empty node. The arguments name the keyspaces that do not keep siblings.
     #[wasm_bindgen(constructor)]
     #[must_use]
-    pub fn new(lww: Vec<String>) -> Self {
-        Self(super::Sandbox::new(BTreeSet::from_iter(lww)))
+    pub fn new(lww: Vec<String>, delete_wins: Vec<String>) -> Self {
+        let with = |names: Vec<String>, conflict| names.into_iter().map(move |name| (name, conflict));
+        Self(super::Sandbox::new(with(delete_wins, Conflict::DeleteWins).chain(with(lww, Conflict::Lww)).collect()))
+    }
+
+    /// Returns an array for each key of a keyspace: its collection, its name, and the parts of its reading.
+    #[must_use]
+    pub fn readings(&self, keyspace: &str, wall: f64) -> Array {
+        let rows = self.0.readings(keyspace, WallTime(wall as u64)).map(|(place, plain)| {
+            let texts = [&place.collection[..], &place.key[..], plain.text.as_bytes()];
+            let texts = texts.into_iter().map(|text| JsValue::from_str(&String::from_utf8_lossy(text)));
+            texts.chain(plain.bytes.iter().map(|bytes| Uint8Array::from(&bytes[..]).into())).collect::<Array>()
+        });
+        rows.collect()
     }
 
     /// Opens a connection and returns its number.

@@ -172,8 +172,8 @@ impl Browser {
     /// Delivers the next request to the server. Returns whether there was one.
     pub(super) fn deliver(&mut self, server: &mut Server) -> bool {
         let Some((request, write)) = self.flying.pop_front() else { return false };
-        let response = server.write(self.now.wall, self.connection.unwrap(), &write, None);
-        self.give(Input::Response { request, response: response.map(ClientResponse::Written) });
+        let response = server.serve(self.now.wall, self.connection.unwrap(), &write, None);
+        self.give(Input::Response { request, response });
         true
     }
 

@@ -4,7 +4,9 @@
 //!
 //! Shape: every write adds at most one *item* of its own (a set element, a value, or a bit of a counter) and
 //! removes items that its replica showed. The bits of a counter are two apart, so an addition that counted
-//! twice sets a bit between them.
+//! twice sets a bit between them. A patch adds its item to a counter and to a set, which must always agree.
+
+mod moves;
 
 use std::collections::BTreeSet;
 
@@ -12,78 +14,7 @@ use proptest::prelude::*;
 use shoal_protocol::object::Limits;
 
 use super::*;
-
-#[derive(Clone, Copy, Debug)]
-enum Fate {
-    /// Both nodes store the write.
-    Taken,
-    /// The connection ends, after the request arrived or before. In the second case the request may still
-    /// arrive later.
-    Cut { arrived: bool },
-    /// One node stores the write, and the client gets the error `unknown`.
-    Unknown { node: usize },
-    /// No node stores the write, but a retry can succeed.
-    Unavailable,
-    /// The node refuses the write for good.
-    Refused,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Move {
-    Write {
-        key: usize,
-        kind: u8,
-    },
-    Store,
-    CommitFails,
-    Connect,
-    Disconnect,
-    Response(Fate),
-    Hear {
-        node: usize,
-    },
-    Settle,
-    /// The tab crashes. The next one finds the last state of its database, or an earlier one.
-    Restart {
-        got_through: bool,
-        back: usize,
-    },
-    WitnessIsLost,
-    /// A request of an earlier connection arrives.
-    Stray,
-    Days(u64),
-    SessionsAreForgotten,
-    Repair,
-}
-
-fn moves() -> impl Strategy<Value = Vec<(usize, Move)>> {
-    let fate = prop_oneof![
-        6 => Just(Fate::Taken),
-        2 => any::<bool>().prop_map(|arrived| Fate::Cut { arrived }),
-        1 => (0usize..2).prop_map(|node| Fate::Unknown { node }),
-        1 => Just(Fate::Unavailable),
-        1 => Just(Fate::Refused),
-    ];
-
-    let step = prop_oneof![
-        16 => (0..KEYS.len(), any::<u8>()).prop_map(|(key, kind)| Move::Write { key, kind }),
-        10 => Just(Move::Store),
-        1 => Just(Move::CommitFails),
-        4 => Just(Move::Connect),
-        2 => Just(Move::Disconnect),
-        10 => fate.prop_map(Move::Response),
-        8 => (0usize..2).prop_map(|node| Move::Hear { node }),
-        1 => Just(Move::Settle),
-        2 => any::<bool>().prop_map(|got_through| Move::Restart { got_through, back: 0 }),
-        1 => (any::<bool>(), 1usize..12).prop_map(|(got_through, back)| Move::Restart { got_through, back }),
-        1 => Just(Move::Stray),
-        1 => (1u64..70).prop_map(Move::Days),
-        1 => Just(Move::Repair),
-    ];
-
-    let rare = prop_oneof![Just(Move::WitnessIsLost), Just(Move::SessionsAreForgotten)];
-    proptest::collection::vec((0usize..2, prop_oneof![60 => step, 1 => rare]), 1..80)
-}
+use moves::{Fate, Move, moves};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -92,10 +23,11 @@ enum Kind {
     Register,
     Map,
     Flag,
+    Document,
 }
 
 /// The first browser holds both collections, the second one holds only `notes`.
-const KEYS: [(&str, &str, Kind); 7] = [
+const KEYS: [(&str, &str, Kind); 9] = [
     ("notes", "counter", Kind::Counter),
     ("notes", "set", Kind::Set),
     ("notes", "register", Kind::Register),
@@ -103,6 +35,8 @@ const KEYS: [(&str, &str, Kind); 7] = [
     ("notes", "flag", Kind::Flag),
     ("other", "counter", Kind::Counter),
     ("other", "register", Kind::Register),
+    ("notes", "document", Kind::Document),
+    ("other", "document", Kind::Document),
 ];
 
 type Items = BTreeSet<u32>;
@@ -176,7 +110,7 @@ impl World {
             }
             Move::Stray => {
                 if let Some((grant, write)) = browser.astray.pop() {
-                    drop(server.write(browser.now.wall, grant, &write, None));
+                    drop(server.serve(browser.now.wall, grant, &write, None));
                 }
             }
             Move::Days(days) => self.browsers.iter_mut().for_each(|browser| browser.now.wall.0 += days * DAY_MS),
@@ -185,6 +119,19 @@ impl World {
         }
 
         self.note_uncertain();
+        self.check_patches(at);
+    }
+
+    /// Checks that neither the server nor this browser shows a part of a patch.
+    fn check_patches(&self, at: usize) {
+        for place in [place("notes", "document"), place("other", "document")] {
+            let stored = self.server.object(&place).view(Conflict::Siblings, start().wall);
+            for view in [Ok(stored), self.browsers[at].view(&place)] {
+                let Ok(View::Map(fields)) = view else { continue };
+                let of = |name: &str| fields.get(&name.to_owned()).map(|views| items(&views[0]));
+                assert_eq!(of("c"), of("s"), "half a patch");
+            }
+        }
     }
 
     /// Remembers uncertain writes for good, because their outbox entries can be lost with the store.
@@ -213,13 +160,11 @@ impl World {
                 .then(|| (Operation::CounterAdd { by: 1 << (2 * (self.bits[key] - 1)) }, self.bits[key] - 1))
         };
         let text = || Value::json(item.to_string());
-        let field =
-            |field: &str, operation| Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
         let some = shown.iter().copied().filter(|item| !is_counter(item)).nth(usize::from(kind / 16) % 4);
         let one = |item: Option<u32>| item.into_iter().collect::<Items>();
 
         let (operation, item, saw) = match (of, kind % 6) {
-            (Kind::Counter | Kind::Set | Kind::Register | Kind::Map, 0) if kind > 128 => {
+            (Kind::Counter | Kind::Set | Kind::Register | Kind::Map | Kind::Document, 0) if kind > 128 => {
                 (Operation::Delete, None, shown)
             }
             (Kind::Counter, 1) => (Operation::CounterReset, None, shown),
@@ -247,11 +192,18 @@ impl World {
                 Some((add, item)) => (field("c", add), Some(item), Items::new()),
                 None => return,
             },
+            (Kind::Document, 0) => (Operation::Patch(Patch::whole(Vec::new()).unwrap()), None, shown),
+            (Kind::Document, 1) => (patch([("c", Operation::Delete), ("s", Operation::Delete)]), None, shown),
+            (Kind::Document, _) => match bit() {
+                Some((add, item)) => (patch([("c", add), ("s", element(item.into()))]), Some(item), Items::new()),
+                None => return,
+            },
             (Kind::Flag, 0 | 1) => (Operation::Disable, None, Items::new()),
             (Kind::Flag, _) => (Operation::Enable, None, Items::new()),
         };
 
-        let id = self.browsers[browser].write(&place, operation);
+        let basis = if of == Kind::Document { Basis::Document(None) } else { Basis::Now };
+        let id = self.browsers[browser].write_on(&place, operation, basis);
         self.writes.push(Known { browser, id, key, item, saw, is_held, excused: false });
     }
 
@@ -266,12 +218,12 @@ impl World {
             Fate::Taken => return self.keeping_views_unless_expired(at, &write),
             Fate::Cut { arrived } => {
                 if arrived {
-                    drop(server.write(wall, grant, &write, None));
+                    drop(server.serve(wall, grant, &write, None));
                 }
                 return browser.disconnect();
             }
             Fate::Unknown { node } => {
-                drop(server.write(wall, grant, &write, Some(node)));
+                drop(server.serve(wall, grant, &write, Some(node)));
                 RequestError::Unknown { acked: 1, needed: 2 }
             }
             Fate::Unavailable => RequestError::Unavailable { replied: 0, needed: 2 },
@@ -286,9 +238,9 @@ impl World {
         let browser = &mut self.browsers[at];
         let server = &mut self.server;
         let grant = browser.connection.unwrap();
-        // The response to a write without a session ends the freeze of its key, so other changes may show.
-        let is_sessionless = matches!(write, DataRequest::OperateOnCopy(_));
-        if is_sessionless || server.welcome(browser.now.wall, Some(grant)).is_none() {
+        // The response to a write without a session ends the freeze of its key, so other changes may show. That to a
+        // read changes what a write replaces.
+        if !matches!(write, DataRequest::Write(_)) || server.welcome(browser.now.wall, Some(grant)).is_none() {
             browser.deliver(server);
             return;
         }
@@ -314,7 +266,7 @@ impl World {
         for browser in &mut self.browsers {
             browser.settle(&mut self.server);
             for (grant, write) in std::mem::take(&mut browser.astray) {
-                drop(self.server.write(browser.now.wall, grant, &write, None));
+                drop(self.server.serve(browser.now.wall, grant, &write, None));
             }
         }
         self.server.repair();
@@ -372,6 +324,7 @@ impl World {
             }
             self.check_items(key, &items(&view));
         }
+        self.check_patches(0);
     }
 
     fn check_items(&self, key: usize, shown: &Items) {
@@ -387,9 +340,12 @@ impl World {
                 let may_return = self.uncertain.contains(&(key, item)) || self.server.limits != Limits::default();
                 assert!(!is_removed || may_return, "{item} was removed, but is shown");
             } else if *fact == Fact::Happened {
-                // A browser that does not hold the place still removes what waits in its own outbox.
-                let is_removed = others()
-                    .any(|(other, _)| other.saw.contains(&item) || (!other.is_held && other.browser == write.browser));
+                // A browser that does not hold the place still removes what waits in its own outbox, or what it reads.
+                let removes = |other: &Known| {
+                    if KEYS[key].2 == Kind::Document { other.item.is_none() } else { other.browser == write.browser }
+                };
+                let is_removed =
+                    others().any(|(other, _)| other.saw.contains(&item) || (!other.is_held && removes(other)));
                 assert!(is_removed, "{item} was written, but is missing");
             }
         }
@@ -417,14 +373,14 @@ fn brought(operation: &Operation) -> Items {
             Items::from([text_item(value)])
         }
         Operation::MapUpdate { operation, .. } => brought(operation),
+        Operation::Patch(patch) => patch.parts().flat_map(|(_, part)| brought(part)).collect(),
         Operation::Delete
         | Operation::Enable
         | Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. }
-        | Operation::Patch(_) => Items::new(),
+        | Operation::MapRemove { .. } => Items::new(),
     }
 }
 
@@ -461,13 +417,27 @@ proptest! {
         world.check();
     }
 
+    /// Here all writes go to the two documents, so that their patches meet more faults.
+    #[test]
+    fn a_patch_shows_whole_or_not_at_all(history in moves()) {
+        let mut world = World::new();
+        for (browser, mut step) in history {
+            if let Move::Write { key, .. } = &mut step {
+                *key = KEYS.len() - 1 - *key % 2;
+            }
+            world.step(browser, step);
+        }
+        world.settle();
+        world.check();
+    }
+
     /// Here the first session crowds a key. No counters are written, because additions may count twice.
     #[test]
     fn no_write_to_a_crowded_key_is_lost_and_all_views_agree(history in moves()) {
         let mut world = World::new();
         world.server.limits.crowd_sessions_max = 1;
         for (browser, step) in history {
-            if !matches!(step, Move::Write { key, .. } if matches!(KEYS[key].2, Kind::Counter | Kind::Map)) {
+            if !matches!(step, Move::Write { key, .. } if matches!(KEYS[key].2, Kind::Counter | Kind::Map | Kind::Document)) {
                 world.step(browser, step);
             }
         }

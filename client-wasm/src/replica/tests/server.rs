@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
-use shoal_protocol::client::{DataRequest, OperateOnCopy, SessionGrant, Write, Written};
+use shoal_protocol::client::{ClientResponse, DataRequest, Got, OperateOnCopy, SessionGrant, Write, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Mint, Object, bind_seen, floors_known, merge, own_total, validate};
+use shoal_protocol::object::{Limits, Mint, Object, bind_seen, floors_known, merge, validate};
 use shoal_protocol::time::{Day, WallTime};
 
 pub(super) struct Server {
@@ -49,6 +49,22 @@ impl Server {
         self.known_from = self.granted;
     }
 
+    /// Responds to a read, or to a write as `write` does.
+    pub(super) fn serve(
+        &mut self,
+        wall: WallTime,
+        grant: SessionGrant,
+        request: &DataRequest,
+        only: Option<usize>,
+    ) -> Result<ClientResponse, RequestError> {
+        let DataRequest::Get(get) = request else {
+            return self.write(wall, grant, request, only).map(ClientResponse::Written);
+        };
+        let object = self.object(&get.place);
+        let context = EncodedContext::seal(&self.keys, &get.place, object.context());
+        Ok(ClientResponse::Got(Got { object: object.encode(), context, replies: 2, weak: false, horizon: Day::NONE }))
+    }
+
     /// Stores a write at both nodes, or only at the node `only`.
     pub(super) fn write(
         &mut self,
@@ -69,8 +85,7 @@ impl Server {
         };
         let whole = self.object(place);
         assert!(floors_known(&whole, &delta, Day::NONE), "a floor above every known total");
-        validate(&whole, &delta, &Limits::default(), wall)
-            .map_err(|refusal| RequestError::BadRequest { reason: refusal.to_string() })?;
+        validate(&whole, &delta, &Limits::default(), wall)?;
         for node in (0..2).filter(|node| only.is_none_or(|only| only == *node)) {
             self.nodes[node].entry(place.clone()).or_default().merge_into(&delta);
         }
@@ -113,10 +128,13 @@ impl Server {
         let proven = self.open(place, contexts);
         let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());
         let seen = seen.map_or(whole.context().clone(), |seen| proven.minus(&proven.minus(&seen)));
-        let total =
-            operation.counter_path().and_then(|path| own_total(&whole, actor, &path).plus(operation.counter_by()?));
         let prev = whole.context().max(actor);
-        let mint = Mint { dot: Dot { actor, n: prev + 1 }, prev, hlc: whole.hlc_max().next(wall), total };
+        let mint = Mint {
+            dot: Dot { actor, n: prev + operation.dots_count() },
+            prev,
+            hlc: whole.hlc_max().next(wall),
+            total: None,
+        };
         bind_seen(operation, &mint, &whole, &seen).unwrap()
     }
 

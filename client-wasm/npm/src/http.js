@@ -1,0 +1,77 @@
+// Requests to a node's JSON API, for what the replica does not keep: keyspaces, collections, and queries of other rows.
+// Types and their documentation: index.d.ts.
+
+import { ShoalError } from './errors.js';
+import { parse, stringify } from './json.js';
+import { PAGE_ROWS, Query } from './query.js';
+
+export async function keyspaces(options, signal) {
+  return request(options, 'keyspaces', signal);
+}
+
+export async function collections(options, keyspace, prefix, signal) {
+  const all = { collections: [], complete: true };
+  const query = new URLSearchParams({ prefix, limit: 1000 });
+  for (;;) {
+    const page = await request(options, `keyspaces/${encodeURIComponent(keyspace)}/collections?${query}`, signal);
+    all.collections.push(...page.collections);
+    all.complete &&= page.complete;
+    if (!page.cursor) return all;
+    query.set('cursor', page.cursor);
+  }
+}
+
+// Returns one page of a query, joined from as many as the nodes need to fill it. `ask(body, signal)` gets one of those.
+export async function find(ask, query, signal) {
+  const limit = new Query(query).limit ?? PAGE_ROWS;
+  const all = { rows: [], cursor: query?.cursor, complete: true, index: null, examined: 0, fromCache: false };
+  do {
+    const page = await ask({ ...query, cursor: all.cursor, limit: Math.min(limit - all.rows.length, PAGE_ROWS_MAX) }, signal);
+    for (const { context, ...row } of page.rows) all.rows.push({ ...row, pending: false });
+    all.cursor = page.cursor;
+    all.complete &&= page.complete;
+    all.index = page.index;
+    all.examined += page.examined;
+  } while (all.cursor && all.rows.length < limit);
+  return all;
+}
+
+export async function count(ask, query, signal) {
+  new Query(query);
+  for (let sum = 0, cursor = query?.cursor; ; ) {
+    const page = await ask({ ...query, cursor, limit: PAGE_ROWS_MAX, count: true }, signal);
+    if (!page.complete) throw new ShoalError('unavailable', 'too few replicas responded');
+    sum += page.count;
+    cursor = page.cursor;
+    if (!cursor) return sum;
+  }
+}
+
+// Returns the path of a URL with these parts.
+export function pathOf(...parts) {
+  if (parts.some((part) => /^\.\.?$/.test(part))) throw new ShoalError('bad_request', 'a URL cannot have the parts `.` and `..`');
+  return parts.map(encodeURIComponent).join('/');
+}
+
+// Asks one node after the other, until one responds or refuses for good. That one moves to the front of `urls`.
+export async function request({ urls, token }, path, signal, method, content) {
+  const text = await token();
+  const headers = text ? { authorization: `Bearer ${text}` } : {};
+  let error = new ShoalError('offline', 'no node responds');
+  for (const url of [...urls]) {
+    const within = AbortSignal.any([AbortSignal.timeout(RESPONSE_TIMEOUT_MS), ...(signal ? [signal] : [])]);
+    const response = await fetch(new URL(`/v1/${path}`, url), { method, headers, body: stringify(content), signal: within }).catch(() => {});
+    const body = await response?.text().then(parse).catch(() => {});
+    signal?.throwIfAborted();
+    if (body) urls.unshift(...urls.splice(urls.indexOf(url), 1));
+    if (body && response.ok) return body;
+    if (body?.code) error = new ShoalError(body.code, body.detail, body);
+    if (!error.retryable) break;
+  }
+  throw error;
+}
+
+// Longer than the deadline of a request at a node.
+const RESPONSE_TIMEOUT_MS = 15_000;
+// Most rows that a node returns or counts at once.
+const PAGE_ROWS_MAX = 10_000;

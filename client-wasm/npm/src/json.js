@@ -1,0 +1,37 @@
+// Reads and writes JSON in which integers beyond 2^53 are `bigint`s, and converts bytes to strings that sort like them.
+
+// Begins a string that stands for a number while `JSON` handles it. It is random, so no value can imitate it.
+const MARK = `n${Math.random().toString(36).slice(2)}:`;
+const MARKED = new RegExp(`"${MARK}(.+?)"`, 'g');
+const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+export function parse(text) {
+  const rounded = JSON.parse(text);
+  if (!/(^|[-,:[\s])\d{16}/.test(text)) return rounded;
+  const marked = text.replace(TOKEN, (token) => (/^-?\d{16,300}$/.test(token) ? `"${MARK}${token}"` : token));
+  return JSON.parse(marked, (_, value) => (isText(value) && value.startsWith(MARK) ? number(value.slice(MARK.length)) : value));
+}
+
+// A large `number` gets an exponent, so that it is read as a `number` again.
+export function stringify(value) {
+  const mark = (_, value) => {
+    if (typeof value === 'bigint') return MARK + value;
+    return Number.isInteger(value) && !Number.isSafeInteger(value) ? MARK + value.toExponential() : value;
+  };
+  return JSON.stringify(value, mark)?.replace(MARKED, '$1');
+}
+
+// Returns a number if that is exact, otherwise a BigInt.
+export function number(digits) {
+  const plain = Number(digits);
+  return Number.isSafeInteger(plain) ? plain : BigInt(digits);
+}
+
+export const isText = (value) => typeof value === 'string';
+export const isObject = (value) => Object.prototype.toString.call(value) === '[object Object]';
+
+// Returns a string with one character for each byte.
+export const binary = (bytes) => bytes.reduce((text, byte) => text + String.fromCharCode(byte), '');
+
+// Returns the bytes of a text in that form. JavaScript's own order is that of UTF-16, which differs from that of nodes.
+export const utf8 = (text) => (/[^\0-\x7f]/.test(text) ? binary(new TextEncoder().encode(text)) : text);

@@ -1,0 +1,132 @@
+// Checks a query, and evaluates it on the rows of this tab.
+//
+// Invariant: rows, order, cursors and errors are those of a node. `protocol/tests/queries.json` tests both.
+// Source: `protocol/src/query.rs`, docs/documents.md.
+
+import { ShoalError } from './errors.js';
+import { isObject, isText, utf8 } from './json.js';
+import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from './terms.js';
+import { rowOf } from './views.js';
+
+export const PAGE_ROWS = 100;
+const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
+
+const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Number.isFinite(value));
+
+// What a member or an operand must be, and the remedy if it is not.
+const TEXT = [isText, 'use a string'];
+const BOOLEAN = [(value) => typeof value === 'boolean', 'use true or false'];
+const SCALAR = [isScalar, 'use a string, a number, a boolean or null; for one of several values, use {"in": [...]}'];
+const CHOICES = [(value) => Array.isArray(value) && value.every(isScalar), 'use an array of strings, numbers, booleans or null'];
+const MEMBERS = {
+  __proto__: null,
+  where: [isObject, 'use an object, such as {"done": false, "due": {"lt": 20}}'],
+  order: [isText, 'name one field, as in "due"; `reverse` descends'],
+  limit: [(value) => Number.isInteger(value) && value > 0, 'use a whole number from 1'],
+  reverse: BOOLEAN, cursor: TEXT, from: TEXT, to: TEXT, prefix: TEXT,
+};
+const OPERANDS = { __proto__: null, eq: SCALAR, ne: SCALAR, lt: SCALAR, le: SCALAR, gt: SCALAR, ge: SCALAR, prefix: TEXT, in: CHOICES, exists: BOOLEAN };
+const RANGES = { lt: (a, b) => a < b, le: (a, b) => a <= b, gt: (a, b) => a > b, ge: (a, b) => a >= b, prefix: (a, b) => a.startsWith(b) };
+
+export class Query {
+  // By the text of a path: its fields, its comparisons, and the operands of `ne` and `exists`.
+  #fields = new Map();
+  #order;
+  #reverse;
+  #keys;
+  #after;
+
+  // Throws `bad_query`.
+  constructor(query = {}) {
+    check(isObject(query), 'query', 'use an object, such as {"where": {"done": false}, "limit": 20}');
+    for (const [name, value] of Object.entries(query)) {
+      check(MEMBERS[name], name, 'unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to and prefix');
+      check(value == null || MEMBERS[name][0](value), name, MEMBERS[name][1]);
+    }
+
+    const { where, order, reverse, limit, cursor, from, to, prefix } = query;
+    const count = Object.entries(where ?? {}).reduce((sum, [path, tests]) => sum + this.#add(path, tests), 0);
+    check(count <= 16, 'where', 'too many conditions; use at most 16');
+    const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
+    this.#order = order != null ? this.#field(order, 'order') : ranged.length === 1 && ranged[0];
+    this.#reverse = reverse;
+    // No text has the byte 255.
+    this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
+    this.#after = cursor && positionOf(cursor, this.#order ? 3 : 2);
+    check(cursor == null || this.#after, 'cursor', 'use the cursor of a page of this query');
+    this.limit = limit;
+  }
+
+  compare = (a, b) => (this.#reverse ? -1 : 1) * compare(a.position, b.position);
+
+  // Returns the row's `position`, `key` and `reading` if it is among the results.
+  match(collection, key, reading) {
+    const [from, to, prefix] = this.#keys;
+    const bytes = utf8(key);
+    if (bytes < from || bytes >= to || !bytes.startsWith(prefix) || !reading?.view.length) return;
+
+    const position = [utf8(collection), bytes];
+    for (const field of this.#fields.values()) {
+      const { path, comparisons, ne, exists } = field;
+      const values = valuesAt(reading.view, path);
+      const terms = values.flat().map(termOf).filter(Boolean);
+      const matching = terms.filter((term) => comparisons.every((admits) => admits(term)));
+      const needsTerm = comparisons.length > 0 || field === this.#order;
+      if (exists === (values.length === 0) || terms.includes(ne) || (needsTerm && matching.length === 0)) return;
+      if (field === this.#order) position.push(sortKey(matching.sort().at(this.#reverse ? -1 : 0)));
+    }
+    const match = { position, key, reading };
+    if (!this.#after || this.compare(match, { position: this.#after }) > 0) return match;
+  }
+
+  // Returns the matches among pairs of key and reading, in order.
+  matches(collection, rows) {
+    return Array.from(rows, ([key, reading]) => this.match(collection, key, reading)).filter(Boolean).sort(this.compare);
+  }
+
+  // Returns the first `rows` of sorted matches, and the `cursor` if there are more.
+  page(matches, defaultLimit = PAGE_ROWS) {
+    const limit = this.limit ?? defaultLimit;
+    const rows = matches.slice(0, limit).map(({ key, reading }) => rowOf(key, reading));
+    return { rows, cursor: matches[limit] && cursorOf(matches[limit - 1].position) };
+  }
+
+  // Adds the conditions on one path, and returns their number.
+  #add(path, tests) {
+    const place = `where.${path}`;
+    const field = this.#field(path, place);
+    check(isObject(tests) || isScalar(tests), place, SCALAR[1]);
+    tests = Object.entries(isObject(tests) ? tests : { eq: tests });
+    check(tests.length, place, `no operator; use ${OPERATORS}`);
+
+    for (const [name, operand] of tests) {
+      const at = `${place}.${name}`;
+      check(OPERANDS[name], at, `unknown operator; use ${OPERATORS}, or name a nested field as in \`customer.city\``);
+      check(OPERANDS[name][0](operand), at, OPERANDS[name][1]);
+      const terms = new Set([operand].flat().map(termOf));
+      check(terms.size <= 100, at, 'too many values; ask for at most 100 in one query');
+      for (const { length } of terms) check(length <= 4097, at, `the text has ${length - 1} bytes; use \`prefix\` with at most 4096`);
+
+      const [[bound], range] = [terms, RANGES[name]];
+      if (name === 'exists') field.exists = operand;
+      else if (name === 'ne') field.ne = bound;
+      else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));
+      field.isRanged ||= Boolean(range);
+    }
+    return tests.length;
+  }
+
+  #field(text, place) {
+    check(utf8(text).length <= 256, place, 'the path is too long; use at most 256 bytes');
+    check(/^([^\\]|\\[.\\])*$/.test(text), place, 'unknown escape; write `\\\\` for a backslash and `\\.` for a dot');
+    const names = text.match(/([^.\\]|\\.)+/g);
+    check(names?.join('.') === text, place, 'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`');
+    check(names.length <= 16, place, 'the path is too deep; use at most 16 fields');
+    if (!this.#fields.has(text)) this.#fields.set(text, { path: names.map((name) => name.replace(/\\(.)/g, '$1')), comparisons: [] });
+    return this.#fields.get(text);
+  }
+}
+
+function check(isValid, place, reason) {
+  if (!isValid) throw new ShoalError('bad_query', `bad query at \`${place}\`: ${reason}`, { place });
+}

@@ -1,0 +1,70 @@
+// The terms of a field, their order, and cursors.
+//
+// Shape: a term is a binary string that sorts like its value, and begins with the tag of its type.
+// Source: `protocol/src/query/{field,term}.rs`. Cursors have the same bytes as those of nodes.
+
+import { binary, isObject, isText, utf8 } from './json.js';
+import { at } from './views.js';
+
+const SORTED_BYTES_MAX = 128;
+const bytes = new Uint8Array(10);
+const digits = new DataView(bytes.buffer);
+
+// Returns the term of a value; `undefined` for arrays, objects and bytes.
+export function termOf(value) {
+  if (value === null) return '\x01';
+  if (typeof value === 'boolean') return value ? '\x02\x01' : '\x02\x00';
+  if (isText(value)) return `\x04${utf8(value)}`;
+  if (typeof value !== 'number' && typeof value !== 'bigint') return undefined;
+
+  // The nearest double, and the difference to it. The addition turns -0 into 0.
+  const nearest = Number(value) + 0;
+  const isInteger = typeof value === 'bigint' && value >= -(2 ** 63) && value < 2 ** 64;
+  digits.setFloat64(0, nearest);
+  if (nearest < 0) digits.setBigInt64(0, ~digits.getBigInt64(0));
+  else bytes[0] |= 0x80;
+  digits.setUint16(8, 0x8000 + (isInteger ? Number(value - BigInt(nearest)) : 0));
+  return String.fromCharCode(3, ...bytes);
+}
+
+// Returns the bytes by which a term sorts rows.
+export function sortKey(term) {
+  if (term[0] !== '\x04') return term;
+  return `\x04${term.slice(1, 1 + SORTED_BYTES_MAX).replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) + 1))}\0`;
+}
+
+// Returns the values at a path of a view. An array or a set is one value, and a map is an object.
+export function valuesAt(view, path) {
+  return view.flatMap(({ type, value }) => {
+    if (type === 'register') return path.reduce(members, value);
+    if (path.length === 0) return [type === 'set' ? [...value] : value];
+    return type === 'map' ? valuesAt(at(view, [path[0]]), path.slice(1)) : [];
+  });
+}
+
+const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
+
+// A *position* is [collection, key], or [collection, key, sort key] in the order of a field, as binary strings.
+export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);
+export const order = (a, b) => (a === b ? 0 : a < b ? -1 : 1);
+
+// Returns a position as a MessagePack array of bytes, in base64url.
+export function cursorOf(position) {
+  const head = ({ length }) => binary(length < 256 ? [0xc4, length] : [0xc5, length >> 8, length & 255]);
+  const packed = binary([0x90 + position.length]) + position.map((part) => head(part) + part).join('');
+  return btoa(packed).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+}
+
+// Returns the position of a cursor with `count` parts; `undefined` for any other text.
+export function positionOf(cursor, count) {
+  try {
+    const packed = atob(cursor.replaceAll('-', '+').replaceAll('_', '/'));
+    let offset = 1;
+    const next = () => packed.charCodeAt(offset++);
+    const position = Array.from({ length: count }, () => {
+      const length = next() === 0xc4 ? next() : next() * 256 + next();
+      return packed.slice(offset, (offset += length));
+    });
+    if (cursorOf(position) === cursor) return position;
+  } catch {}
+}

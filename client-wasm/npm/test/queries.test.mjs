@@ -1,0 +1,157 @@
+// Documents and queries against real nodes, and in Chromium: the client gives what the nodes and SQLite give.
+
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { add, addToSet, connect } from 'shoal-client';
+import { Indexes } from 'shoal-client/backend';
+import { parse, stringify } from '../src/json.js';
+import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
+
+const ROOT = join(import.meta.dirname, '../../..');
+const CASES = parse(readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf8'));
+
+const { cluster, device, pull, plug } = await open();
+const nodes = cluster.url(0);
+const [shoal, pages] = [await connect({ nodes }), await site()];
+const docs = await shoal.keyspace('docs');
+after(() => (shoal.close(), pages.close()));
+
+const keysOf = ({ rows }) => rows.map(({ key }) => key);
+const post = async (path, body) => (await fetch(`${nodes}/v1/${path}`, { method: 'POST', body: stringify(body) })).json();
+
+test('the shared cases give the same rows here and at a node, and each continues the cursors of the other', async () => {
+  const [list, plain] = [await docs.collection('cases/ä').sync(), await docs.collection('plain').sync()];
+  const write = ([key, value]) => [list.document(key).put(value).acked, plain.register(key).put(value).acked];
+  await Promise.all(Object.entries(CASES.documents).flatMap(write));
+
+  const range = { name: 'a range of keys', query: { from: 'twice', to: '😀', reverse: true }, keys: ['～', 'twice'] };
+  for (const { name, query, keys } of [...CASES.queries, range]) {
+    const [here, there] = [await list.find(query), await list.find(query, { fromNodes: true })];
+    assert.deepEqual([keysOf(here), keysOf(await plain.find(query)), here.rows], [keys, keys, there.rows], name);
+    assert.equal(await list.count(query, { fromNodes: true }), keys.length, name);
+
+    const paged = [];
+    for (let cursor = null, fromNodes = false; cursor !== undefined; fromNodes = !fromNodes) {
+      const page = await list.find({ ...query, cursor, limit: 1 }, { fromNodes });
+      assert.ok(paged.push(...keysOf(page)) <= keys.length, name);
+      cursor = page.cursor;
+    }
+    assert.deepEqual(paged, keys, name);
+  }
+});
+
+test('an invalid query gives the error of a node', async () => {
+  for (const { query, place } of CASES.invalid) {
+    const { code, detail } = await post('query/docs/plain', query);
+    // Here `count` is a call, and not a member.
+    const message = detail.replace('to, prefix and count', 'to and prefix');
+    assert.throws(() => docs.collection('plain').live(query), { code, message, problem: { place } });
+  }
+});
+
+test('counters, sets, bytes and siblings give the rows of a node', async () => {
+  for (const add_sibling of [1, 2]) await post('data/app/types/siblings', { add_sibling });
+  const list = await (await shoal.keyspace('app')).collection('types').sync();
+  await list.document('document').put({ n: 2, tags: ['b', 7] });
+  await list.document('document').patch({ n: add(2n ** 60n), tags: addToSet('a') });
+  await list.map('document').flag('on').enable();
+  await list.register('bytes').put(Uint8Array.of(255));
+  await list.set('set').add(Uint8Array.of(0));
+  await shoal.synced();
+  for (const [query, count] of [[{}, 4], [{ where: { n: 2n ** 60n + 2n, tags: 7, on: true } }, 1]]) {
+    const { rows } = await list.find(query, { fromNodes: true });
+    assert.deepEqual([list.scan(query), rows.length], [rows, count]);
+  }
+});
+
+test('a backend creates an index, which serves collections that are not kept', async () => {
+  const orders = docs.collection('orders');
+  for (const cents of [30, 100, 2]) await orders.document(`o${cents}`).put({ cents }).acked;
+  await orders.document('o30').patch({ cents: add(100) }).acked;
+  await assert.rejects(orders.document('absent').patch({ cents: 1 }).acked, { code: 'not_found' });
+
+  const indexes = new Indexes({ nodes, keyspace: 'docs' });
+  await indexes.create('price', { collection: 'orders', path: 'cents' }, { wait: true });
+  const page = await orders.find({ order: 'cents' });
+  assert.deepEqual([keysOf(page), page.index], [['o2', 'o100', 'o30'], 'price']);
+  assert.deepEqual((await docs.find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
+  await indexes.drop('price');
+  assert.deepEqual(await indexes.list(), []);
+});
+
+test('a consistent key is patched only if it meets the conditions', async () => {
+  const order = shoal.versioned('core/orders/1');
+  const version = await order.create({ id: 2n ** 60n + 1n, state: 'open', note: 'a' });
+  const ship = () => order.patch({ state: 'shipped', note: null }, { where: { state: 'open' } });
+  assert.ok((await ship()) > version);
+  await assert.rejects(ship(), { code: 'unmatched' });
+  await assert.rejects(order.patch({}, { version }), { code: 'changed' });
+  await assert.rejects(order.patch({}, { where: { state: undefined } }), { code: 'bad_query' });
+  assert.deepEqual((await order.read()).value, { id: 2n ** 60n + 1n, state: 'shipped' });
+});
+
+test('a tab that does not lead shows each write of a document at once, as it is stored later', async () => {
+  const context = await device();
+  await tab(context, nodes);
+  const shown = await (await tab(context, nodes)).evaluate(async () => {
+    const { add, addToSet, removeFromSet } = await import('/shoal/index.js');
+    const issue = (await (await shoal.keyspace('docs')).collection('tabs').sync()).document('1');
+    const shown = [];
+    for (const [verb, value] of [
+      ['patch', { absent: true }],
+      ['put', { n: 1, tags: ['c', 'b', 5], a: { b: 1 }, c: 'text' }],
+      ['patch', { n: add(2), tags: removeFromSet('b'), a: 1, c: { d: 1 } }],
+      ['patch', { n: 'text', tags: addToSet('a', 1), c: add(1) }],
+      ['patch', { n: null, tags: null, a: { b: null }, c: null }],
+      ['delete'],
+      ['put', {}],
+    ]) {
+      const { acked } = issue[verb](value);
+      const atOnce = issue.value;
+      await acked.catch(() => {});
+      await issue.until(() => !issue.pending);
+      shown.push([atOnce, issue.value]);
+    }
+    return shown;
+  });
+  for (const [atOnce, stored] of shown) assert.deepEqual(atOnce, stored);
+  assert.deepEqual(shown[3][1], { n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: 1 });
+  await context.close();
+});
+
+test('offline and after a reload, random queries on real data give the rows of SQLite', async (t) => {
+  const sample = execFileSync('python3', [join(ROOT, 'client-py/tests/random_queries.py'), '1000'], { encoding: 'utf8', maxBuffer: 1 << 26 });
+  const page = await tab(await device(), pages.url, { nodes });
+  // Half of the rows come from the nodes, and the others wait in the outbox.
+  const half = (rows, rest) => Object.entries(rows).filter((_, at) => at % 2 === rest);
+  const sets = JSON.parse(sample);
+  for (const { name, rows } of sets) {
+    const results = await post('batch', half(rows, 0).map(([key, document]) => ({ at: `docs/${name}/${encodeURIComponent(key)}`, document })));
+    assert.deepEqual(results.filter(({ code }) => code), []);
+    await page.evaluate(async (name) => void (await (await shoal.keyspace('docs')).collection(name).sync()), name);
+  }
+
+  NODES.forEach(pull);
+  t.after(() => NODES.forEach(plug));
+  for (const { name, rows } of sets) {
+    await page.evaluate(async ([name, rows]) => {
+      const list = (await shoal.keyspace('docs')).collection(name);
+      await Promise.all(rows.map(([key, value]) => list.document(key).put(value)));
+    }, [name, half(rows, 1)]);
+  }
+  await page.reload();
+  await connectPage(page, { nodes });
+  await until(page, () => shoal.status.pending, sets.flatMap(({ rows }) => half(rows, 1)).length);
+
+  const results = await page.evaluate(async (sample) => {
+    const docs = await shoal.keyspace('docs');
+    const run = async (list, query) => ({ keys: (await list.find(query)).rows.map(({ key }) => key), count: await list.count(query) });
+    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map(({ query }) => run(docs.collection(name), query)));
+    return JSON.stringify(await Promise.all(all));
+  }, sample).then(JSON.parse);
+  assert.equal(results.length, 1000);
+  sets.flatMap(({ queries }) => queries).forEach(({ query, keys, count }, at) => assert.deepEqual(results[at], { keys, count }, stringify(query)));
+});

@@ -1,0 +1,191 @@
+//! Tests of the writes of documents.
+
+use shoal_protocol::document::{Document, merge_patch, whole_write};
+
+use super::*;
+
+/// Returns a server with the document `json` at `note`, and two browsers that hold it.
+fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
+    let info = KeyspaceInfo { spec: KeyspaceSpec { conflict, ..keyspace().spec }, ..keyspace() };
+    let [mut browser, mut other] = [(); 2].map(|()| Browser::holding(start(), &info, &collection("notes")));
+    let mut server = Server::new();
+    write(&mut other, whole_write(json).unwrap());
+    other.settle(&mut server);
+    browser.settle(&mut server);
+    (server, browser, other)
+}
+
+fn write(browser: &mut Browser, operation: Operation) -> WriteId {
+    browser.write_on(&note(), operation, Basis::Document(None))
+}
+
+/// Returns a patch that adds to `n`, and sets the field `name`.
+fn vote(name: &str) -> Operation {
+    patch([("n", add(1)), (name, Operation::Put { value: Value::json("true") })])
+}
+
+fn json(object: &Object) -> String {
+    Document::of(&object.view(Conflict::DeleteWins, start().wall)).map_or_else(String::new, |document| document.json)
+}
+
+fn shown(browser: &Browser) -> String {
+    json(&browser.replica.fetched(&note()).object)
+}
+
+/// Responds to the next request with an error, and lets the pause after it pass. `is_stored`: the server has taken it.
+fn fail(server: &mut Server, browser: &mut Browser, is_stored: bool, error: RequestError) {
+    browser.settle_store();
+    let (request, body) = browser.flying.pop_front().unwrap();
+    if is_stored {
+        server.write(browser.now.wall, browser.connection.unwrap(), &body, None).unwrap();
+    }
+    browser.give(Input::Response { request, response: Err(error) });
+    browser.now.instant = browser.replica.next_deadline().unwrap_or(browser.now.instant);
+    browser.give(Input::Tick);
+}
+
+const UNKNOWN: RequestError = RequestError::Unknown { acked: 1, needed: 2 };
+
+#[test]
+fn an_offline_vote_does_not_revive_a_deleted_document_or_show_in_the_next_one() {
+    let (mut server, mut browser, mut other) = holding(Conflict::DeleteWins, r#"{"n":5}"#);
+    browser.disconnect();
+    write(&mut browser, vote("a"));
+    assert_eq!(shown(&browser), r#"{"a":true,"n":6}"#);
+    write(&mut other, Operation::Delete);
+    other.settle(&mut server);
+    browser.settle(&mut server);
+    assert_eq!([shown(&browser), json(&server.object(&note()))], ["", ""]);
+
+    let late = write(&mut browser, vote("b"));
+    assert_eq!(browser.outcomes[&late], [Outcome::NotTaken(WriteError::Unmet(RequestError::NoDocument))]);
+    write(&mut browser, whole_write("{}").unwrap());
+    browser.settle(&mut server);
+    assert_eq!(shown(&browser), "{}");
+}
+
+#[test]
+fn a_patch_that_meets_another_type_reads_and_stays_before_later_writes() {
+    let (mut server, mut browser, mut other) = holding(Conflict::Siblings, r#"{"a":1}"#);
+    browser.disconnect();
+    let first = write(&mut browser, vote("a"));
+    browser.write(&note(), field("b", replace("2")));
+    write(&mut other, merge_patch(r#"{"a":{"x":1}}"#).unwrap());
+    other.settle(&mut server);
+
+    browser.connect(&mut server);
+    browser.settle_store();
+    assert_eq!(browser.flying.len(), 1);
+    browser.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":2,"n":1}"#);
+    assert_eq!(browser.outcomes[&first], [Outcome::Durable, Outcome::Acked]);
+}
+
+#[test]
+fn writes_of_a_document_that_is_not_held_read_first_across_a_reload_at_any_moment() {
+    for steps in 0..7 {
+        let (mut server, mut browser, _) = holding(Conflict::DeleteWins, r#"{"old":1}"#);
+        browser.give(Input::Release(collection("notes")));
+        write(&mut browser, whole_write(r#"{"n":1,"x":1}"#).unwrap());
+        write(&mut browser, vote("a"));
+        write(&mut browser, merge_patch(r#"{"x":null}"#).unwrap());
+        let (object, context) = server.told(0, &note());
+        browser.give(Input::Told(Told { place: note(), object, context, horizon: Day::NONE, cursor: None }));
+
+        for _ in 0..steps {
+            assert_eq!(shown(&browser), r#"{"a":true,"n":2}"#);
+            browser.settle_store();
+            browser.deliver(&mut server);
+        }
+        browser.settle_store();
+        browser.restart(false, 0);
+        browser.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":2}"#, "after {steps} steps");
+    }
+}
+
+#[test]
+fn a_lost_read_does_not_make_a_refusal_uncertain() {
+    let (mut server, mut browser, _) = holding(Conflict::DeleteWins, "{}");
+    browser.write_on(&place("other", "absent"), vote("a"), Basis::Document(None));
+    browser.disconnect();
+    browser.settle(&mut server);
+    assert_eq!(browser.replica.given_up()[0].failure, Failure::Refused(RequestError::NoDocument));
+}
+
+#[test]
+fn the_next_addition_does_not_deliver_a_part_of_a_patch_that_was_given_up() {
+    for is_uncertain in [false, true] {
+        let (mut server, mut browser, _) = holding(Conflict::Lww, "{}");
+        let session = browser.connection;
+        write(&mut browser, vote("a"));
+        if is_uncertain {
+            fail(&mut server, &mut browser, false, UNKNOWN);
+        }
+        fail(&mut server, &mut browser, false, RequestError::ForgedContext);
+        assert_eq!(shown(&browser), "{}");
+
+        browser.settle_store();
+        browser.restart(false, 0);
+        write(&mut browser, vote("b"));
+        browser.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), r#"{"b":true,"n":1}"#);
+        assert_eq!(browser.connection != session, is_uncertain);
+    }
+}
+
+#[test]
+fn a_superseded_patch_counts_once_also_if_an_earlier_attempt_was_stored() {
+    for is_stored in [false, true] {
+        let (mut server, mut browser, _) = holding(Conflict::Lww, "{}");
+        let id = write(&mut browser, vote("a"));
+        if is_stored {
+            fail(&mut server, &mut browser, true, UNKNOWN);
+        }
+        fail(&mut server, &mut browser, false, RequestError::Superseded { hlc: Hlc(1) });
+        browser.settle(&mut server);
+        assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":1}"#);
+        assert_eq!(browser.outcomes[&id], [Outcome::Durable, Outcome::Acked]);
+    }
+}
+
+#[test]
+fn a_crowded_document_takes_whole_patches_and_a_delete_that_has_missed_a_vote() {
+    let (mut server, mut browser, mut other) = holding(Conflict::DeleteWins, r#"{"a":{"x":1}}"#);
+    server.limits.crowd_sessions_max = 1;
+    let id = write(&mut browser, vote("a"));
+    browser.settle(&mut server);
+    assert_eq!([shown(&browser), json(&server.object(&note()))], [r#"{"a":true,"n":1}"#; 2]);
+    assert_eq!(browser.outcomes[&id], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
+
+    write(&mut browser, Operation::Delete);
+    write(&mut other, vote("b"));
+    other.settle(&mut server);
+    fail(&mut server, &mut browser, false, RequestError::Crowded);
+    fail(&mut server, &mut browser, false, RequestError::CounterChanged);
+    browser.settle(&mut server);
+    assert!(server.object(&note()).is_vacant());
+}
+
+#[test]
+fn a_put_is_taken_although_its_tab_has_not_shown_the_last_vote_yet() {
+    let (mut server, mut browser, mut other) = holding(Conflict::Lww, "{}");
+    let context = browser.replica.read(&note()).unwrap().context;
+    write(&mut other, vote("a"));
+    other.settle(&mut server);
+    browser.settle(&mut server);
+    browser.write_on(&note(), whole_write(r#"{"n":7}"#).unwrap(), Basis::Document(Some(context)));
+    assert_eq!(shown(&browser), r#"{"n":7}"#);
+}
+
+#[test]
+fn waiting_patches_of_the_same_fields_are_one_entry() {
+    let (mut server, mut browser, _) = holding(Conflict::Siblings, "{}");
+    browser.disconnect();
+    for name in ["a", "a", "a", "b"] {
+        write(&mut browser, vote(name));
+    }
+    assert_eq!(browser.replica.pending_count(), 2);
+    browser.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":true,"n":4}"#);
+}
