@@ -61,9 +61,9 @@ class Comparison(unittest.TestCase):
         for key, other in zip(changed, reversed(changed)):
             write(key, dataset.rows[other])
         for wait in (False, True):
-            for at, path in enumerate(dataset.indexed):
+            for path in dataset.indexed:
                 self.shoal.create_index(keyspace, path, wait=wait)
-                self.shoal.create_index(keyspace, path, name=f"across{at}", across=True, wait=wait)
+                self.shoal.create_index(keyspace, path, across=True, wait=wait)
                 self.shoal.create_index(flat, path, wait=wait)
         for key in changed:
             write(key, dataset.rows[key])

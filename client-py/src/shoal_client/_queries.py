@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from operator import index
 from urllib.parse import unquote
 
@@ -132,7 +133,7 @@ class Queries:
         """
         keyspace, _, collection = map(unquote, Address.path_of(address).partition("/"))
         if name is None:
-            name = re.sub(r"[^A-Za-z0-9_.-]", "_", path)[:64]
+            name = _default_name(collection, path, across)
         definition = encode_json({"path": path, "across": across, **({"collection": collection} if collection else {})})
         request = Request("PUT", _indexes(keyspace, name), body=definition, repeat="counts_once")
         created = yield from self._cluster.request(request, self._cluster.deadline(), Index.of)
@@ -158,6 +159,13 @@ class Queries:
 
     def _list_indexes(self, keyspace: str) -> Call[list[Index]]:
         return self._cluster.request(Request("GET", _indexes(keyspace)), self._cluster.deadline(), lambda listed: each(listed, Index.of))
+
+
+def _default_name(collection: str, path: str, across: bool) -> str:
+    """Returns a name such as `todos-due`. A checksum replaces what does not fit into the 64 plain characters of a name."""
+    name = "-".join(filter(None, [collection, path, "across" if across else ""]))
+    valid = re.sub(r"[^A-Za-z0-9_.-]", "", name)[:55]
+    return name if valid == name else f"{valid}_{zlib.crc32(encode_json(name)):08x}"
 
 
 def _indexes(keyspace: str, *name: str) -> str:
