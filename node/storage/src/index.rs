@@ -195,20 +195,29 @@ impl Store {
         self.begin_backfill(ids(&self.rules.indexes));
     }
 
+    /// Adds the postings of some older deltas, if that is due. They can be far larger than these, and then wait for a flush.
+    pub(crate) fn backfill(&mut self, now: Instant, out: &mut Vec<StoreEffect>) {
+        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
+            self.lookups.backfill_at = now + BACKFILL_PERIOD;
+            if self.memtables.bytes() < self.budget.memtables_bytes_max() {
+                self.backfill_step();
+            }
+            self.flush_when_big(out);
+        }
+    }
+
+    fn backfill_step(&mut self) {
+        self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
+        if self.lookups.backfilled.is_none() {
+            self.lookups.backfilling.clear();
+        }
+    }
+
     fn begin_backfill(&mut self, indexes: BTreeSet<(KeyspaceId, IndexId)>) {
         self.lookups.backfilling.extend(indexes);
         self.lookups.backfilled = None;
-        self.backfill(self.lookups.backfill_at);
-    }
-
-    /// Adds the postings of some older deltas, if that is due.
-    pub(crate) fn backfill(&mut self, now: Instant) {
-        if self.lookups.next_backfill().is_some_and(|at| at <= now) {
-            self.lookups.backfill_at = now + BACKFILL_PERIOD;
-            self.lookups.backfilled = self.memtables.backfill(&self.rules.indexes, self.lookups.backfilled.take());
-            if self.lookups.backfilled.is_none() {
-                self.lookups.backfilling.clear();
-            }
+        if !self.lookups.backfilling.is_empty() {
+            self.backfill_step();
         }
     }
 }

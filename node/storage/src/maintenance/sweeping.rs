@@ -181,7 +181,7 @@ impl Store {
         is_scheduled: bool,
         out: &mut Vec<StoreEffect>,
     ) {
-        self.backfill(now);
+        self.backfill(now, out);
         if self.sweep_due().is_none_or(|at| now < at) {
             return;
         }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
+use shoal_protocol::index::IndexSpec;
+use shoal_protocol::object::Object;
 
 use crate::effect::{DiskSpace, StoreFailure};
 use crate::engine::failed;
@@ -24,8 +26,6 @@ use crate::maintenance::sweeping::Swept;
 use crate::row::SealedKind;
 use crate::rowset::WriteVolume;
 use crate::tree::KeySpan;
-use shoal_protocol::index::IndexSpec;
-use shoal_protocol::object::Object;
 
 use super::{EntryChanges, SectionHeader, Sections, may_have_rows, wanted_sections};
 

@@ -362,6 +362,19 @@ fn a_new_index_gets_the_postings_of_a_large_memtable_in_steps() {
 }
 
 #[test]
+fn postings_of_older_deltas_do_not_exceed_the_memory() {
+    let mut rig = IndexedStore::new(0);
+    rig.store = empty_store(1 << 20, &mut rig.out);
+    rig.store.set_digest_key(DIGEST_KEY, &mut rig.out);
+    (0..50).for_each(|number| rig.put(&format!("c/{number}"), Vec::from_iter(0..256)));
+    rig.settle();
+    rig.store.set_indexes(&chosen(1));
+    (0..20).for_each(|second| rig.store.backfill(Instant(second * 1_000_000), &mut rig.out));
+    assert!(rig.store.memtables_bytes() < 3 << 19);
+    assert!(matches!(rig.out[..], [StoreEffect::Rows(RowsEffect::Flush(_))]));
+}
+
+#[test]
 fn a_build_pauses_while_space_is_scarce() {
     let mut rig = IndexedStore::filled(0);
     rig.store.set_indexes(&chosen(1));
@@ -419,7 +432,8 @@ fn a_flipped_bit_in_an_entry_or_a_header_hides_no_key_from_lookups_flushes_or_co
     for (case, (at, bit)) in flips.into_iter().enumerate() {
         let mut rig = IndexedStore::new(1);
         rig.world.open(&damage::SharedFile::flipped(&bytes, at, bit));
-        rig.put("c/k", 5);
+        // The last of these has an lsn that the file has not used.
+        (0..7).for_each(|_| rig.put("c/k", 5));
         match case % 3 {
             0 => rig.flush(),
             1 => while rig.world.compact() {},
