@@ -99,7 +99,7 @@ mod tests {
             context: None,
         };
         let rows = collections.iter().map(row).collect();
-        Page { rows, cursor: cursor.map(Into::into), complete: true, left_out: None, horizon: Day::NONE }
+        Page { rows, cursor: cursor.map(Into::into), complete: true, horizon: Day::NONE, ..Page::default() }
     }
 
     fn size(name: &'static str, keys: u64) -> CollectionSize {

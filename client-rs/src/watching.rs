@@ -92,6 +92,8 @@ impl Watching {
                 limit: PAGE_ROWS,
                 values: true,
                 r: None,
+                from: None,
+                to: None,
             }),
         }
     }
@@ -165,8 +167,8 @@ mod tests {
             rows,
             cursor: cursor.map(Into::into),
             complete,
-            left_out: None,
             horizon: Day::NONE,
+            ..Page::default()
         })
     }
 

@@ -183,13 +183,7 @@ impl Sandbox {
             })) => {
                 let is_in = |place: &&Place| place.keyspace == keyspace && place.collection == collection;
                 let rows = self.objects.keys().filter(is_in).map(|place| self.row(place)).collect();
-                Ok(ClientResponse::Page(Page {
-                    rows,
-                    cursor: None,
-                    complete: true,
-                    left_out: None,
-                    horizon: Day::NONE,
-                }))
+                Ok(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }))
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
                 // The sandbox has no timers, so a short deadline is over at once.
@@ -204,7 +198,7 @@ impl Sandbox {
                 Ok(ClientResponse::Changes(changes))
             }
             #[cfg(not(target_family = "wasm"))]
-            ClientRequest::Data(DataRequest::Backup(_)) => Err(RequestError::Unsupported),
+            ClientRequest::Data(DataRequest::Backup(_) | DataRequest::Find(_)) => Err(RequestError::Unsupported),
             ClientRequest::Batch(batch) if batch.is_empty() => Ok(ClientResponse::Batch(Vec::new())),
             ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_) | DataRequest::Scan(_))
             | ClientRequest::Batch(_)

@@ -9,6 +9,7 @@
 
 mod lifetimes;
 mod request;
+mod scan;
 mod subject;
 
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use crate::watch::Changes;
 
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
+pub use scan::{Cursor, Find, Page, Scan, ScanScope};
 pub(crate) use subject::brings_content;
 pub use subject::{Subject, check_batch, check_contexts, decode_seen};
 
@@ -163,46 +165,6 @@ pub struct OperateOnCopy {
     pub contexts: Vec<EncodedContext>,
 }
 
-/// A page of rows in key order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scan {
-    /// The keyspace.
-    pub keyspace: KeyspaceId,
-    /// The part of the keyspace to scan.
-    pub scope: ScanScope,
-    /// Only keys with this prefix.
-    pub prefix: Bytes,
-    /// Cursor of an earlier page of the same scan, to continue after it.
-    pub cursor: Option<Bytes>,
-    /// Descending order.
-    pub reverse: bool,
-    /// Most rows with content, 1..=`SCAN_LIMIT_MAX`.
-    pub limit: u32,
-    /// `false` omits the objects, for counting.
-    pub values: bool,
-    /// Replies to wait for; `None` for the keyspace's setting.
-    pub r: Option<u8>,
-}
-
-impl Scan {
-    /// Returns the cursor with which a scan of a partition continues at the first key of this collection, or of the next
-    /// one that exists.
-    #[must_use]
-    pub fn cursor_before(collection: &Bytes) -> Bytes {
-        crate::codec::encode(&(collection, Bytes::new())).freeze()
-    }
-}
-
-/// The part of a keyspace to scan.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ScanScope {
-    /// One collection (only under layout `collection`).
-    Collection(Bytes),
-    /// All rows of the keyspace in one partition, ordered by collection, then key. All partitions together
-    /// have the whole keyspace; export, listing and counting scan them one after the other.
-    Partition(u16),
-}
-
 /// A response of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientResponse {
@@ -296,22 +258,6 @@ pub struct Written {
     /// once if an earlier attempt had an unknown outcome and was stored. The client sets this; it is not sent.
     #[serde(skip)]
     pub at_least_once: bool,
-}
-
-/// The response to `Scan`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
-    /// Rows with content, in scan order.
-    pub rows: Vec<Row>,
-    /// Cursor of the next page; `None` at the end.
-    pub cursor: Option<Bytes>,
-    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
-    pub complete: bool,
-    /// Collection and key of a row that is too large for a page, if no other row is missing.
-    pub left_out: Option<(Bytes, Bytes)>,
-    /// As in `Got`, for each row.
-    #[serde(default, skip_serializing_if = "Day::is_none")]
-    pub horizon: Day,
 }
 
 /// One row of a page.

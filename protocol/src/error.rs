@@ -229,10 +229,15 @@ pub enum RequestError {
         reason: String,
     },
     /// The query sorts more rows than one page may examine. Create the index, or narrow the range of keys.
-    #[error("too many rows to sort without an index; create one: {command}")]
+    #[error(
+        "too many rows to sort without an index; {}: {command}",
+        if *.is_building { "it is still being built, see" } else { "create one" }
+    )]
     NeedsIndex {
-        /// The command that creates the index.
+        /// The command that creates the index, or else shows its progress.
         command: String,
+        /// Whether the index exists, and too few replicas have built it.
+        is_building: bool,
     },
 }
 

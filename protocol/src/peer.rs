@@ -6,6 +6,8 @@
 //! Invariant: a response never shows or confirms anything that is not synced at the responding replica
 //! (docs/design/storage.md#the-visible-object).
 
+mod scan;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +31,8 @@ use crate::object::{Digest, Operation};
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
+
+pub use scan::{PeerScan, RowSummary, Summarize};
 
 /// The first frame in each direction between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,8 +118,8 @@ pub enum ReplicaRequest {
         /// The largest object that the sender has capacity for; `None` for any.
         bytes_max: Option<u32>,
     },
-    /// Read rows of one partition in order. Response: `Rows`. Only synced data is returned, including vacant
-    /// objects.
+    /// Read rows of one partition in order. Response: `Rows` or `Summaries`. Only synced data is returned, including
+    /// vacant objects.
     Scan(PeerScan),
     /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as the check has
     /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
@@ -389,29 +393,6 @@ pub enum ApplyCause {
     Hint,
 }
 
-/// A request for rows of one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerScan {
-    /// The partition.
-    pub partition: Partition,
-    /// The keyspace.
-    pub keyspace: KeyspaceId,
-    /// One collection; `None` for all.
-    pub collection: Option<Bytes>,
-    /// Only keys with this prefix.
-    pub prefix: Bytes,
-    /// Only rows after this (collection, key) in scan order.
-    pub after: Option<(Bytes, Bytes)>,
-    /// Descending order.
-    pub reverse: bool,
-    /// List only the keys, also those of damaged rows. Each object is then empty, or one byte if its row is damaged.
-    pub keys_only: bool,
-    /// Most rows, including vacant ones.
-    pub rows_max: u32,
-    /// Approximate limit for the bytes of objects. At least one row is returned.
-    pub bytes_max: u32,
-}
-
 /// A response of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerResponse {
@@ -430,6 +411,13 @@ pub enum PeerResponse {
     Rows {
         /// (collection, key, canonical bytes).
         rows: Vec<(Bytes, Bytes, Bytes)>,
+        /// Whether the range ends with these rows.
+        finished: bool,
+    },
+    /// Like `Rows`, without the objects.
+    Summaries {
+        /// (collection, key, summary).
+        rows: Vec<(Bytes, Bytes, RowSummary)>,
         /// Whether the range ends with these rows.
         finished: bool,
     },
@@ -509,7 +497,14 @@ impl PeerResponse {
     /// Returns whether the response tells the content of stored objects.
     #[must_use]
     pub const fn shows_objects(&self) -> bool {
-        matches!(self, Self::State { .. } | Self::Same | Self::Rows { .. } | Self::Watch(WatchResponse::Shown { .. }))
+        matches!(
+            self,
+            Self::State { .. }
+                | Self::Same
+                | Self::Rows { .. }
+                | Self::Summaries { .. }
+                | Self::Watch(WatchResponse::Shown { .. })
+        )
     }
 
     /// Returns the bytes of the stored objects that the response shows.
@@ -528,6 +523,8 @@ impl PeerResponse {
             found.keys.iter().map(|(collection, key)| collection.len() + key.len()).sum()
         } else if let Self::Rows { rows, .. } = self {
             rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
+        } else if let Self::Summaries { rows, .. } = self {
+            rows.iter().map(|(collection, key, summary)| collection.len() + key.len() + size_of_val(summary)).sum()
         } else {
             0
         }

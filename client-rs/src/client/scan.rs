@@ -326,6 +326,7 @@ impl Scan {
                 place.partition(class)
             }
             ScanScope::Partition(index) => Partition { class, index: *index },
+            ScanScope::Keyspace => Partition { class, index: 0 },
         };
         let scan = client::Scan {
             keyspace: self.info.id,
@@ -336,6 +337,8 @@ impl Scan {
             limit,
             values: self.values,
             r: self.r,
+            from: None,
+            to: None,
         };
         let request = match self.pinned.clone() {
             Some(pinned) => DataRequest::Backup(Box::new(BackupRequest::Scan { scan, pinned })),

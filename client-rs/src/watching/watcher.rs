@@ -267,13 +267,7 @@ mod tests {
             } else {
                 let key = request.partition.unwrap().to_string().into();
                 let rows = vec![Row { collection: Bytes::new(), key, object: Bytes::new(), context: None }];
-                Some(ClientResponse::Page(Page {
-                    rows,
-                    cursor: None,
-                    complete: true,
-                    left_out: None,
-                    horizon: Day::NONE,
-                }))
+                Some(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }))
             };
             match response {
                 Some(response) => Box::pin(ready(Ok(response))),

@@ -134,13 +134,8 @@ impl Rig {
         assert!(
             matches!(self.changes(vec![], Some("begin")), Data(DataRequest::Watch(watch)) if watch.cursor.is_none())
         );
-        let request = self.respond(ClientResponse::Page(Page {
-            rows,
-            cursor: None,
-            complete: true,
-            left_out: None,
-            horizon: Day::NONE,
-        }));
+        let request =
+            self.respond(ClientResponse::Page(Page { rows, complete: true, horizon: Day::NONE, ..Page::default() }));
         assert!(matches!(request, Data(DataRequest::Scan(_))));
     }
 
@@ -201,17 +196,16 @@ fn a_first_listing_continues_where_it_was_interrupted() {
         rows: vec![row("a", 1)],
         cursor: Some("a".into()),
         complete: true,
-        left_out: None,
         horizon: Day::NONE,
+        ..Page::default()
     }));
     rig.in_flight.clear();
     rig.connect();
     let request = rig.respond(ClientResponse::Page(Page {
         rows: vec![row("b", 2)],
-        cursor: None,
         complete: true,
-        left_out: None,
         horizon: Day::NONE,
+        ..Page::default()
     }));
     assert!(matches!(request, Data(DataRequest::Scan(scan)) if scan.cursor == Some("a".into())));
     assert_eq!((rig.view("a"), rig.view("b"), rig.view("c")), (shown(1), shown(2), Some(View::Absent)));

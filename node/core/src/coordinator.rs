@@ -254,7 +254,7 @@ impl<T: Copy> Coordinator<T> {
         let is_outdated = sent.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
         self.weigh_response(sent.op, &response);
-        self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, response));
+        self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
     }
 
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
@@ -441,7 +441,11 @@ impl<T: Copy> Coordinator<T> {
             self.timers.insert((at, id));
         }
 
+        let reads_rows = matches!(entry.op, Op::Scan(_) | Op::Confirming(_));
         self.respond_once(around, id, step, out);
+        if reads_rows {
+            self.read_rows(around, id, out);
+        }
     }
 
     /// Drops an operation that has responded and waits for no more replicas.

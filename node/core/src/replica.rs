@@ -21,6 +21,7 @@ mod lookup;
 mod losses;
 mod minting;
 mod oversize;
+mod pages;
 mod refills;
 mod repaired;
 mod salvage;
@@ -39,10 +40,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
-use shoal_protocol::address::Place;
 use shoal_protocol::backup::FeedKeys;
 use shoal_protocol::conditional::Vote;
-use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
@@ -60,11 +59,12 @@ use self::backpressure::growth::Growth;
 use self::backpressure::wal_shares::WalShares;
 use self::backup::KeysRequest;
 use self::oversize::Oversize;
+use self::pages::RunningScan;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use shoal_storage::{
-    FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
-    StoreEvent, StoreFailure, Visible, slowdown,
+    FeedId, LookupId, PersistId, RepairEvent, RowKey, ScanId, Store, StoreDone, StoreEffect, StoreEvent, StoreFailure,
+    Visible, slowdown,
 };
 
 use self::backpressure::amplification::WriteAmplification;
@@ -379,11 +379,11 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
-                    Some(RunningScan { from, principal, keys_only }) => {
+                    Some(RunningScan { from, principal, request }) => {
                         principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
                         ReplicaEffect::Respond {
                             to: from,
-                            response: if keys_only { losses::keys(&page) } else { rows(page) },
+                            response: pages::response(&request, page, self.store.digest_key()),
                         }
                     }
                     None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
@@ -462,39 +462,6 @@ impl<T: Clone> Replica<T> {
             self.backpressure.push(now.instant + wait, lsn, ack);
         }
     }
-}
-
-#[derive(Debug)]
-struct RunningScan<T> {
-    from: T,
-    principal: Option<PrincipalId>,
-    keys_only: bool,
-}
-
-/// Returns the response to a scan. A page with damaged rows is refused: without these rows it would look
-/// complete. A page ends before a row that is too large for it, and such a row is only named.
-fn rows(mut page: ScanPage) -> PeerResponse {
-    if !page.damaged.is_empty() || page.may_lack_rows {
-        return PeerResponse::Refused(Refusal::NotSynced);
-    }
-    match page.rows.iter().position(|row| row.object.len() > PAGE_OBJECT_BYTES_MAX as usize) {
-        Some(0) => {
-            let Place { collection, key, .. } = page.rows[0].key.place();
-            let bytes = u32::try_from(page.rows[0].object.len()).unwrap_or(u32::MAX);
-            return PeerResponse::TooLarge { key, bytes, collection };
-        }
-        Some(count) => {
-            page.rows.truncate(count);
-            page.finished = false;
-        }
-        None => {}
-    }
-
-    let row = |row: ScanRow| {
-        let Place { collection, key, .. } = row.key.place();
-        (collection, key, row.object)
-    };
-    PeerResponse::Rows { rows: page.rows.into_iter().map(row).collect(), finished: page.finished }
 }
 
 fn refuse<T>(to: T, refusal: Refusal) -> ReplicaEffect<T> {

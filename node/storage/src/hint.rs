@@ -83,6 +83,9 @@ impl HintGroup {
             keys_only: false,
             rows_max: u32::try_from(rows_max).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+            from: None,
+            to: None,
+            summarize: None,
         }
     }
 }

@@ -126,40 +126,25 @@ impl RowRange {
             push_escaped(&mut prefix, collection);
             prefix.extend_from_slice(&scan.prefix);
         }
-        let prefix = prefix.into_vec();
-        let mut range = Self {
-            keyspace: scan.keyspace,
-            from: Bound::Included(Bytes::copy_from_slice(&prefix)),
-            to: successor(prefix).map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
-            key_prefix: scan.prefix.clone(),
-        };
-        if let Some((collection, key)) = &scan.after {
+        let row = |collection: &Bytes, key: &Bytes| {
             let place = Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
-            let after = Bytes::copy_from_slice(RowKey::new(scan.partition, &place).as_bytes());
-            range.go_on_behind(after, scan.reverse);
-        }
-        range
-    }
+            RowKey::new(scan.partition, &place).0.into_vec()
+        };
+        let bound = |key: &Option<Bytes>| Some(row(scan.collection.as_ref()?, key.as_ref()?));
 
-    /// Excludes the rows up to `after`, in scan order. `after` comes from a client, so it must never widen
-    /// the range.
-    fn go_on_behind(&mut self, after: Bytes, reverse: bool) {
-        if reverse {
-            let is_narrower = match &self.to {
-                Bound::Included(to) | Bound::Excluded(to) => after < *to,
-                Bound::Unbounded => true,
-            };
-            if is_narrower {
-                self.to = Bound::Excluded(after);
-            }
-        } else {
-            let is_narrower = match &self.from {
-                Bound::Included(from) | Bound::Excluded(from) => after >= *from,
-                Bound::Unbounded => true,
-            };
-            if is_narrower {
-                self.from = Bound::Excluded(after);
-            }
+        // The bounds come from a client, so each can only narrow the range.
+        let after = scan.after.as_ref().map(|(collection, key)| row(collection, key));
+        let (after, before) = if scan.reverse { (None, after) } else { (after, None) };
+        let first = prefix.to_vec().max(bound(&scan.from).unwrap_or_default());
+        let end = [successor(prefix.into_vec()), bound(&scan.to), before].into_iter().flatten().min();
+        Self {
+            keyspace: scan.keyspace,
+            from: after
+                .filter(|after| *after >= first)
+                .map_or(Bound::Included(first), Bound::Excluded)
+                .map(Bytes::from),
+            to: end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
+            key_prefix: scan.prefix.clone(),
         }
     }
 
@@ -347,19 +332,23 @@ mod tests {
         fn a_range_has_exactly_the_rows_that_the_scan_requests(
             rows in proptest::collection::vec(keys(), 0..20), named in keys(), all in any::<bool>(),
             prefix in proptest::collection::vec(any::<u8>(), 0..2), after in proptest::option::of(keys()), reverse in any::<bool>(),
+            from in proptest::option::of(keys()), to in proptest::option::of(keys()),
         ) {
             let (partition, place) = named;
             let after = after.map(|(_, place)| (place.collection, place.key));
+            let [from, to] = [from, to].map(|bound| bound.filter(|_| !all).map(|(_, place)| place.key));
             let scan = PeerScan {
                 partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
                 prefix: prefix.clone().into(), after: after.clone(), reverse, keys_only: false, rows_max: 1, bytes_max: 1,
+                from: from.clone(), to: to.clone(), summarize: None,
             };
             let range = RowRange::of(&scan);
             for (at, row) in rows {
                 let position = (row.collection.clone(), row.key.clone());
                 let is_behind = after.as_ref().is_none_or(|after| if reverse { position < *after } else { position > *after });
                 let wanted = at == partition && row.keyspace == place.keyspace && is_behind
-                    && (all || row.collection == place.collection) && row.key.starts_with(&prefix);
+                    && (all || row.collection == place.collection) && row.key.starts_with(&prefix)
+                    && from.as_ref().is_none_or(|from| row.key >= *from) && to.as_ref().is_none_or(|to| row.key < *to);
                 let key = RowKey::new(at, &row);
                 let inside = std::ops::RangeBounds::contains(&range.bounds(), &key) && range.accepts(&key);
                 prop_assert_eq!(inside, wanted);

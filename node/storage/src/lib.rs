@@ -188,6 +188,11 @@ impl Store {
         self.flush_when_due(out);
     }
 
+    #[must_use]
+    pub const fn digest_key(&self) -> Option<&DigestKey> {
+        self.rules.digest_key.as_ref()
+    }
+
     /// Returns whether the row keeps only the last writer's value.
     #[must_use]
     pub fn is_lww(&self, key: &RowKey) -> bool {

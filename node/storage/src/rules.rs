@@ -149,6 +149,24 @@ pub enum Rule {
     QuarantineEqualsNothing,
     /// A quarantine ends only when its ranges were pulled from enough other holders.
     QuarantineAwaitsPull,
+    /// R replicas of each partition name the keys of a query by index.
+    QuorumNamesKeys,
+    /// A replica that is catching up names no keys.
+    CaughtUpNamesKeys,
+    /// A key that an index names is read from a quorum, also from replicas that did not name it.
+    NamedKeysAreRead,
+    /// The conditions of a query need only hold together for the merged row.
+    OneFieldAtReplicas,
+    /// The wild keys of every response are read.
+    WildKeysEveryResponse,
+    /// A document is returned only at its own position, whichever entry has named it.
+    OwnPositionOnly,
+    /// A page goes no further than all its replicas have come.
+    PageWaitsForAllLists,
+    /// A cursor tells apart the rows with equal terms.
+    CursorHasKey,
+    /// A listing of keys reads each row on which replicas differ.
+    DifferingSummariesAreRead,
 }
 
 impl Rule {

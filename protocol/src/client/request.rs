@@ -45,7 +45,7 @@ pub enum DataRequest {
     /// `Written`.
     #[serde(rename = "O")]
     Operate(Operate),
-    /// Read a page of a collection or of one partition of a keyspace. Response: `Page`.
+    /// Read a page of a collection, a partition or a keyspace. Response: `Page`.
     Scan(Scan),
     /// Wait for changes of a collection or a key. Response: `Changes`, as soon as there are any.
     Watch(Watch),
@@ -58,6 +58,9 @@ pub enum DataRequest {
     /// Read for a backup. Browsers make none.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Backup(Box<crate::backup::BackupRequest>),
+    /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON API for it.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Find(Box<super::Find>),
 }
 
 /// A request that may stand in a batch. It has the same response as the `DataRequest` of this name.

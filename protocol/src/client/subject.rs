@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, ScanScope};
+use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, Scan, ScanScope};
 use crate::access::Right;
 use crate::address::Place;
 use crate::causality::{Context, EncodedContext};
@@ -46,7 +46,7 @@ impl ClientRequest {
             | Self::Cluster(_)
             | Self::Access(_) => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Data(DataRequest::Backup(_)) => false,
+            Self::Data(DataRequest::Backup(_) | DataRequest::Find(_)) => false,
         }
     }
 }
@@ -62,18 +62,32 @@ impl DataRequest {
             Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) => 0,
+            Self::Backup(_) | Self::Find(_) => 0,
         }
     }
 
-    /// Returns whether the request is for a page of a scan.
+    /// Returns the scan, if the request is for a page of a scan or a query.
     #[must_use]
-    pub fn is_scan(&self) -> bool {
-        #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-        if let Self::Backup(request) = self {
-            return matches!(**request, crate::backup::BackupRequest::Scan { .. });
+    pub fn scan(&self) -> Option<&Scan> {
+        match self {
+            Self::Scan(scan) => Some(scan),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Find(find) => Some(&find.scan),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Backup(request) => {
+                if let crate::backup::BackupRequest::Scan { scan, .. } = &**request {
+                    Some(scan)
+                } else {
+                    None
+                }
+            }
+            Self::Get(_)
+            | Self::Write(_)
+            | Self::Operate(_)
+            | Self::OperateOnCopy(_)
+            | Self::Watch(_)
+            | Self::Propose(_) => None,
         }
-        matches!(self, Self::Scan(_))
     }
 
     /// Returns the bytes of the contexts that the request presents.
@@ -86,7 +100,7 @@ impl DataRequest {
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) => 0,
+            Self::Backup(_) | Self::Find(_) => 0,
         }
     }
 
@@ -103,13 +117,9 @@ impl DataRequest {
             Self::Propose(proposal) => at(Right::Read, &proposal.place),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(request) => Subject { right: Right::Read, keyspace: request.keyspace(), collection: None },
-            Self::Scan(scan) => {
-                let collection = match &scan.scope {
-                    ScanScope::Collection(collection) => Some(&collection[..]),
-                    ScanScope::Partition(_) => None,
-                };
-                Subject { right: Right::Read, keyspace: scan.keyspace, collection }
-            }
+            Self::Scan(scan) => scope_of(scan),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Find(find) => scope_of(&find.scan),
         }
     }
 }
@@ -204,4 +214,12 @@ pub fn check_batch(items: &[BatchItem]) -> Result<(), RequestError> {
 
 fn at(right: Right, place: &Place) -> Subject<'_> {
     Subject { right, keyspace: place.keyspace, collection: Some(&place.collection) }
+}
+
+fn scope_of(scan: &Scan) -> Subject<'_> {
+    let collection = match &scan.scope {
+        ScanScope::Collection(collection) => Some(&collection[..]),
+        ScanScope::Partition(_) | ScanScope::Keyspace => None,
+    };
+    Subject { right: Right::Read, keyspace: scan.keyspace, collection }
 }

@@ -155,6 +155,9 @@ impl Rig {
             keys_only: false,
             rows_max: 1_000,
             bytes_max: u32::MAX,
+            from: None,
+            to: None,
+            summarize: None,
         };
         let wanted = self.store.scan(&scan, &mut self.out);
         self.settle();

@@ -10,13 +10,7 @@ use super::*;
 
 pub(super) fn respond(request: BackupRequest) -> ClientResponse {
     let BackupRequest::Changes(ListChanges { after, .. }) = request else {
-        return ClientResponse::Page(Page {
-            rows: Vec::new(),
-            cursor: None,
-            complete: true,
-            left_out: None,
-            horizon: Day::NONE,
-        });
+        return ClientResponse::Page(Page { rows: Vec::new(), complete: true, horizon: Day::NONE, ..Page::default() });
     };
     let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
     let (count, lsn) = after.map_or((3, 0), |after| (after.len(), after[0].lsn.0 + 1));

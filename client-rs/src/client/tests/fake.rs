@@ -308,6 +308,7 @@ impl FakeCluster {
             ClientRequest::Keyspace(KeyspaceRequest::List) => Ok(ClientResponse::Keyspaces(world.keyspaces.clone())),
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
             ClientRequest::Data(DataRequest::Backup(request)) => Ok(super::backups::respond(*request)),
+            ClientRequest::Data(DataRequest::Find(_)) => Err(RequestError::Unsupported),
             ClientRequest::Data(DataRequest::OperateOnCopy(_))
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
@@ -321,7 +322,7 @@ impl FakeCluster {
 impl World {
     fn page(&self, scan: &shoal_protocol::client::Scan) -> Page {
         let ScanScope::Collection(collection) = &scan.scope else {
-            return Page { rows: Vec::new(), cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+            return Page { rows: Vec::new(), complete: true, horizon: Day::NONE, ..Page::default() };
         };
         let after = scan.cursor.clone().unwrap_or_default();
         let inside = |place: &&Place| place.collection == *collection && place.key > after;
@@ -335,7 +336,7 @@ impl World {
         };
         let rows: Vec<Row> = places.iter().take(limit).map(row).collect();
         let cursor = (places.len() > limit).then(|| rows.last().unwrap().key.clone());
-        Page { rows, cursor, complete: true, left_out: None, horizon: Day::NONE }
+        Page { rows, cursor, complete: true, horizon: Day::NONE, ..Page::default() }
     }
 
     /// Returns all rows, for any cursor.

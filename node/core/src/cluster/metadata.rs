@@ -43,7 +43,6 @@ use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
-use shoal_protocol::index::Index;
 use shoal_protocol::layout::{Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
@@ -283,12 +282,6 @@ impl ClusterMetadata {
     #[must_use]
     pub fn keyspace_by_name(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
         self.copies.durable.keyspace_by_name(name)
-    }
-
-    /// Returns the indexes of a keyspace, in the order of their names.
-    #[must_use]
-    pub fn indexes(&self, keyspace: KeyspaceId) -> &[Index] {
-        self.copies.indexes.get(&keyspace).map_or(&[], Vec::as_slice)
     }
 
     /// Returns a keyspace as clients may see it.

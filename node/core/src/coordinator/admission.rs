@@ -72,7 +72,7 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         // A scan takes its memory in `start_waiting`.
-        if !call.request.is_scan() && !reply.reservation.grow_to(OP_BYTES) {
+        if call.request.scan().is_none() && !reply.reservation.grow_to(OP_BYTES) {
             self.deliver(around, reply, Err(OVERLOADED), out);
         } else if self.backlog.admits(around.now.instant, &call) {
             self.start_one(around, reply, call, out);
@@ -119,7 +119,7 @@ impl<T: Copy> Coordinator<T> {
             }
             let subject = request.subject();
             self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
-            Op::new(around, session, request)
+            Op::new(around, session, &rights, request)
         });
 
         match op {

@@ -17,7 +17,7 @@ use crate::admission::{Account, Reservation};
 pub enum Origin<T> {
     /// To the client. The value is the node's id for the client's request.
     Outside(T),
-    /// To a batch, or to a page that is being confirmed. It responds to the client when it has the responses to all its
+    /// To a batch, or to a response that reads its rows. It responds to the client when it has the responses to all its
     /// items.
     Batch {
         /// The operation of the batch.
@@ -133,11 +133,9 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, op, out, |op, cx| match op {
                     Op::Batch(batch) => batch.record(cx, index, result),
                     Op::Confirming(confirming) => confirming.record(index, result),
-                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) => {
-                        Step::Pending
-                    }
+                    Op::Scan(scan) => scan.on_read(cx, index, result),
+                    Op::Read(_) | Op::Write(_) | Op::Watch(_) | Op::Changes(_) | Op::Proposing(_) => Step::Pending,
                 });
-                self.confirm_more(around, op, out);
             }
         }
     }

@@ -6,6 +6,7 @@ use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
+use shoal_protocol::index::Index;
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now};
@@ -45,6 +46,8 @@ pub struct ClusterView<'a> {
     pub partial: &'a BTreeSet<Actor>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
+    /// The indexes of each keyspace that has any.
+    pub indexes: &'a BTreeMap<KeyspaceId, Vec<Index>>,
     /// Keys that seal and verify contexts.
     pub context_keys: &'a ContextKeys,
     pub digest_key: &'a DigestKey,

@@ -1,7 +1,7 @@
-//! Confirms the rows that a scan or a watch has found in a consistent keyspace.
+//! Confirms the rows that a watch or the read of a backup has found in a consistent keyspace.
 //!
 //! Replicas also hold states that no majority has accepted, and perhaps never will. So scans and watches only find the keys, and
-//! each key is then read through its proposer.
+//! each key is then read through its proposer. A scan lists its reads itself, in `scan/reads.rs`.
 //! These reads are served round robin like those of the client itself, and only a few are in flight at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.
 
@@ -38,7 +38,7 @@ pub(super) struct Confirming {
     bytes: usize,
 }
 
-/// The response of a scan or a watch in a consistent keyspace.
+/// The response of a watch or a pinned read in a consistent keyspace.
 pub(super) struct Unconfirmed {
     pub(super) keyspace: KeyspaceId,
     /// Whether the rows are for a backup.
@@ -71,15 +71,14 @@ impl<T: Copy> Coordinator<T> {
             bytes,
         };
         let op = self.insert(around, reply, deadline, Op::Confirming(Box::new(confirming)));
-        self.confirm_more(around, op, out);
+        self.read_rows(around, op, out);
     }
 
-    /// Begins further reads, if the operation confirms a response. A client with many requests gets one read at a time.
-    pub(super) fn confirm_more(&mut self, around: ClusterView<'_>, op: OpId, out: &mut Vec<Effect<T>>) {
+    /// Begins further reads of the rows of an operation. A client with many requests gets one read at a time.
+    pub(super) fn read_rows(&mut self, around: ClusterView<'_>, op: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(entry) = self.ops.get_mut(&op)
-            && let Op::Confirming(confirming) = &mut entry.op
-            && (confirming.reading_count == 0 || entry.reservation.account().requests_count() < CONFIRMED_ROWS_MAX)
-            && let Some((index, place)) = confirming.begin_read()
+            && let is_busy = entry.reservation.account().requests_count() >= CONFIRMED_ROWS_MAX
+            && let Some((index, get)) = entry.op.begin_read(is_busy, self.budget.response_bytes_max())
         {
             let account = entry.reservation.account().clone();
             let reply = ReplySlot {
@@ -87,7 +86,7 @@ impl<T: Copy> Coordinator<T> {
                 caller: entry.caller,
                 reservation: account.reservation(),
             };
-            let request = DataRequest::Get(Get { place, r: None, min_ctx: None });
+            let request = DataRequest::Get(get);
             // The rights were checked for the scan or the watch, and a read needs no session.
             let call =
                 Call { session: Actor::session(0, 0), rights: Rights::ALL, account, deadline: entry.deadline, request };
@@ -97,13 +96,17 @@ impl<T: Copy> Coordinator<T> {
 }
 
 impl Confirming {
-    /// Returns the index and the place of the next row to read.
-    fn begin_read(&mut self) -> Option<(usize, Place)> {
+    /// Returns the index and the read of the next row.
+    pub(super) fn begin_read(&mut self, is_busy: bool) -> Option<(usize, Get)> {
+        if is_busy && self.reading_count > 0 {
+            return None;
+        }
         let index = self.begun_count;
         let row = rows_of(self.response.as_mut()?).get(index)?;
         self.begun_count += 1;
         self.reading_count += 1;
-        Some((index, Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() }))
+        let place = Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() };
+        Some((index, Get { place, r: None, min_ctx: None }))
     }
 
     /// Takes the read of the row at `index`. Responds to the client after the last one, or after an error.
@@ -115,22 +118,20 @@ impl Confirming {
             Err(error) => return self.fail(error),
         };
 
-        // A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
-        // is spreading it, so the next attempt of the backup finds it decided or replaced.
-        let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
-        if self.is_pinned && accepted(&got.object) < accepted(&rows_of(response)[index].object) {
-            return self.fail(RequestError::Unavailable { replied: 0, needed: 1 });
+        if self.is_pinned
+            && let Err(error) = check_not_older(&got.object, &rows_of(response)[index].object)
+        {
+            return self.fail(error);
         }
 
-        // A page has no absent rows, and no objects if it has no contexts.
+        // A page has no absent rows.
         let is_page = matches!(response, ClientResponse::Page(_));
         if is_page && Object::is_absent_in(&got.object, Conflict::Refuse, WallTime(0)) != Ok(false) {
             self.absent.insert(index);
         }
         let row = &mut rows_of(response)[index];
-        let object = if is_page && row.context.is_none() { Bytes::new() } else { got.object };
-        self.bytes += object.len().saturating_sub(row.object.len());
-        row.object = object;
+        self.bytes += got.object.len().saturating_sub(row.object.len());
+        row.object = got.object;
         row.context = row.context.as_ref().map(|_| got.context);
         self.reading_count -= 1;
         if self.reading_count > 0 || self.begun_count < rows_of(response).len() {
@@ -157,6 +158,15 @@ impl Confirming {
     }
 }
 
+/// Checks that the read of a backup shows no older state than its pinned replicas have shown.
+///
+/// A state that only a minority has accepted can be decided later, without a new entry in their feeds. Read repair
+/// is spreading it, so the next attempt of the backup finds it decided or replaced.
+pub(super) fn check_not_older(read: &Bytes, shown: &Bytes) -> Result<(), RequestError> {
+    let accepted = |object: &Bytes| Object::context_in(object).ok().map(|context| Standing::of(&context).accepted);
+    if accepted(read) < accepted(shown) { Err(RequestError::Unavailable { replied: 0, needed: 1 }) } else { Ok(()) }
+}
+
 fn rows_of(response: &mut ClientResponse) -> &mut [Row] {
     if let ClientResponse::Page(Page { rows, .. }) | ClientResponse::Changes(Changes { rows, .. }) = response {
         rows
@@ -170,11 +180,11 @@ pub(super) const CONFIRMED_ROWS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::causality::{Dot, EncodedContext};
+    use shoal_protocol::causality::EncodedContext;
     use shoal_protocol::client::Got;
     use shoal_protocol::conditional::Ballot;
-    use shoal_protocol::object::{Mint, Operation, Value, Versioned, bind};
-    use shoal_protocol::time::{Day, Hlc};
+    use shoal_protocol::object::Versioned;
+    use shoal_protocol::time::Day;
 
     use super::*;
 
@@ -188,7 +198,7 @@ mod tests {
                 object: state(2).object().encode(),
                 context: None,
             }];
-            let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+            let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
             let (response, keyspace, absent) = (Some(ClientResponse::Page(page)), KeyspaceId(1), BTreeSet::new());
             let mut confirming =
                 Confirming { response, keyspace, is_pinned, begun_count: 1, reading_count: 1, absent, bytes: 0 };
@@ -197,42 +207,5 @@ mod tests {
             matches!(confirming.record(0, Ok(ClientResponse::Got(got))), Step::Respond(Ok(_)))
         };
         assert_eq!([is_confirmed(true, 1), is_confirmed(true, 2), is_confirmed(false, 1)], [false, true, true]);
-    }
-
-    #[test]
-    fn a_page_of_keys_keeps_no_value_while_it_is_confirmed() {
-        let row =
-            |key: &'static str| Row { collection: "c".into(), key: key.into(), object: Bytes::new(), context: None };
-        let page = |rows| {
-            ClientResponse::Page(Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE })
-        };
-        let got = |object: Object| {
-            let context = EncodedContext(Bytes::new());
-            Ok(ClientResponse::Got(Got {
-                object: object.encode(),
-                context,
-                replies: 2,
-                weak: false,
-                horizon: Day::NONE,
-            }))
-        };
-        let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-        let large =
-            bind(&Operation::Put { value: Value::json("1".repeat(100_000)) }, &mint, &Object::default()).unwrap();
-
-        let (response, absent) = (Some(page(vec![row("absent"), row("long")])), BTreeSet::new());
-        let mut confirming = Confirming {
-            response,
-            keyspace: KeyspaceId(1),
-            is_pinned: false,
-            begun_count: 2,
-            reading_count: 2,
-            absent,
-            bytes: 0,
-        };
-        confirming.record(1, got(large));
-        assert_eq!(confirming.held_bytes(), 0);
-        let step = confirming.record(0, got(Object::default()));
-        assert!(matches!(step, Step::Respond(Ok(confirmed)) if confirmed == page(vec![row("long")])));
     }
 }

@@ -404,6 +404,9 @@ mod tests {
             keys_only: false,
             rows_max: 1,
             bytes_max: WINDOW_BYTES as u32 / 2,
+            from: None,
+            to: None,
+            summarize: None,
         });
         let horizon = Day::NONE;
         OutgoingRequest {

@@ -28,7 +28,7 @@ impl<T: Copy> Coordinator<T> {
             match &entry.op {
                 Op::Read(read) => read.check_invariants()?,
                 Op::Write(write) => write.check_invariants()?,
-                Op::Scan(scan) => scan.tally.check_invariants()?,
+                Op::Scan(scan) => scan.check_invariants()?,
                 Op::Watch(watch) => watch.check_invariants()?,
                 Op::Changes(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {}
             }

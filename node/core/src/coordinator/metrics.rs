@@ -31,10 +31,12 @@ pub struct CoordinatorMetrics {
 pub struct StepCounters {
     /// Replicas that reads asked in addition, because the first ones were slow.
     pub hedges: u64,
-    /// Rows that scans returned.
+    /// Rows that scans and queries found.
     pub live_rows: u64,
     /// Rows that scans skipped, because they are deleted or have expired.
     pub deleted_rows: u64,
+    /// Rows that scans and queries skipped, because they do not match.
+    pub filtered_rows: u64,
 }
 
 impl StepCounters {
@@ -42,6 +44,7 @@ impl StepCounters {
         self.hedges += other.hedges;
         self.live_rows += other.live_rows;
         self.deleted_rows += other.deleted_rows;
+        self.filtered_rows += other.filtered_rows;
     }
 }
 

@@ -1,11 +1,12 @@
 //! An operation in flight: passes every event on to the code for its kind. A new kind of request for data
 //! gets a variant here and a file of its own.
 
+use shoal_protocol::access::Rights;
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::client::{DataRequest, Get};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, RequestId};
 use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
@@ -34,7 +35,12 @@ pub(super) enum Op {
 
 impl Op {
     /// Checks a request and creates its operation. `start_batch` creates the operation of a batch.
-    pub(super) fn new(around: ClusterView<'_>, session: Actor, request: DataRequest) -> Result<Self, RequestError> {
+    pub(super) fn new(
+        around: ClusterView<'_>,
+        session: Actor,
+        rights: &Rights,
+        request: DataRequest,
+    ) -> Result<Self, RequestError> {
         let is_consistent = |id| around.keyspaces.get(&id).is_some_and(|info| info.spec.is_consistent());
         match request {
             DataRequest::Get(get) if is_consistent(get.place.keyspace) => {
@@ -47,12 +53,13 @@ impl Op {
             DataRequest::OperateOnCopy(operate) => {
                 Write::minted_for_copy(around, operate).map(|write| Self::Write(Box::new(write)))
             }
-            DataRequest::Scan(scan) => ScanPages::new(around, scan).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Scan(scan) => ScanPages::of_scan(around, scan, None).map(|scan| Self::Scan(Box::new(scan))),
+            DataRequest::Find(find) => ScanPages::of_find(around, rights, *find).map(|scan| Self::Scan(Box::new(scan))),
             DataRequest::Watch(watch) => Watch::new(around, watch).map(|watch| Self::Watch(Box::new(watch))),
             DataRequest::Backup(request) => Ok(match *request {
                 BackupRequest::Changes(list) => Self::Changes(Box::new(ChangeListing::new(around, list)?)),
                 BackupRequest::Scan { scan, pinned } => {
-                    Self::Scan(Box::new(ScanPages::new(around, scan)?.pin(around, &pinned)?))
+                    Self::Scan(Box::new(ScanPages::of_scan(around, scan, Some(pinned))?))
                 }
                 BackupRequest::Get { place, r, pinned } => {
                     let read = Read::new(around, Get { place, r, min_ctx: None })?;
@@ -82,19 +89,38 @@ impl Op {
         }
     }
 
-    /// Returns the keyspace of a scan, a watch or a pinned read, if it is a consistent one.
+    /// Returns the keyspace of a watch or a pinned read, if it is a consistent one.
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
         match self {
-            Self::Scan(scan) => scan.unconfirmed_keyspace(),
             Self::Watch(watch) => watch.unconfirmed_keyspace(),
             Self::Read(read) => read.unconfirmed_keyspace(),
-            Self::Write(_) | Self::Changes(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
+            Self::Write(_)
+            | Self::Scan(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_)
+            | Self::Confirming(_) => None,
         }
     }
 
-    /// Returns whether this is a read or a scan of a backup.
+    /// Returns whether this is a read of a backup.
     pub(super) fn is_pinned(&self) -> bool {
-        matches!(self, Self::Read(read) if read.is_pinned) || matches!(self, Self::Scan(scan) if scan.is_pinned)
+        matches!(self, Self::Read(read) if read.is_pinned)
+    }
+
+    /// Returns the next row that the operation needs a read of, with a number for its result. If the client `is_busy`, it
+    /// gets one read at a time.
+    pub(super) fn begin_read(&mut self, is_busy: bool, response_bytes_max: usize) -> Option<(usize, Get)> {
+        match self {
+            Self::Scan(scan) => scan.begin_read(is_busy, response_bytes_max),
+            Self::Confirming(confirming) => confirming.begin_read(is_busy),
+            Self::Read(_)
+            | Self::Write(_)
+            | Self::Watch(_)
+            | Self::Changes(_)
+            | Self::Batch(_)
+            | Self::Proposing(_) => None,
+        }
     }
 
     pub(super) fn start(&mut self, cx: &mut OpContext<'_>) -> Step {
@@ -109,11 +135,17 @@ impl Op {
         }
     }
 
-    pub(super) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        from: NodeId,
+        id: RequestId,
+        response: PeerResponse,
+    ) -> Step {
         match self {
             Self::Read(read) => read.on_response(cx, from, response),
             Self::Write(write) => write.on_response(cx, from, response),
-            Self::Scan(scan) => scan.on_response(cx, from, response),
+            Self::Scan(scan) => scan.on_response(cx, id, response),
             Self::Watch(watch) => watch.on_response(cx, from, response),
             Self::Changes(listing) => listing.on_response(cx, from, response),
             Self::Proposing(proposing) => proposing.on_response(cx, from, response),

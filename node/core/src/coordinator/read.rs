@@ -362,7 +362,7 @@ impl Read {
     fn page_of(&self, Got { object, context, horizon, .. }: Got) -> ClientResponse {
         let Place { collection, key, .. } = self.place.clone();
         let rows = vec![Row { collection, key, object, context: Some(context) }];
-        ClientResponse::Page(Page { rows, cursor: None, complete: true, left_out: None, horizon })
+        ClientResponse::Page(Page { rows, complete: true, horizon, ..Page::default() })
     }
 
     pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {

@@ -1,496 +1,374 @@
-//! One page of a scan: the sorted rows of R replicas, merged key by key.
+//! One page of a scan or a query. A scan is a query without conditions.
 //!
-//! Shape: each replica that is read has a `Feed`. A row is merged only when a quorum of feeds has shown
-//! its next row or its end. Otherwise a feed could still bring an earlier one (docs/design/requests.md#scans).
-//! If a replica is slow, one more is read, and the page goes on with those that respond first.
-//! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
-//! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows,
-//! or merges of `MERGED_WEIGHT_MAX`. It also ends before a further row that would take it beyond `response_bytes_max`.
+//! Shape: `selection` checks the request, and `plan` lists the ways to answer it. Under each plan, a `walk` merges the
+//! sorted `feeds` of R replicas of each partition, which bring rows or the entries of an index. `copies` decides on a row
+//! from what the replicas have shown. If that does not suffice, the key gets an ordinary read (`reads`). Matching rows
+//! are sorted into `results`.
+//! The *frontier* is the position up to which the walk has come and all reads have ended. If the walk has the order of
+//! the query, the page can end there at any time. Otherwise it must reach its end within the limits of one page.
+//! Source: docs/design/queries.md.
 //! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
-//! cursor skips a row only in a page that is not `complete`.
+//! cursor skips a row only in a page that is not `complete`; a page's cursor lies beyond that of its request.
 
-use std::collections::{BTreeMap, VecDeque};
+mod copies;
+mod feeds;
+mod plan;
+mod reads;
+mod results;
+mod selection;
+mod walk;
+
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
-use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{self, ClientResponse, KeyspaceLayout, Page, Row, SCAN_LIMIT_MAX, ScanScope};
-use shoal_protocol::codec;
-use shoal_protocol::conditional::Standing;
+use shoal_protocol::access::Rights;
+use shoal_protocol::client::{ClientResponse, Find, Get, Page, Scan};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
-use shoal_protocol::object::{Conflict, Object};
-use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::index::WILD_COUNT_MAX;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::query::Query;
 use shoal_protocol::time::{Day, Instant};
+use shoal_storage::invariants::Violation;
+use shoal_storage::rules::Rule;
 
-use super::confirming::CONFIRMED_ROWS_MAX;
-use super::quorum::Tally;
-use super::{ClusterView, OpContext, Step, VIEW_RETRY, backup, validate};
+use self::copies::{Examiner, PageWork, RowCopies, Verdict};
+use self::plan::QueryPlan;
+use self::reads::{Candidate, Reads};
+use self::results::Results;
+use self::selection::{IndexObstacle, Position, Selection};
+use self::walk::{ListWalk, Next};
+use super::{ClusterView, OpContext, Step};
 
-/// The collection and the key of a row.
-type ScanPosition = (Bytes, Bytes);
-
-/// One page of a scan in flight.
+/// One page of a scan or a query in flight.
 #[derive(Debug)]
 pub(crate) struct ScanPages {
-    scan: client::Scan,
-    partition: Partition,
-    conflict: Conflict,
-    /// The replicas of each layout, and how many of them must be read.
-    pub(super) tally: Tally,
-    candidates: Vec<NodeId>,
-    feeds: BTreeMap<NodeId, Feed>,
-    /// Replicas that were too slow. They are no candidates until their responses, for an earlier position, have
-    /// arrived.
-    passed_over: Vec<NodeId>,
-    /// When to read one more replica, unless the open requests are served before.
-    hedge_at: Option<Instant>,
-    /// The last examined row; the page continues after it.
-    position: Option<ScanPosition>,
-    rows: Vec<Row>,
-    bytes: usize,
-    examined: usize,
-    examined_bytes: usize,
-    /// The weight of the objects that were merged because they differed between replicas.
-    merged_weight: usize,
-    /// Whether a quorum was read for every row. With too few replicas, the scan goes on with those that are left.
-    complete: bool,
-    left_out: Option<ScanPosition>,
-    /// The horizon at which the rows of the feeds were read.
-    horizon: Day,
-    pub(super) is_pinned: bool,
-    responded: bool,
+    selection: Selection,
+    /// The plans to try if that of `walk` fails.
+    fallbacks: VecDeque<QueryPlan>,
+    walk: ListWalk,
+    reads: Reads,
+    results: Results,
+    work: PageWork,
+    /// Why an index that could have served the query was passed over.
+    obstacle: IndexObstacle,
+    /// From when on the page ends at its frontier, so that it arrives before the deadline.
+    ends_at: Option<Instant>,
+    state: State,
 }
 
-/// The rows that one replica has sent and that are not merged yet. This is not the change feed of a store.
-#[derive(Debug, Default)]
-struct Feed {
-    /// Collection, key and canonical bytes of each object. An object that is too large for a page has no bytes.
-    rows: VecDeque<(Bytes, Bytes, Bytes)>,
-    finished: bool,
-    waiting: bool,
-    /// Whether the replica has refused because of a differing view, and must be asked again.
-    is_behind: bool,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Waits for replicas or reads.
+    Waiting,
+    /// Has more rows to examine in a later loop iteration.
+    Yielding,
+    Responded,
 }
 
-impl Feed {
-    /// Returns whether the feed has shown its next row, or its end.
-    fn is_ready(&self) -> bool {
-        !self.rows.is_empty() || self.finished
-    }
+/// Why the walk does not go on now.
+enum Halt {
+    Wait,
+    Yield,
+    /// All rows were examined.
+    End,
+    /// The page ends at the frontier.
+    Full,
+    NextPlan,
+    Unavailable,
 }
 
 impl ScanPages {
-    pub(crate) fn new(around: ClusterView<'_>, mut scan: client::Scan) -> Result<Self, RequestError> {
-        let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
-        let info = validate::keyspace(around, scan.keyspace)?;
-        if scan.limit == 0 {
-            return bad("the limit of a scan is at least 1");
-        }
-        if scan.limit > SCAN_LIMIT_MAX {
-            return Err(RequestError::Limit {
-                limit: "scan".into(),
-                actual: u64::from(scan.limit),
-                max: u64::from(SCAN_LIMIT_MAX),
-            });
-        }
-
-        if info.spec.is_consistent() {
-            validate::no_replies(scan.r)?;
-            scan.limit = scan.limit.min(CONFIRMED_ROWS_MAX as u32);
-        }
-
-        let partition = match &scan.scope {
-            ScanScope::Collection(_) if info.spec.layout == KeyspaceLayout::Key => {
-                return bad("a keyspace with layout key has no collections to scan");
-            }
-            ScanScope::Collection(collection) if collection.is_empty() => return bad("the collection is empty"),
-            ScanScope::Collection(collection) => {
-                validate::names(collection, &scan.prefix)?;
-                Place { keyspace: info.id, collection: collection.clone(), key: Bytes::new() }
-                    .partition(info.spec.class)
-            }
-            ScanScope::Partition(index) if *index >= PARTITIONS_COUNT => return bad("no such partition"),
-            ScanScope::Partition(index) => Partition { class: info.spec.class, index: *index },
-        };
-        validate::names(&[], &scan.prefix)?;
-
-        if scan.cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {
-            return bad("the cursor is too long");
-        }
-        let position = scan.cursor.as_ref().map(|cursor| codec::decode::<ScanPosition>(cursor)).transpose();
-        let position = match (position.as_ref(), &scan.scope) {
-            (Err(_), _) => return bad("the cursor is damaged"),
-            (Ok(Some((collection, key))), _) if validate::names(collection, key).is_err() => {
-                return bad("the cursor is damaged");
-            }
-            (Ok(Some((other, _))), ScanScope::Collection(collection)) if *other != *collection => {
-                return bad("the cursor belongs to another collection");
-            }
-            (Ok(position), ScanScope::Collection(_) | ScanScope::Partition(_)) => position.clone(),
-        };
-
-        let (tally, _) = validate::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
-        let mut candidates = around.rings.owners(partition);
-        candidates.retain(|node| !around.is_catching_up(*node));
-        around.sort_by_preference(&mut candidates);
-
-        Ok(Self {
-            partition,
-            conflict: info.spec.conflict,
-            tally,
-            candidates,
-            feeds: BTreeMap::new(),
-            passed_over: Vec::new(),
-            hedge_at: None,
-            position,
-            rows: Vec::new(),
-            bytes: 0,
-            examined: 0,
-            examined_bytes: 0,
-            merged_weight: 0,
-            complete: true,
-            left_out: None,
-            horizon: around.calendar.horizon,
-            is_pinned: false,
-            responded: false,
-            scan,
-        })
+    /// Checks a scan. That of a backup needs the `pinned` replicas in addition to its quorum.
+    pub(crate) fn of_scan(
+        around: ClusterView<'_>,
+        scan: Scan,
+        pinned: Option<Vec<NodeId>>,
+    ) -> Result<Self, RequestError> {
+        let selection = Selection::new(around, Find { scan, query: Query::default(), count: false }, pinned)?;
+        Ok(Self::new(around, selection, VecDeque::new()))
     }
 
-    /// Makes this a scan of a backup, which needs these replicas in addition to its quorum.
-    pub(crate) fn pin(mut self, around: ClusterView<'_>, pinned: &[NodeId]) -> Result<Self, RequestError> {
-        self.tally.also(backup::all_of(around, self.partition, pinned)?);
-        Ok(Self { is_pinned: true, ..self })
+    /// Checks a query, and chooses among the indexes that `rights` cover.
+    pub(crate) fn of_find(around: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
+        let selection = Selection::new(around, find, None)?;
+        let indexes = around.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
+        let plans = QueryPlan::by_indexes(&selection, rights, indexes);
+        Ok(Self::new(around, selection, plans))
     }
 
-    /// Adds the quorums of newly active layouts, and their replicas as candidates. After a new horizon, rows that are
-    /// not merged yet are read again.
+    fn new(around: ClusterView<'_>, selection: Selection, mut plans: VecDeque<QueryPlan>) -> Self {
+        plans.push_back(QueryPlan::by_rows(&selection));
+        let first = plans.pop_front().expect("a plan was just added");
+        Self {
+            walk: ListWalk::new(around, first),
+            selection,
+            fallbacks: plans,
+            reads: Reads::default(),
+            results: Results::default(),
+            work: PageWork::default(),
+            obstacle: IndexObstacle::Missing,
+            ends_at: None,
+            state: State::Waiting,
+        }
+    }
+
+    /// Adds the quorums of newly active layouts.
     pub(crate) fn view_changed(&mut self, cx: &OpContext<'_>) {
-        if self.responded {
-            return;
-        }
-        if std::mem::replace(&mut self.horizon, cx.around.calendar.horizon) != self.horizon {
-            for feed in self.feeds.values_mut() {
-                (feed.rows, feed.finished) = (VecDeque::new(), false);
-            }
-        }
-        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.scan.r, |numbers| numbers.r) {
-            self.tally.also(tally);
-        }
-        let owners = cx.around.rings.owners(self.partition);
-        let is_new = |node: &NodeId| {
-            !self.candidates.contains(node) && !self.feeds.contains_key(node) && !self.passed_over.contains(node)
-        };
-        let new: Vec<NodeId> =
-            owners.into_iter().filter(|node| is_new(node) && !cx.around.is_catching_up(*node)).collect();
-        self.candidates.extend(new);
+        self.walk.view_changed(cx.around, &self.selection);
     }
 
-    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, mut response: PeerResponse) -> Step {
-        if let PeerResponse::TooLarge { collection, key, .. } = response {
-            response = PeerResponse::Rows { rows: vec![(collection, key, Bytes::new())], finished: false };
-        }
-        if let PeerResponse::Rows { rows, finished } = response {
-            let Some(feed) = self.feeds.get_mut(&from) else {
-                self.candidates.extend(self.passed_over.extract_if(.., |node| *node == from));
-                return Step::Pending;
-            };
-            feed.waiting = false;
-            feed.finished = finished;
-            feed.rows.extend(rows);
-            return self.advance(cx);
-        }
-        match self.feeds.get_mut(&from) {
-            Some(feed) if response == PeerResponse::Refused(Refusal::UnknownView) => {
-                feed.is_behind = true;
-                cx.exchange_metadata(from);
-                cx.wake_at(cx.around.now.instant + VIEW_RETRY);
-                Step::Pending
+    pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, id: RequestId, response: PeerResponse) -> Step {
+        for (position, r) in self.walk.on_response(cx, &self.selection, id, response) {
+            if self.selection.selects(&position) && self.reads.is_new(&position) {
+                self.reads.push(Candidate {
+                    position,
+                    before: self.walk.passed().cloned(),
+                    r,
+                    is_wild: true,
+                    shown: None,
+                });
             }
-            Some(_) | None => self.lost(cx, from),
         }
-    }
-
-    /// Repeats the requests that were refused because of a differing view, and reads one more replica if one is slow.
-    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
-        for feed in self.feeds.values_mut().filter(|feed| feed.is_behind) {
-            (feed.is_behind, feed.waiting) = (false, false);
-        }
-        self.feeds.retain(|node, feed| feed.waiting || cx.around.alive.contains(node));
-        let is_slow = self.hedge_at.take_if(|at| *at <= cx.around.now.instant).is_some();
-        if is_slow && let Some(node) = self.next_candidate(cx, |feed| !feed.waiting) {
-            self.feeds.insert(node, Feed::default());
-        }
-        self.hedge_at.into_iter().for_each(|at| cx.wake_at(at));
         self.advance(cx)
     }
 
-    /// Continues without `node`: another replica is read from the current position on.
+    /// Continues without `node`: other replicas are read from the current position on.
     pub(crate) fn lost(&mut self, cx: &mut OpContext<'_>, node: NodeId) -> Step {
-        self.feeds.remove(&node);
+        self.walk.lost(node);
         self.advance(cx)
     }
 
-    /// Responds with `unavailable` at the deadline.
-    pub(crate) fn expired(&mut self, _cx: &mut OpContext<'_>) -> Step {
-        if self.responded { Step::Pending } else { self.unavailable() }
+    pub(crate) fn woken(&mut self, cx: &mut OpContext<'_>) -> Step {
+        self.walk.woken(cx.around);
+        self.advance(cx)
+    }
+
+    /// Responds at the deadline.
+    pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
+        if self.is_finished() { Step::Pending } else { self.fail(cx, self.walk.unavailable()) }
+    }
+
+    /// Returns the next key to read, with the number under which `on_read` takes its result.
+    pub(crate) fn begin_read(&mut self, is_busy: bool, bytes_max: usize) -> Option<(usize, Get)> {
+        if self.is_finished() || self.walk.is_probing() {
+            return None;
+        }
+        let is_serial = is_busy || self.work.is_spent(bytes_max);
+        let (number, candidate) = self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
+        let r =
+            if Rule::NamedKeysAreRead.is_broken() && !self.selection.is_consistent() { Some(1) } else { candidate.r };
+        Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None }))
+    }
+
+    pub(crate) fn on_read(
+        &mut self,
+        cx: &mut OpContext<'_>,
+        number: usize,
+        result: Result<ClientResponse, RequestError>,
+    ) -> Step {
+        match self.reads.end(number, result) {
+            _ if self.is_finished() => return Step::Pending,
+            Ok(Some((candidate, got))) => {
+                let verdict = self.examiner(cx).read(&candidate.position, got);
+                self.record(cx, verdict);
+            }
+            Ok(None) => {}
+            Err(error) => return self.fail(cx, error),
+        }
+        self.advance(cx)
     }
 
     /// Returns the size of the objects that wait in the feeds.
-    pub(crate) fn unmerged_bytes(&self) -> usize {
-        self.feeds.values().flat_map(|feed| &feed.rows).map(|(_, _, object)| object.len()).sum()
+    pub(crate) const fn unmerged_bytes(&self) -> usize {
+        self.walk.unmerged_bytes()
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.responded
+        self.state == State::Responded
     }
 
-    /// Merges rows as far as all feeds reach, and asks for more rows where a feed is empty.
+    pub(crate) fn is_yielding(&self) -> bool {
+        self.state == State::Yielding
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.walk.check_invariants()
+    }
+
+    /// Examines rows as far as the feeds reach, and responds if the page has ended.
     pub(crate) fn advance(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if self.responded {
+        if self.is_finished() {
             return Step::Pending;
         }
-        while self.is_short(|_| true) {
-            let Some(node) = self.next_candidate(cx, |_| true) else {
-                if self.feeds.is_empty() {
-                    return self.unavailable();
-                }
-                self.complete = false;
-                break;
-            };
-            self.feeds.insert(node, Feed::default());
-        }
+        let now = cx.around.now.instant;
+        let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 2);
+        let (state, wake) = match self.run(cx, ends_at <= now) {
+            Halt::Wait => (State::Waiting, self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min()),
+            Halt::Yield => (State::Yielding, Some(now + Duration::from_micros(1))),
+            Halt::End => return self.finish(cx, None),
+            Halt::Full => return self.finish(cx, self.frontier().cloned()),
+            Halt::NextPlan => return self.next_plan(cx),
+            Halt::Unavailable => return self.fail(cx, self.walk.unavailable()),
+        };
+        self.state = state;
+        wake.into_iter().for_each(|at| cx.wake_at(at));
+        Step::Pending
+    }
+
+    fn run(&mut self, cx: &mut OpContext<'_>, is_late: bool) -> Halt {
+        let (bytes_max, weight_before) = (cx.response_bytes_max, self.work.weight);
         loop {
-            if self.is_full(cx.response_bytes_max) {
-                return self.finish(self.position.clone());
+            if let Some(stop) = self.limit_reached(bytes_max) {
+                return stop;
             }
-            let empty: Vec<NodeId> = self.feeds.iter().filter(|(_, feed)| !feed.is_ready()).map(|(n, _)| *n).collect();
-            if !empty.is_empty() && self.is_short(Feed::is_ready) {
-                self.send_request(cx, &empty);
-                return Step::Pending;
+            if self.work.weight - weight_before >= STEP_WEIGHT_MAX {
+                return Halt::Yield;
             }
-            empty.into_iter().for_each(|node| self.pass_over(node));
-            let Some(next) = self.smallest_head() else { return self.finish(None) };
-            if self.is_too_large(&next) {
-                return self.leave_out(next);
+            let wait = if is_late && self.frontier().is_some() { Halt::Full } else { Halt::Wait };
+            if !self.walk.is_probing() && self.reads.len() >= self.reads_max(bytes_max) {
+                return wait;
             }
-            if !self.rows.is_empty() && self.bytes + self.shown_bytes(&next) > cx.response_bytes_max {
-                return self.finish(self.position.clone());
+
+            let wanted = self.wanted_count();
+            match self.walk.next(cx, &self.selection, wanted) {
+                Next::Row(copies) => self.take(cx, copies),
+                Next::End if self.reads.len() == 0 => return Halt::End,
+                Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
+                Next::TooLong if self.reads.len() == 0 => return Halt::Full,
+                Next::Wait | Next::End | Next::TooLong => return wait,
+                Next::NotIndexed => {
+                    self.obstacle = IndexObstacle::Building;
+                    return Halt::NextPlan;
+                }
+                Next::Unavailable => return Halt::Unavailable,
             }
-            self.take(cx, next);
         }
     }
 
-    /// Stops reading a replica that has no rows ready, because the others are a quorum.
-    fn pass_over(&mut self, node: NodeId) {
-        if self.feeds.remove(&node).is_some_and(|feed| feed.waiting && !feed.is_behind) {
-            self.passed_over.push(node);
-        } else {
-            self.candidates.push(node);
+    /// Returns what follows if the page has all its rows, or has done all the work that it may do.
+    fn limit_reached(&self, bytes_max: usize) -> Option<Halt> {
+        if self.walk.lacks_wild_keys() || self.reads.wild_count() > WILD_COUNT_MAX {
+            return Some(Halt::NextPlan);
         }
-    }
-
-    /// Returns the objects that the feeds have for the row at `next`.
-    fn objects_at(&self, next: &ScanPosition) -> impl Iterator<Item = &Bytes> {
-        let heads = self.feeds.values().filter_map(|feed| feed.rows.front());
-        heads.filter(move |(collection, key, _)| (collection, key) == (&next.0, &next.1)).map(|(_, _, object)| object)
-    }
-
-    fn is_too_large(&self, next: &ScanPosition) -> bool {
-        self.objects_at(next).any(Bytes::is_empty)
-    }
-
-    /// Returns about how many bytes the object at `next` adds to the page.
-    fn shown_bytes(&self, next: &ScanPosition) -> usize {
-        self.objects_at(next).map(Bytes::len).max().filter(|_| self.scan.values).unwrap_or(0)
-    }
-
-    /// Ends the page behind a row that is too large for it, so that the rows after it can still be read.
-    fn leave_out(&mut self, row: ScanPosition) -> Step {
-        if row.1.starts_with(&self.scan.prefix) && std::mem::take(&mut self.complete) {
-            self.left_out = Some(row.clone());
-        }
-        self.finish(Some(row))
-    }
-
-    fn is_full(&self, bytes_max: usize) -> bool {
-        self.rows.len() >= self.scan.limit as usize
-            || self.examined >= EXAMINED_ROWS_MAX
-            || self.bytes >= bytes_max
-            || self.examined_bytes >= EXAMINED_PAGES_MAX * bytes_max
-            || self.merged_weight >= MERGED_WEIGHT_MAX
-    }
-
-    /// Returns whether some layout needs more feeds for its quorum than those that count.
-    fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
-        let (feeds, needed) = self.tally.reach(|node| self.feeds.get(node).is_some_and(counts));
-        feeds < needed
-    }
-
-    fn next_candidate(&mut self, cx: &OpContext<'_>, counts: fn(&Feed) -> bool) -> Option<NodeId> {
-        let helps = |node: &NodeId| {
-            let is_coming = |coming: &NodeId| self.feeds.get(coming).is_some_and(counts);
-            cx.around.alive.contains(node) && self.tally.lacks(*node, is_coming)
-        };
-        let next = self.candidates.iter().position(helps)?;
-        Some(self.candidates.remove(next))
-    }
-
-    fn send_request(&mut self, cx: &mut OpContext<'_>, nodes: &[NodeId]) {
-        // If many rows were deleted, ask for more rows at once, so that a small page does not take many
-        // replica requests.
-        let deleted = self.examined - self.rows.len();
-        let left = (self.scan.limit as usize - self.rows.len()).max(2 * deleted);
-        for node in nodes {
-            let Some(feed) = self.feeds.get_mut(node) else { continue };
-            if feed.waiting {
-                continue;
+        let is_spent = self.work.is_spent(bytes_max);
+        match self.frontier() {
+            Some(frontier) => {
+                let is_full = self.results.is_full_at(frontier) || self.work.merged_weight >= MERGED_WEIGHT_MAX;
+                (is_full || is_spent).then_some(Halt::Full)
             }
-            feed.waiting = true;
-            cx.wake_at(*self.hedge_at.insert(cx.around.now.instant + HEDGE_DELAY));
-
-            // In a collection the prefix selects a range. In a partition it is a filter, with which a replica could
-            // pass over any number of rows for one response. So the coordinator applies that filter.
-            let (collection, prefix) = match &self.scan.scope {
-                ScanScope::Collection(collection) => (Some(collection.clone()), self.scan.prefix.clone()),
-                ScanScope::Partition(_) => (None, Bytes::new()),
-            };
-            cx.send_request(
-                *node,
-                ReplicaRequest::Scan(PeerScan {
-                    partition: self.partition,
-                    keyspace: self.scan.keyspace,
-                    collection,
-                    prefix,
-                    after: self.position.clone(),
-                    reverse: self.scan.reverse,
-                    keys_only: false,
-                    rows_max: u32::try_from(left.min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
-                    bytes_max: u32::try_from(cx.response_bytes_max / 2).unwrap_or(u32::MAX),
-                }),
-            );
+            None if !is_spent => None,
+            // This read will move the frontier.
+            None if self.walk.plan.is_ordered && self.reads.oldest().is_some_and(|read| !read.is_wild) => {
+                Some(Halt::Wait)
+            }
+            None => Some(Halt::NextPlan),
         }
     }
 
-    fn smallest_head(&self) -> Option<ScanPosition> {
-        let heads = self.feeds.values().filter_map(|feed| feed.rows.front().map(|(c, k, _)| (c.clone(), k.clone())));
-        if self.scan.reverse { heads.max() } else { heads.min() }
+    /// Returns the position at which the page could end now; `None` if it has made no progress in the query's order.
+    fn frontier(&self) -> Option<&Position> {
+        let frontier = self.reads.oldest().map_or(self.walk.passed(), |read| read.before.as_ref());
+        frontier.filter(|_| self.walk.plan.is_ordered)
     }
 
-    /// Merges the row at `next` from all feeds that contain it, and adds it to the page if it is live.
-    fn take(&mut self, cx: &mut OpContext<'_>, next: ScanPosition) {
-        let mut shown: Vec<(NodeId, Option<Bytes>)> = Vec::with_capacity(self.feeds.len());
-        for (node, feed) in &mut self.feeds {
-            let has_it = feed.rows.front().is_some_and(|(c, k, _)| (c, k) == (&next.0, &next.1));
-            let object = if has_it { feed.rows.pop_front().map(|(_, _, object)| object) } else { None };
-            shown.push((*node, object));
+    /// Returns how many more rows the page is likely to examine. If many were passed over, more are fetched at once, so
+    /// that a small page does not take many round trips.
+    fn wanted_count(&self) -> usize {
+        if !self.walk.plan.is_ordered {
+            return EXAMINED_ROWS_MAX;
         }
-        // Equal objects have equal bytes, so most rows need no merge.
-        let first = shown.first().and_then(|(_, object)| object.clone());
-        let is_same = shown.iter().all(|(_, object)| *object == first);
-        let object = first.filter(|_| is_same).unwrap_or_else(|| self.merge(cx, &next, &shown));
+        let decided = self.walk.taken_count().saturating_sub(self.reads.len()).max(self.work.rows_count);
+        let passed_over = decided - self.results.len();
+        (self.selection.scan.limit as usize - self.results.len()).max(2 * passed_over).max(1)
+    }
 
-        self.examined += 1;
-        self.examined_bytes += next.0.len() + next.1.len() + object.len();
-        self.position = Some(next.clone());
+    fn reads_max(&self, bytes_max: usize) -> usize {
+        self.wanted_count().min(self.reads.window(bytes_max))
+    }
 
-        if !next.1.starts_with(&self.scan.prefix) {
+    fn examiner<'a, 'b>(&'a mut self, cx: &'a mut OpContext<'b>) -> Examiner<'a, 'b> {
+        Examiner { cx, selection: &self.selection, by_key: self.walk.plan.by_key, work: &mut self.work }
+    }
+
+    /// Decides on the next row of the walk, or queues its read.
+    fn take(&mut self, cx: &mut OpContext<'_>, copies: RowCopies) {
+        // An index can name a key many times. One read puts it at its own position.
+        if self.walk.plan.index.is_some() && !self.reads.is_new(&copies.position) && !Rule::OwnPositionOnly.is_broken()
+        {
             return;
         }
-
-        // A row that cannot be decoded counts as missing.
-        if Object::is_absent_in(&object, self.conflict, cx.around.now.wall).unwrap_or(true)
-            && !self.may_revive(&object, is_same)
-        {
-            cx.noted.deleted_rows += 1;
-            return;
+        match self.examiner(cx).copies(&copies) {
+            Verdict::Read(shown) => {
+                let RowCopies { position, before, r, .. } = copies;
+                self.reads.push(Candidate { position, before, r, is_wild: false, shown });
+            }
+            verdict @ (Verdict::Match(..) | Verdict::TooLarge(_) | Verdict::Deleted | Verdict::Filtered) => {
+                self.record(cx, verdict)
+            }
         }
-        cx.noted.live_rows += 1;
+    }
 
-        let (collection, key) = next;
-        let (object, context) = if self.scan.values {
-            let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
-            let context = EncodedContext::seal_of(cx.around.context_keys, &place, &object).ok();
-            (object, context)
-        } else {
-            (Bytes::new(), None)
+    fn record(&mut self, cx: &mut OpContext<'_>, verdict: Verdict) {
+        self.work.rows_count += 1;
+        match verdict {
+            Verdict::Match(position, object) => {
+                cx.noted.live_rows += 1;
+                self.results.insert(position, object, self.selection.scan.limit as usize, cx.response_bytes_max);
+            }
+            Verdict::TooLarge(position) => self.results.leave_out(position, self.walk.plan.is_ordered),
+            Verdict::Deleted => cx.noted.deleted_rows += 1,
+            Verdict::Filtered => cx.noted.filtered_rows += 1,
+            Verdict::Read(_) => {}
+        }
+    }
+
+    /// Begins the page again with the next plan.
+    fn next_plan(&mut self, cx: &mut OpContext<'_>) -> Step {
+        // Nothing else stops the walk of an index in the order of the result.
+        if self.obstacle == IndexObstacle::Missing && self.walk.plan.is_ordered && self.walk.plan.probe_max.is_none() {
+            self.obstacle = IndexObstacle::Wild;
+        }
+        let Some(plan) = self.fallbacks.pop_front() else {
+            return self.fail(cx, self.selection.needs_index(self.obstacle));
         };
-        self.bytes += collection.len() + key.len() + object.len();
-        self.rows.push(Row { collection, key, object, context });
+        self.walk = ListWalk::new(cx.around, plan);
+        self.reads.clear();
+        self.results = Results::default();
+        self.work =
+            PageWork { earlier_rows_count: self.work.earlier_rows_count + self.work.rows_count, ..PageWork::default() };
+        self.advance(cx)
     }
 
-    /// Returns whether an absent row of a consistent keyspace must be confirmed, because its deletion may not be accepted.
-    fn may_revive(&self, object: &Bytes, is_same: bool) -> bool {
-        let is_vote = || Object::context_in(object).is_ok_and(|context| Standing::of(&context).is_vote());
-        self.conflict == Conflict::Refuse && !(is_same && is_vote())
-    }
-
-    pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
-        (self.conflict == Conflict::Refuse).then_some(self.scan.keyspace)
-    }
-
-    /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An
-    /// object that cannot be decoded counts as missing.
-    fn merge(&mut self, cx: &mut OpContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
-        let decoded = |bytes: &Option<Bytes>| {
-            bytes.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok()).unwrap_or_default()
-        };
-        let shown: Vec<(NodeId, Object)> = shown.iter().map(|(node, object)| (*node, decoded(object))).collect();
-        let mut merged = Object::default();
-        for (_, object) in &shown {
-            merged.merge_into(object);
-            self.merged_weight += object.weight();
-        }
-        if self.conflict.is_lww() {
-            merged.prune_lww();
-        }
-        self.repair(cx, position, &merged, &shown);
-        merged.encode()
-    }
-
-    fn repair(&self, cx: &mut OpContext<'_>, position: &ScanPosition, merged: &Object, shown: &[(NodeId, Object)]) {
-        let (collection, key) = position;
-        let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
-        for (node, object) in
-            shown.iter().filter(|(_, held)| held != merged && !merged.is_purged_by(held, place.keyspace, self.horizon))
-        {
-            let place = place.clone();
-            let delta = merged.delta_for(object).encode();
-            cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
-        }
-    }
-
-    fn finish(&mut self, position: Option<ScanPosition>) -> Step {
-        self.responded = true;
+    /// Responds with the rows up to `frontier`, or with all of them.
+    fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
+        self.state = State::Responded;
+        let page = std::mem::take(&mut self.results).into_page(cx.around, &self.selection, frontier);
+        let complete = self.walk.is_complete() && page.left_out.is_none();
         Step::Respond(Ok(ClientResponse::Page(Page {
-            rows: std::mem::take(&mut self.rows),
-            cursor: position.map(|position| codec::encode(&position).freeze()),
-            complete: self.complete,
-            left_out: self.left_out.take(),
-            horizon: if self.complete { self.horizon } else { Day::NONE },
+            complete,
+            left_out: page.left_out.filter(|_| self.walk.is_complete() && self.walk.plan.is_ordered),
+            horizon: if complete { cx.around.calendar.horizon } else { Day::NONE },
+            examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
+            index: self.walk.plan.index.as_ref().map(|access| access.index.name.clone()),
+            ..page
         })))
     }
 
-    fn unavailable(&mut self) -> Step {
-        self.responded = true;
-        let has_responded = |node: &NodeId| self.feeds.get(node).is_some_and(|feed| !feed.waiting);
-        let (replied, needed) = self.tally.reach(has_responded);
-        Step::Respond(Err(RequestError::Unavailable { replied, needed }))
+    /// Responds with the progress so far, or else with `error`.
+    fn fail(&mut self, cx: &OpContext<'_>, error: RequestError) -> Step {
+        if let Some(frontier) = self.frontier().cloned() {
+            return self.finish(cx, Some(frontier));
+        }
+        self.state = State::Responded;
+        Step::Respond(Err(error))
     }
 }
 
-/// Largest cursor that is decoded: the longest names, and space for their lengths.
-const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + 16;
-/// Rows examined for one page. Without this limit a page could spend all its time on deleted rows.
+/// Rows or entries that one walk passes. Without this limit a page could spend all its time on deleted rows.
 const EXAMINED_ROWS_MAX: usize = 20_000;
-/// Bytes examined for one page, in full pages. This limits a scan for keys, which returns no objects.
-const EXAMINED_PAGES_MAX: usize = 2;
-/// Weight of the objects that are decoded and merged for one page. A small row of nested maps can weigh a hundred times
-/// its bytes, and the event loop merges a page without yielding.
-const MERGED_WEIGHT_MAX: usize = 4 << 20;
-/// Rows requested from a replica at a time.
-const FEED_ROWS_MAX: usize = 2_000;
-/// Time after which a scan reads one more replica. Guess: a busy disk reads a page in less.
-const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can weigh a hundred times
+/// its bytes.
+const STEP_WEIGHT_MAX: usize = 4 << 20;
+/// Weight of differing copies after which a page ends. It limits the read repair that one page causes.
+const MERGED_WEIGHT_MAX: usize = STEP_WEIGHT_MAX;

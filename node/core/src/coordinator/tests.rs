@@ -12,6 +12,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, RefillCount, ReplicationClass, ViewId};
+use shoal_protocol::index::Index;
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{Conflict, DigestKey, Mint, Object, Operation, Value, bind};
 use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
@@ -29,6 +30,7 @@ mod large_objects;
 mod lasting_values;
 mod nearest;
 mod pending_handoffs;
+mod queries;
 mod scanning;
 mod shares;
 mod slow_validators;
@@ -46,6 +48,7 @@ struct Scene {
     in_other_zones: BTreeSet<NodeId>,
     replaced: BTreeMap<NodeId, StoreGeneration>,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
+    indexes: BTreeMap<KeyspaceId, Vec<Index>>,
     keys: ContextKeys,
     digest_key: DigestKey,
     now: Now,
@@ -85,6 +88,7 @@ impl Scene {
             in_other_zones: BTreeSet::new(),
             replaced: BTreeMap::new(),
             keyspaces: BTreeMap::from([(info.id, info)]),
+            indexes: BTreeMap::new(),
             keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: DigestKey([2; 32]),
             now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
@@ -115,6 +119,7 @@ impl Scene {
             replaced: &self.replaced,
             partial: const { &BTreeSet::new() },
             keyspaces: &self.keyspaces,
+            indexes: &self.indexes,
             context_keys: &self.keys,
             digest_key: &self.digest_key,
         };

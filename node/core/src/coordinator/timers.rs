@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::admission::deferred::PORTION_BYTES;
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, overloaded};
+use super::{ClusterView, Coordinator, Effect, Step, overloaded};
 
 impl<T: Copy> Coordinator<T> {
     /// Handles the timers that are due, the earliest first.
@@ -36,7 +36,17 @@ impl<T: Copy> Coordinator<T> {
                 let waits = matches!(entry.op, Op::Scan(_)) && entry.reservation.bytes() == 0;
                 self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
                 self.remove(around.now.instant, id);
+            } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding())
+                && let until = self.backlog.throttled_until(entry.reservation.account().id())
+                && until > around.now.instant
+            {
+                // The query examines its next rows when its client's throttle has ended.
+                self.step(around, id, out, |_, cx| {
+                    cx.wake_at(until);
+                    Step::Pending
+                });
             } else {
+                work_bytes += if let Op::Scan(scan) = &entry.op { scan.unmerged_bytes() } else { 0 };
                 entry.wake = None;
                 self.step(around, id, out, Op::woken);
             }

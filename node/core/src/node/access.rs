@@ -163,7 +163,8 @@ mod tests {
     use shoal_protocol::address::{KeyspaceName, Place};
     use shoal_protocol::backup::BackupRequest;
     use shoal_protocol::client::{
-        AccessRequest, BatchItem, DataRequest, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
+        AccessRequest, BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope,
+        Write,
     };
     use shoal_protocol::cluster::LayoutChange;
     use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
@@ -202,6 +203,13 @@ mod tests {
         let context = None;
         let w = None;
         let quorum = None;
+        let find = |scope| {
+            DataRequest::Find(Box::new(Find {
+                scan: scan(place.keyspace, scope),
+                query: Default::default(),
+                count: true,
+            }))
+        };
         Some(match last {
             DataRequest::Get(_) => {
                 let delta = Bytes::new();
@@ -240,7 +248,9 @@ mod tests {
             DataRequest::Propose(_) => {
                 DataRequest::Backup(Box::new(BackupRequest::Get { place, r: None, pinned: Vec::new() }))
             }
-            DataRequest::Backup(_) => return None,
+            DataRequest::Backup(_) => find(ScanScope::Collection(place.collection)),
+            DataRequest::Find(last) if last.scan.scope != ScanScope::Keyspace => find(ScanScope::Keyspace),
+            DataRequest::Find(_) => return None,
         })
     }
 
@@ -285,7 +295,18 @@ mod tests {
     }
 
     fn scan(keyspace: KeyspaceId, scope: ScanScope) -> Scan {
-        Scan { keyspace, scope, prefix: Bytes::new(), cursor: None, reverse: false, limit: 1, values: true, r: None }
+        Scan {
+            keyspace,
+            scope,
+            prefix: Bytes::new(),
+            cursor: None,
+            reverse: false,
+            limit: 1,
+            values: true,
+            r: None,
+            from: None,
+            to: None,
+        }
     }
 
     /// Sends every request with one grant, and returns the kinds of requests that were not refused as

@@ -78,6 +78,7 @@ impl ClusterState {
             replaced: &self.replaced,
             partial: &self.metadata.state().losses().partial,
             keyspaces: self.metadata.keyspaces(),
+            indexes: self.metadata.all_indexes(),
             context_keys: &keys.contexts,
             digest_key: &keys.digest,
         })

@@ -124,6 +124,9 @@ mod tests {
             keys_only: false,
             rows_max: 1,
             bytes_max: 1,
+            from: None,
+            to: None,
+            summarize: None,
         };
         let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })), "also when it lists a range");

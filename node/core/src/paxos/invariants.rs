@@ -67,6 +67,7 @@ pub(super) mod tests {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            indexes: const { &BTreeMap::new() },
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),
         };

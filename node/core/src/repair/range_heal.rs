@@ -72,6 +72,9 @@ impl RangeHeal {
             keys_only: true,
             rows_max: PAGE_ROWS,
             bytes_max: PAGE_BYTES,
+            from: None,
+            to: None,
+            summarize: None,
         });
         if self.scan != scan {
             self.scan.clone_from(&scan);

@@ -415,7 +415,7 @@ impl<T: Clone> Replica<T> {
 
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
-        self.scans.insert(id, super::RunningScan { from: cx.from, principal: cx.principal, keys_only: scan.keys_only });
+        self.scans.insert(id, super::RunningScan { from: cx.from, principal: cx.principal, request: scan.clone() });
         cx.principal.into_iter().for_each(|principal| self.scheduler.scan_began(cx.now.instant, principal));
     }
 }

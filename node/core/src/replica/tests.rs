@@ -8,17 +8,19 @@ mod reading;
 mod salvage;
 mod voting;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Actor, KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Digest, DigestKey, Mint, Object, Operation, Totals, Value, Versioned, bind, merge};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::{Mark, WatchRequest, WatchResponse};
 use shoal_storage::{
-    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRow, ScannedRows, StoreBudget,
-    StoreLeases, StoredRow, Visible,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScanPage, ScanRow, ScannedRow, ScannedRows,
+    StoreBudget, StoreLeases, StoredRow, Visible,
 };
 
 use super::*;
@@ -78,6 +80,9 @@ impl Bench {
             keys_only: false,
             rows_max: 99,
             bytes_max,
+            from: None,
+            to: None,
+            summarize: None,
         };
         self.request(principal, ReplicaRequest::Scan(scan));
     }
@@ -399,8 +404,8 @@ fn a_page_ends_before_a_row_that_is_too_large_and_the_next_one_names_it() {
     };
     let page = |sizes: &[_]| ScanPage { rows: sizes.iter().map(row).collect(), finished: true, ..ScanPage::default() };
     let sizes = [(1, 9), (2, PAGE_OBJECT_BYTES_MAX + 1), (3, 9)];
-    assert!(matches!(rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1));
-    assert!(matches!(rows(page(&sizes[1..])), PeerResponse::TooLarge { key, .. } if key == place(2).key));
+    assert!(matches!(pages::rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1));
+    assert!(matches!(pages::rows(page(&sizes[1..])), PeerResponse::TooLarge { key, .. } if key == place(2).key));
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         // Decoded items take far more memory than their bytes.
         ClientRequest::Batch(items) => check_batch(items),
         ClientRequest::Data(DataRequest::Backup(request)) => request.check_replicas_count(),
+        ClientRequest::Data(DataRequest::Find(find)) => Ok(find.query.check()?),
         ClientRequest::Data(_) => Ok(()),
         // These requests must be small: they are not queued by client, and the audit log quotes them.
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {

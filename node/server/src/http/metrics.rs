@@ -73,9 +73,11 @@ impl NodeCollector {
         let noted = &requests.noted;
         let help = "Additional replicas asked for a read because others were slow";
         encode_count(&mut encoder.encode_descriptor("hedges", help, None, MetricType::Counter)?, noted.hedges)?;
-        let help = "Rows that scans returned, or skipped because they are deleted";
+        let help = "Rows that scans and queries found, or skipped because they are deleted or do not match";
         let mut metric = encoder.encode_descriptor("scanned_rows", help, None, MetricType::Counter)?;
-        for (state, count) in [("live", noted.live_rows), ("deleted", noted.deleted_rows)] {
+        for (state, count) in
+            [("live", noted.live_rows), ("deleted", noted.deleted_rows), ("filtered", noted.filtered_rows)]
+        {
             encode_count(&mut metric.encode_family(&[("state", state)])?, count)?;
         }
 

@@ -116,7 +116,7 @@ pub(crate) const fn operation(request: &ClientRequest) -> &'static str {
         ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
         ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",
         ClientRequest::Data(DataRequest::Propose(_)) => "get",
-        ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Backup(_)) => "scan",
+        ClientRequest::Data(DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_)) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) => "batch",
         ClientRequest::Keyspace(_) => "keyspaces",

@@ -312,6 +312,8 @@ impl Sim {
             limit: self.world.dice.pick(&[1, 2, 100]),
             values: true,
             r: None,
+            from: None,
+            to: None,
         };
 
         let mut rows = Vec::new();

@@ -254,6 +254,7 @@ impl Model {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            indexes: const { &BTreeMap::new() },
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),
         };

@@ -79,7 +79,18 @@ impl BackedUp {
 
         if is_whole {
             let (scope, prefix) = (ScanScope::Partition(0), Bytes::new());
-            let scan = Scan { keyspace, scope, prefix, cursor: None, reverse: false, limit: 99, values: true, r: None };
+            let scan = Scan {
+                keyspace,
+                scope,
+                prefix,
+                cursor: None,
+                reverse: false,
+                limit: 99,
+                values: true,
+                r: None,
+                from: None,
+                to: None,
+            };
             self.saved.clear();
             self.save(BackupRequest::Scan { scan, pinned });
             return None;

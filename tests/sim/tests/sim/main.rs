@@ -18,6 +18,7 @@ mod lost_votes;
 mod operating;
 mod oracle;
 mod patches;
+mod ranges;
 mod replay;
 mod storage;
 mod stories;

@@ -14,6 +14,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::index::{INDEXES_COUNT_MAX, Index, IndexSpec};
 
+use super::ClusterMetadata;
 use super::keyspaces::KeyspaceTable;
 
 /// A client's command about an index.
@@ -46,6 +47,18 @@ struct IndexDefinition {
     stamp: (u64, Actor),
     name: String,
     spec: IndexSpec,
+}
+
+impl ClusterMetadata {
+    /// Returns the indexes of a keyspace, in the order of their names.
+    #[must_use]
+    pub fn indexes(&self, keyspace: KeyspaceId) -> &[Index] {
+        self.copies.indexes.get(&keyspace).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) const fn all_indexes(&self) -> &BTreeMap<KeyspaceId, Vec<Index>> {
+        &self.copies.indexes
+    }
 }
 
 impl IndexTable {

@@ -57,6 +57,7 @@ impl Rebalancing {
             ReplicaRequest::Apply { .. } | ReplicaRequest::Validate { .. } | ReplicaRequest::StoreHint { .. } => {
                 is_repair || self.is_synced(view) || view.has_met_owners(partition)
             }
+            ReplicaRequest::Lookup(_) if Rule::CaughtUpNamesKeys.is_broken() => true,
             ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::ChangedKeys(_)

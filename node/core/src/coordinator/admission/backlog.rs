@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
-use shoal_protocol::client::DataRequest;
+use shoal_protocol::client::{DataRequest, ScanScope};
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
@@ -210,7 +210,8 @@ impl<T: Copy> Backlog<T> {
 
 /// Returns the cost of starting a request: 1 for a small one.
 fn cost(request: &DataRequest) -> usize {
-    1 + decoded_bytes(request) / DELTA_BYTES_PER_COST
+    let asks_all_partitions = request.scan().is_some_and(|scan| scan.scope == ScanScope::Keyspace);
+    if asks_all_partitions { ITERATION_COST } else { 1 + decoded_bytes(request) / DELTA_BYTES_PER_COST }
 }
 
 /// Returns the length of a delta that takes as long to check as the request.

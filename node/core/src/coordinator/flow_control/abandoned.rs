@@ -73,7 +73,7 @@ impl<T: Copy> Coordinator<T> {
                 self.shows.withdrawn(request_id);
             } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_)) {
                 self.flow.withdraw(sent.to, request_id);
-            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(sent.to, request_id) {
+            } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(sent.to, request_id) && is_abandoned {
                 let mut page = ended.reservation.account().reservation();
                 page.set(page_bytes);
                 self.abandoned.0.insert(request_id, (now + PAGE_WITHIN, page));

@@ -16,7 +16,7 @@ impl Scene {
             context: None,
         };
         let rows = (0..CONFIRMED_ROWS_MAX).map(row).collect();
-        let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+        let page = Page { rows, complete: true, horizon: Day::NONE, ..Page::default() };
         let Call { account, deadline, .. } = self.call(());
         let found = Unconfirmed {
             keyspace: place().keyspace,

@@ -16,6 +16,8 @@ fn keys(limit: u32) -> DataRequest {
         limit,
         values: false,
         r: None,
+        from: None,
+        to: None,
     })
 }
 

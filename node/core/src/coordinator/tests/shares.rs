@@ -43,7 +43,18 @@ fn scan() -> DataRequest {
     let reverse = false;
     let limit = 10;
     let values = true;
-    DataRequest::Scan(Scan { keyspace: KeyspaceId(7), scope, prefix, cursor, reverse, limit, values, r: None })
+    DataRequest::Scan(Scan {
+        keyspace: KeyspaceId(7),
+        scope,
+        prefix,
+        cursor,
+        reverse,
+        limit,
+        values,
+        r: None,
+        from: None,
+        to: None,
+    })
 }
 
 fn rows() -> PeerResponse {

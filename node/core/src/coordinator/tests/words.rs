@@ -47,6 +47,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
         PeerResponse::Watch(WatchResponse::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
         PeerResponse::Metadata { .. }
+        | PeerResponse::Summaries { .. }
         | PeerResponse::Voted(_)
         | PeerResponse::Current { .. }
         | PeerResponse::ChangedKeys { .. }

@@ -67,6 +67,8 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
             limit: LISTING_PAGE_ROWS,
             values: true,
             r: None,
+            from: None,
+            to: None,
         };
         let response = caller.request(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
         let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };

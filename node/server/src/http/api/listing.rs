@@ -70,7 +70,7 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
     };
 
     let limit = listing.limit.unwrap_or(ROWS_COUNT);
-    let mut all = Page { rows: Vec::new(), cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+    let mut all = Page { rows: Vec::new(), complete: true, horizon: Day::NONE, ..Page::default() };
     let (mut bytes_count, mut has_passed_many) = (0, false);
     while partition < PARTITIONS_COUNT {
         let left = limit.saturating_sub(u32::try_from(all.rows.len()).unwrap_or(limit));
@@ -120,6 +120,8 @@ async fn scan(
         limit: listing.limit.unwrap_or(ROWS_COUNT),
         values: !listing.keys,
         r: listing.r,
+        from: None,
+        to: None,
     };
     let response = caller.request(listing.timeout_ms, ClientRequest::Data(DataRequest::Scan(scan))).await?;
     let ClientResponse::Page(page) = response else { return Err(Problem::senseless()) };

@@ -23,7 +23,18 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: 
     let limit = 1_000;
     let values = true;
     let r = None;
-    ClientRequest::Data(DataRequest::Scan(Scan { keyspace, scope, prefix, cursor, reverse, limit, values, r }))
+    ClientRequest::Data(DataRequest::Scan(Scan {
+        keyspace,
+        scope,
+        prefix,
+        cursor,
+        reverse,
+        limit,
+        values,
+        r,
+        from: None,
+        to: None,
+    }))
 }
 
 async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {

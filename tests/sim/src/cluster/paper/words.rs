@@ -163,6 +163,7 @@ impl Tale {
             PeerResponse::TooLarge { .. } => "too large".into(),
             PeerResponse::Metadata { .. }
             | PeerResponse::Rows { .. }
+            | PeerResponse::Summaries { .. }
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }
             | PeerResponse::ChangedKeys { .. }

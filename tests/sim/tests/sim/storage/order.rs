@@ -146,6 +146,9 @@ impl World {
             keys_only: false,
             rows_max: 1 + below(random, 4) as u32,
             bytes_max: [100, 1 << 20][below(random, 2) as usize],
+            from: None,
+            to: None,
+            summarize: None,
         };
         let expected = self.history.applied.iter().map(|applied| applied.key.clone()).filter(|key| covers(&scan, key));
         let walk = Walk { expected: expected.collect(), scan, rows: Vec::new() };

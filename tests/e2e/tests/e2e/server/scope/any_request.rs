@@ -111,7 +111,18 @@ impl Inventory {
                 let (keyspace, partition) = (place.keyspace, place.partition(CLASS).index);
                 let scope =
                     if is_whole { ScanScope::Partition(partition) } else { ScanScope::Collection(place.collection) };
-                Scan { keyspace, scope, prefix: Bytes::new(), cursor, reverse, limit: 100, values, r: None }
+                Scan {
+                    keyspace,
+                    scope,
+                    prefix: Bytes::new(),
+                    cursor,
+                    reverse,
+                    limit: 100,
+                    values,
+                    r: None,
+                    from: None,
+                    to: None,
+                }
             },
         )
     }

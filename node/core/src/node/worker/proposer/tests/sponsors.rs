@@ -95,6 +95,7 @@ impl Scene {
             replaced: &BTreeMap::new(),
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
+            indexes: &BTreeMap::new(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: &DigestKey([2; 32]),
         };

@@ -1,0 +1,355 @@
+//! Plans, bounds and access of queries, against replicas that are sorted maps.
+
+use shoal_protocol::client::{Find, Page, Scan, ScanScope};
+use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup};
+use shoal_protocol::object::Digest;
+use shoal_protocol::peer::{PeerScan, RowSummary};
+use shoal_protocol::query::{IndexTerms, QueryForm};
+
+use super::*;
+
+/// A coordinator with three equal replicas.
+struct Cluster {
+    scene: Scene,
+    /// The objects of each partition.
+    rows: BTreeMap<u16, BTreeMap<(Bytes, Bytes), Bytes>>,
+    /// The entries of each index and partition.
+    entries: BTreeMap<(String, u16), BTreeSet<IndexEntry>>,
+    /// The wild keys that every response names, in the collection `c`.
+    wild: Option<Vec<&'static str>>,
+    rights: Rights,
+    /// Replicas that have built no index.
+    building: Vec<u64>,
+    /// A replica that does not respond.
+    silent: Option<u64>,
+    /// Bytes of all responses for the last page.
+    moved_bytes: usize,
+    /// Round trips of the last page.
+    rounds_count: usize,
+}
+
+impl Cluster {
+    /// Creates a cluster in which a page has 64 KiB, and examines twice as much.
+    fn small() -> Self {
+        Self::with_budget(4 << 20)
+    }
+
+    fn with_budget(bytes: usize) -> Self {
+        let scene = Scene {
+            coordinator: Coordinator::new(0, Budget::new(bytes)),
+            deadline: Duration::from_secs(60),
+            ..Scene::new()
+        };
+        let (rows, entries, building, silent, moved_bytes, rounds_count) = Default::default();
+        Self {
+            scene,
+            rows,
+            entries,
+            wild: Some(Vec::new()),
+            rights: Rights::ALL,
+            building,
+            silent,
+            moved_bytes,
+            rounds_count,
+        }
+    }
+
+    /// Creates `count` orders in the collection `c`, ten for each customer. Dates fall as keys rise.
+    fn with_orders(count: usize) -> Self {
+        let mut cluster = Self::small();
+        for n in 0..count {
+            cluster.put("c", n, format!(r#"{{"customer":{},"open":{},"date":{}}}"#, n / 10, n % 2 == 0, count - n));
+        }
+        cluster
+    }
+
+    fn put(&mut self, collection: &str, key: usize, json: String) {
+        let place = Place { collection: collection.to_owned().into(), key: format!("{key:05}").into(), ..place() };
+        let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let object = bind(&Operation::AddSibling { value: Value::json(json) }, &mint, &Object::default()).unwrap();
+        self.rows
+            .entry(place.partition(CLASS).index)
+            .or_default()
+            .insert((place.collection, place.key), object.encode());
+    }
+
+    /// Indexes the present rows of the whole keyspace.
+    fn index(&mut self, path: &str, across: bool) {
+        let spec = IndexSpec { collection: Bytes::new(), path: path.parse().unwrap(), across };
+        for (partition, rows) in &self.rows {
+            for ((collection, key), object) in rows {
+                let terms = IndexTerms::of(&Object::decode(object).unwrap(), &spec.path).into_keys().into_iter();
+                let entries =
+                    terms.map(|term| IndexEntry { term: term.0, collection: collection.clone(), key: key.clone() });
+                self.entries.entry((path.into(), *partition)).or_default().extend(entries);
+            }
+        }
+        self.scene.indexes.entry(place().keyspace).or_default().push(Index { id: spec.id(), name: path.into(), spec });
+    }
+
+    fn page(&mut self, find: &Find) -> Result<Page, RequestError> {
+        let call = Call { rights: self.rights.clone(), ..self.scene.call(DataRequest::Find(Box::new(find.clone()))) };
+        let (mut call, mut responses) = (Some(call), Vec::new());
+        (self.moved_bytes, self.rounds_count) = (0, 0);
+        loop {
+            let mut requests = Vec::new();
+            self.scene.run(|coordinator, around, out| {
+                call.take().into_iter().for_each(|call| coordinator.start(around, 9, call, out));
+                responses.drain(..).for_each(|(id, response)| coordinator.on_response(around, id, response, out));
+                coordinator.tick(around, out);
+                requests.extend(std::iter::from_fn(|| coordinator.poll_request()));
+            });
+            requests.retain(|sent| Some(sent.to.0) != self.silent);
+            responses.extend(requests.iter().map(|sent| (sent.request_id, self.serve(sent))));
+            self.moved_bytes += responses.iter().map(|(_, response)| response.shown_bytes()).sum::<usize>();
+            if !responses.is_empty() {
+                self.rounds_count += 1;
+            } else if let Some(response) = self.scene.response.take() {
+                let ClientResponse::Page(page) = response? else { panic!("no page") };
+                return Ok(page);
+            } else {
+                self.scene.now.instant = self.scene.now.instant.max(self.scene.coordinator.next_deadline().unwrap());
+            }
+        }
+    }
+
+    fn pages(&mut self, mut find: Find) -> Vec<Page> {
+        let mut pages = Vec::new();
+        loop {
+            let page = self.page(&find).unwrap();
+            assert!(page.complete && (page.cursor.is_none() || page.cursor != find.scan.cursor), "{page:?}");
+            find.scan.cursor = page.cursor.clone();
+            pages.push(page);
+            if find.scan.cursor.is_none() {
+                return pages;
+            }
+        }
+    }
+
+    fn serve(&self, sent: &OutgoingRequest<u8>) -> PeerResponse {
+        if let ReplicaRequest::Scan(scan) = &sent.request {
+            return self.scan(scan);
+        }
+        if let ReplicaRequest::Lookup(lookup) = &sent.request {
+            return if self.building.contains(&sent.to.0) {
+                PeerResponse::Refused(Refusal::NotIndexed)
+            } else {
+                self.lookup(lookup)
+            };
+        }
+        let place = sent.request.place().unwrap();
+        let object = self.rows[&place.partition(CLASS).index][&(place.collection.clone(), place.key.clone())].clone();
+        PeerResponse::State { digest: Digest::of_encoded(&self.scene.digest_key, place, &object), object }
+    }
+
+    fn scan(&self, scan: &PeerScan) -> PeerResponse {
+        let mut all: Vec<_> = self.rows.get(&scan.partition.index).into_iter().flatten().collect();
+        all.retain(|(at, _)| scan.collection.as_ref().is_none_or(|collection| *collection == at.0));
+        all.retain(|(at, _)| {
+            scan.after.as_ref().is_none_or(|after| if scan.reverse { *at < after } else { *at > after })
+        });
+        if scan.reverse {
+            all.reverse();
+        }
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for ((collection, key), object) in all.iter().take(scan.rows_max as usize) {
+            if bytes < scan.bytes_max {
+                bytes += object.len() as u32;
+                rows.push((collection.clone(), key.clone(), Bytes::clone(object)));
+            }
+        }
+        let finished = rows.len() == all.len();
+        if scan.summarize.is_none_or(|summarize| bytes <= summarize.above_bytes) {
+            return PeerResponse::Rows { rows, finished };
+        }
+        let summary = |object: Bytes| RowSummary { digest: Digest(0), bytes: object.len() as u32, may_be_live: true };
+        PeerResponse::Summaries {
+            rows: rows.into_iter().map(|(c, key, object)| (c, key, summary(object))).collect(),
+            finished,
+        }
+    }
+
+    fn lookup(&self, lookup: &PeerLookup) -> PeerResponse {
+        let index = self.scene.indexes[&lookup.keyspace].iter().find(|index| index.id == lookup.index).unwrap();
+        let all = self.entries.get(&(index.name.clone(), lookup.partition.index)).into_iter();
+        let mut entries: Vec<_> =
+            all.flat_map(|all| all.range(&lookup.from..lookup.to.as_ref().unwrap())).cloned().collect();
+        entries.retain(|entry| index.spec.across || entry.collection == lookup.collection);
+        if lookup.reverse {
+            entries.reverse();
+        }
+        let finished = entries.len() <= lookup.entries_max as usize;
+        entries.truncate(lookup.entries_max as usize);
+        let wild = self.wild.as_ref().map(|keys| keys.iter().map(|key| ("c".into(), (*key).into())).collect());
+        PeerResponse::Entries(IndexPage { entries, finished, wild })
+    }
+}
+
+fn find(json: &str) -> Find {
+    let QueryForm { query, limit, from, to, count, .. } = QueryForm::parse(json).unwrap();
+    let scan = Scan::new(place().keyspace, ScanScope::Collection("c".into()), limit.unwrap_or(20));
+    Find { scan: Scan { from: from.map(Into::into), to: to.map(Into::into), ..scan }, query, count }
+}
+
+fn across(json: &str) -> Find {
+    let mut find = find(json);
+    find.scan.scope = ScanScope::Keyspace;
+    find
+}
+
+fn keys(pages: &[Page]) -> Vec<usize> {
+    pages.iter().flat_map(|page| &page.rows).map(|row| String::from_utf8_lossy(&row.key).parse().unwrap()).collect()
+}
+
+#[test]
+fn a_page_by_index_costs_the_same_in_a_larger_collection() {
+    let costs = [300, 3_000].map(|count| {
+        let mut cluster = Cluster::with_orders(count);
+        cluster.index("date", false);
+        let page = cluster.page(&find(r#"{"where":{"date":{"ge":100}}}"#)).unwrap();
+        assert_eq!((page.count, page.examined, page.index.as_deref()), (20, 20, Some("date")));
+        (cluster.rounds_count, cluster.moved_bytes / 2_000)
+    });
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[test]
+fn a_selective_index_is_preferred_to_the_index_of_the_order() {
+    let mut cluster = Cluster::with_orders(3_000);
+    for path in ["customer", "open", "date"] {
+        cluster.index(path, false);
+        let pages = cluster.pages(find(r#"{"where":{"open":true,"customer":7},"order":"date","limit":3}"#));
+        assert_eq!(keys(&pages), [78, 76, 74, 72, 70]);
+        assert!(pages.iter().all(|page| page.examined == 10 && page.index.as_deref() == Some("customer")), "{path}");
+    }
+    let page = cluster.page(&find(r#"{"where":{"open":true},"order":"date"}"#)).unwrap();
+    assert!(page.index.as_deref() == Some("date") && page.count == 20 && page.examined < 100, "{page:?}");
+}
+
+#[test]
+fn too_many_rows_to_sort_need_an_index_but_can_be_counted() {
+    let mut cluster = Cluster::with_orders(3_000);
+    let needs = |command: &str, is_building| Err(RequestError::NeedsIndex { command: command.into(), is_building });
+    let by_date = find(r#"{"order":"date"}"#);
+    assert_eq!(cluster.page(&by_date), needs("shoal index create app/c date", false));
+    assert_eq!(cluster.page(&across(r#"{"order":"a;b"}"#)), needs("shoal index create app 'a;b' --across", false));
+    let pages = cluster.pages(find(r#"{"where":{"date":{"gt":500}},"count":true,"limit":10000}"#));
+    assert!(pages.len() > 1 && keys(&pages).is_empty());
+    assert_eq!(pages.iter().map(|page| page.count).sum::<u32>(), 2_500);
+
+    cluster.index("date", false);
+    cluster.building = vec![1, 2];
+    assert_eq!(cluster.page(&by_date), needs("shoal index list app", true));
+    cluster.building = vec![1];
+    assert_eq!(cluster.page(&by_date).unwrap().count, 20);
+}
+
+#[test]
+fn all_plans_give_the_same_rows() {
+    let clusters = &mut [&[][..], &["a"], &["b"], &["a", "b"]].map(|paths| {
+        let mut cluster = Cluster::small();
+        (0..40).for_each(|n| cluster.put("c", n, format!(r#"{{"a":[{},{}],"b":{}}}"#, n % 7, n % 5, n % 3)));
+        paths.iter().for_each(|path| cluster.index(path, false));
+        // These two rows have outdated entries.
+        cluster.put("c", 11, r#"{"a":3,"b":1}"#.into());
+        cluster.put("c", 17, r#"{"a":6,"b":0}"#.into());
+        cluster.wild = Some(vec!["00011", "00017"]);
+        cluster
+    });
+    for conditions in
+        [r#""a":3"#, r#""a":{"in":[1,3]},"b":1"#, r#""a":{"gt":2}"#, r#""a":{"lt":4},"b":{"ge":1}"#, r#""a":{"in":[]}"#]
+    {
+        for order in ["null", r#""a""#, r#""b""#] {
+            for more in [r#""limit":1"#, r#""limit":3,"reverse":true"#, r#""from":"00008","to":"00031""#] {
+                let query = find(&format!(r#"{{"where":{{{conditions}}},"order":{order},{more}}}"#));
+                let expected = keys(&clusters[0].pages(query.clone()));
+                for cluster in &mut *clusters {
+                    assert_eq!(keys(&cluster.pages(query.clone())), expected, "{query:?}");
+                    let counts = cluster.pages(Find { count: true, ..query.clone() });
+                    assert_eq!(
+                        counts.iter().map(|page| page.count as usize).sum::<usize>(),
+                        expected.len(),
+                        "{query:?}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_query_scans_if_the_wild_rows_are_too_many_or_too_large() {
+    let mut cluster = Cluster::with_orders(30);
+    cluster.index("customer", false);
+    (28..30).for_each(|n| cluster.put("c", n, format!("{:?}", "x".repeat(140_000))));
+    for wild in [None, Some(vec!["00028", "00029"])] {
+        cluster.wild = wild;
+        let page = cluster.page(&find(r#"{"where":{"customer":1},"limit":10}"#)).unwrap();
+        assert_eq!((page.count, page.index), (10, None));
+    }
+}
+
+#[test]
+fn a_page_tells_nothing_of_a_collection_outside_the_grant() {
+    let partition = |name: &str| Place { collection: name.to_owned().into(), ..place() }.partition(CLASS);
+    let neighbor = (0..).map(|n| format!("other{n}")).find(|name| partition(name) == partition("c")).unwrap();
+    let pages = |grant: &str, secrets_count| {
+        let mut cluster = Cluster::with_orders(30);
+        (0..secrets_count).for_each(|n| cluster.put(&neighbor, n, format!(r#"{{"date":{n}}}"#)));
+        cluster.index("date", true);
+        cluster.rights = Rights::of(&[grant.parse().unwrap()]);
+        cluster.pages(find(r#"{"order":"date","limit":7}"#))
+    };
+    assert_eq!(pages("read:app/c", 50), pages("read:app/c", 0));
+    let by_index = pages("read:app", 50);
+    assert!(by_index[0].index.is_some());
+    assert_eq!(keys(&by_index), keys(&pages("read:app/c", 0)));
+}
+
+#[test]
+fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
+    let mut cluster = Cluster::with_budget(256 << 20);
+    cluster.scene.keyspaces.values_mut().for_each(|info| info.spec.layout = KeyspaceLayout::Key);
+    (0..5_000).for_each(|n| cluster.put("", n, format!(r#"{{"n":{n},"text":"{:400}"}}"#, "")));
+    for (json, first, count, bytes_max, rounds_max) in [
+        ("{}", 0, 20, 100_000, 8),
+        (r#"{"limit":1000}"#, 0, 1_000, 4_000_000, 5),
+        (r#"{"where":{"n":4999}}"#, 4_999, 1, 5_000_000, 20),
+    ] {
+        assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
+        let (bytes, rounds) = (cluster.moved_bytes, cluster.rounds_count);
+        assert!(bytes <= bytes_max && rounds <= rounds_max, "{json}: {bytes} bytes, {rounds} round trips");
+    }
+
+    cluster.silent = Some(2);
+    assert!(cluster.page(&across("{}")).is_ok_and(|page| page.complete && page.count == 20));
+    cluster.scene.alive.retain(|node| node.0 == 1);
+    assert!(cluster.page(&across("{}")).is_ok_and(|page| !page.complete && page.count == 20));
+}
+
+#[test]
+fn a_page_of_a_keyspace_fetches_no_large_row_from_each_partition() {
+    let mut cluster = Cluster::small();
+    (0..300).for_each(|n| cluster.put(&format!("{n:03}"), n, format!(r#"{{"a":1,"text":"{:20000}"}}"#, "")));
+    let page = cluster.page(&across(r#"{"where":{"a":1},"limit":1000}"#)).unwrap();
+    assert_eq!(keys(&[page]), [0, 1, 2]);
+    assert!(cluster.moved_bytes < 500_000, "{} bytes", cluster.moved_bytes);
+}
+
+#[test]
+fn a_slow_page_ends_with_its_progress_before_the_deadline() {
+    let mut scene = Scene::new();
+    scene.start(DataRequest::Find(Box::new(find(r#"{"where":{"a":1}}"#))));
+    for node in [1, 2] {
+        scene.respond(
+            node,
+            PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: false },
+        );
+    }
+    scene.wait(500);
+    assert!(
+        matches!(scene.response, Some(Ok(ClientResponse::Page(Page { cursor: Some(_), examined: 1, .. })))),
+        "{}",
+        scene.trace
+    );
+}

@@ -1,0 +1,148 @@
+//! Scans and queries: their requests, their pages, and the text form of a cursor.
+//!
+//! Shape: a cursor is the MessagePack array `[collection, key]` of the last row that a page has passed. In the order of
+//! a field, the row's term is a third element. Source: docs/design/queries.md.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Row;
+use crate::error::RequestError;
+use crate::id::KeyspaceId;
+use crate::query::Query;
+use crate::time::Day;
+
+/// Asks for a page of rows, ordered by the bytes of their collections and then of their keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scan {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The part of the keyspace to scan.
+    pub scope: ScanScope,
+    /// Only keys with this prefix.
+    pub prefix: Bytes,
+    /// Cursor of an earlier page of the same scan, to continue after it.
+    pub cursor: Option<Bytes>,
+    /// Descending order.
+    pub reverse: bool,
+    /// Most rows with content, 1..=`SCAN_LIMIT_MAX`.
+    pub limit: u32,
+    /// `false` omits the objects.
+    pub values: bool,
+    /// Replies to wait for; `None` for the keyspace's setting.
+    pub r: Option<u8>,
+    /// Only this key and greater ones, in either order.
+    #[serde(default)]
+    pub from: Option<Bytes>,
+    /// Only keys less than this one, in either order.
+    #[serde(default)]
+    pub to: Option<Bytes>,
+}
+
+impl Scan {
+    /// Asks for the first `limit` rows of a scope, with their objects.
+    #[must_use]
+    pub const fn new(keyspace: KeyspaceId, scope: ScanScope, limit: u32) -> Self {
+        let prefix = Bytes::new();
+        Self {
+            keyspace,
+            scope,
+            prefix,
+            cursor: None,
+            reverse: false,
+            limit,
+            values: true,
+            r: None,
+            from: None,
+            to: None,
+        }
+    }
+
+    /// Returns whether a key meets `prefix`, `from` and `to`.
+    #[must_use]
+    pub fn selects(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix)
+            && self.from.as_deref().is_none_or(|from| from <= key)
+            && self.to.as_deref().is_none_or(|to| key < to)
+    }
+
+    /// Returns the cursor with which a scan of a partition continues at the first key of this collection, or of the next
+    /// one that exists.
+    #[must_use]
+    pub fn cursor_before(collection: &Bytes) -> Bytes {
+        crate::codec::encode(&(collection, Bytes::new())).freeze()
+    }
+}
+
+/// The part of a keyspace to scan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScanScope {
+    /// One collection (only under layout `collection`).
+    Collection(Bytes),
+    /// All rows of the keyspace in one partition. Scanning each partition is the cheapest way to read a whole keyspace.
+    Partition(u16),
+    /// All rows of the keyspace, in one order. Each page asks `r` replicas of every partition.
+    Keyspace,
+}
+
+/// Asks for a page of the rows that match a query, in the query's order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Find {
+    /// The rows to search, and the size and the cursor of the page.
+    pub scan: Scan,
+    /// The conditions and the order. The order is descending if the query or the scan says `reverse`.
+    pub query: Query,
+    /// Whether the page has only the number of its rows. Its cursor then continues only a count.
+    pub count: bool,
+}
+
+/// The response to `Scan` and to `Find`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// Rows with content, in scan order.
+    pub rows: Vec<Row>,
+    /// Cursor of the next page; `None` at the end. A short or empty page can have one.
+    pub cursor: Option<Bytes>,
+    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
+    pub complete: bool,
+    /// Collection and key of a row that is too large for a page, if no other row is missing.
+    pub left_out: Option<(Bytes, Bytes)>,
+    /// As in `Got`, for each row.
+    #[serde(default)]
+    pub horizon: Day,
+    /// Number of rows that the page has, or would have if it were not a count.
+    #[serde(default)]
+    pub count: u32,
+    /// Number of rows that were examined for this page, including deleted ones and those that did not match.
+    #[serde(default)]
+    pub examined: u32,
+    /// The name of the index that has named the rows.
+    #[serde(default)]
+    pub index: Option<String>,
+}
+
+/// The cursor of a page. Its text form is base64url without padding, and is the same in all clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Cursor(pub Bytes);
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&URL_SAFE_NO_PAD.encode(&self.0))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = RequestError;
+
+    fn from_str(text: &str) -> Result<Self, RequestError> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok().filter(|bytes| !bytes.is_empty());
+        let damaged = || RequestError::BadRequest { reason: "the cursor is damaged".into() };
+        bytes.map(|bytes| Self(bytes.into())).ok_or_else(damaged)
+    }
+}
