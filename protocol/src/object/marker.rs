@@ -68,7 +68,7 @@ impl Object {
         keyspace.is_delete_wins() && self.marker().is_none() && self.live_types().next() == Some(TypeTag::Map)
     }
 
-    fn marker(&self) -> Option<&Body> {
+    pub(super) fn marker(&self) -> Option<&Body> {
         self.body.map.iter().take(2).find(|(field, _)| *field == MARKER_FIELD).map(|(_, marker)| marker)
     }
 }

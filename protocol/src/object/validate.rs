@@ -396,13 +396,9 @@ impl<'a> Validation<'a> {
             && winner(&holder.register).is_some_and(|(_, entry)| entry.value.is_base_of(tag, &mut left));
         self.base_bytes_left.set(left);
 
-        let removes = |tag| self.removed(tag, path).iter().any(|gone| !current.covered_of_type(tag, gone).is_empty());
-        let has_read = || {
-            !delta.counter.is_empty()
-                || !self.delta.gone.at(path, TypeTag::Register).is_empty()
-                || removes(TypeTag::Register)
-                || removes(live)
-        };
+        let removes = |tag| !self.delta.gone.at(path, tag).is_empty();
+        let has_read =
+            || self.delta.marker().is_some() || !delta.counter.is_empty() || removes(wanted) || removes(live);
         fits && (live == TypeTag::Register || has_read())
     }
 
@@ -601,9 +597,8 @@ mod tests {
 
     #[test]
     fn expired_values_do_not_count_as_content_of_another_type_or_as_siblings() {
-        let until = |end| Operation::AddSibling {
-            value: Value { expires_at: Some(WallTime(end)), ..Value::json("1".to_owned()) },
-        };
+        let until =
+            |end| Operation::AddSibling { value: Value { expires_at: Some(WallTime(end)), ..Value::json("true") } };
         let add = Operation::CounterAdd { by: 1 };
         for (there, operation) in [(until(100), add.clone()), (field(until(100)), field(add.clone()))] {
             let register = state(std::slice::from_ref(&there));

@@ -141,7 +141,11 @@ impl Write {
             |field: &String, operation| Operation::MapUpdate { field: field.clone(), operation: Box::new(operation) };
         match &self.what {
             What::Put { value } => {
-                let value = object::Value::json(value.to_string());
+                // As JSON, an integer would be the base of a counter in its field.
+                let value = object::Value {
+                    content_type: object::ContentType::Bytes,
+                    ..object::Value::json(value.to_string())
+                };
                 if has_context { Operation::Replace { value } } else { Operation::AddSibling { value } }
             }
             What::Add { elem } => Operation::SetAdd { element: shape::element(elem) },

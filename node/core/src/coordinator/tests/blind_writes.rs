@@ -1,5 +1,7 @@
 //! Puts and removals without a session and without a context, and the reads before them.
 
+use shoal_protocol::object::Patch;
+
 use super::*;
 
 fn blind_put() -> DataRequest {
@@ -30,6 +32,20 @@ fn a_put_goes_on_when_the_read_before_it_fails() {
     scene.start(blind_put());
     scene.wait(500);
     assert!(scene.trace.ends_with("request 1 mint\n"), "{}", scene.trace);
+}
+
+#[test]
+fn a_whole_write_ends_when_the_read_before_it_fails() {
+    let (mut scene, operation) = (Scene::new(), Operation::Patch(Patch::whole(Vec::new()).unwrap()));
+    scene.start(DataRequest::Operate(client::Operate {
+        place: place(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+    }));
+    scene.wait(500);
+    assert!(!scene.trace.contains("mint"), "{}", scene.trace);
 }
 
 #[test]
