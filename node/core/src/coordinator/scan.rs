@@ -202,7 +202,7 @@ impl ScanPages {
             return Step::Pending;
         }
         let now = cx.around.now.instant;
-        let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 2);
+        let ends_at = *self.ends_at.get_or_insert(now + cx.deadline.since(now) / 4 * 3);
         let (state, wake) = match self.run(cx, ends_at <= now) {
             Halt::Wait => (State::Waiting, self.walk.wakes_at().chain((now < ends_at).then_some(ends_at)).min()),
             Halt::Yield => (State::Yielding, Some(now + Duration::from_micros(1))),

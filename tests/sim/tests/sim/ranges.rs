@@ -6,6 +6,7 @@ use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceLayout, Keyspa
 use shoal_protocol::object::Operation;
 use shoal_sim::cluster::faults::{Act, Talk};
 use shoal_sim::cluster::stage::{Stage, USUAL};
+use shoal_storage::rules::Rule;
 
 /// Returns the keys of all pages. Each page comes from another node.
 fn keys(stage: &mut Stage, mut scan: Scan) -> Vec<Bytes> {
@@ -74,6 +75,11 @@ fn a_listing_of_keys_shows_what_a_replica_has_missed() {
     stage.pause(10);
 
     let scan = Scan { values: false, ..Scan::new(keyspace, ScanScope::Collection("c".into()), 10) };
+    if cfg!(debug_assertions) {
+        Rule::break_only(Some(Rule::DifferingSummariesAreRead));
+        assert_eq!(keys(&mut stage, scan.clone()), ["deleted", "kept", "new"], "the rule is needed");
+        Rule::break_only(None);
+    }
     let repairs_before = stage.sum("repair_keys_read_repair");
     assert_eq!(keys(&mut stage, scan), ["kept", "new"]);
     stage.pause(1);

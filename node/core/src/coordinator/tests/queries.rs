@@ -1,8 +1,9 @@
 //! Plans, bounds and access of queries, against replicas that are sorted maps.
 
 use shoal_protocol::client::{Find, Page, Scan, ScanScope};
+use shoal_protocol::conditional::Ballot;
 use shoal_protocol::index::{IndexEntry, IndexPage, IndexSpec, PeerLookup};
-use shoal_protocol::object::Digest;
+use shoal_protocol::object::{Digest, Versioned};
 use shoal_protocol::peer::{PeerScan, RowSummary};
 use shoal_protocol::query::{IndexTerms, QueryForm};
 
@@ -346,10 +347,37 @@ fn a_slow_page_ends_with_its_progress_before_the_deadline() {
             PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: false },
         );
     }
-    scene.wait(500);
+    scene.wait(750);
     assert!(
         matches!(scene.response, Some(Ok(ClientResponse::Page(Page { cursor: Some(_), examined: 1, .. })))),
         "{}",
         scene.trace
     );
+}
+
+#[test]
+fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
+    let state = |ballot, a: u8| {
+        let value = Some(Value::json(format!(r#"{{"a":{a}}}"#)));
+        Versioned { ballot: Ballot(Ballot::PER_EPOCH + ballot), value, ..Versioned::default() }
+    };
+    for (json, count) in [(r#"{"where":{"a":1}}"#, 1), (r#"{"where":{"a":2}}"#, 0)] {
+        let mut scene = Scene::new();
+        scene.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
+        scene.start(DataRequest::Find(Box::new(find(json))));
+        for (node, held) in [(1, state(1, 1)), (2, state(2, 2))] {
+            scene.respond(
+                node,
+                PeerResponse::Rows { rows: vec![("c".into(), "k".into(), held.object().encode())], finished: true },
+            );
+        }
+        let (read, _) = scene.requests.pop().unwrap();
+        let current = PeerResponse::Current { object: state(3, 1).shown().encode() };
+        scene.run(|coordinator, around, out| coordinator.on_response(around, read, current, out));
+        assert!(
+            scene.trace.ends_with(&format!("propose\nresponse 9 {count} rows, complete true\n")),
+            "{}",
+            scene.trace
+        );
+    }
 }

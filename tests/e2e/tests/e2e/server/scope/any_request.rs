@@ -13,13 +13,14 @@ use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    BatchItem, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, Got, Operate, Scan,
+    BatchItem, ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Find, Get, Got, Operate, Scan,
     ScanScope,
 };
 use shoal_protocol::codec;
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::{Operation, Value};
+use shoal_protocol::query::Query;
 use shoal_protocol::watch::Watch;
 use shoal_server::RunningServer;
 use shoal_server::auth::{AccessConfig, Auth};
@@ -137,7 +138,12 @@ impl Inventory {
 
     fn requests(&self) -> impl Strategy<Value = ClientRequest> + use<> {
         let backup = |request| ClientRequest::Data(DataRequest::Backup(Box::new(request)));
+        let find = |scan| {
+            ClientRequest::Data(DataRequest::Find(Box::new(Find { scan, query: Query::default(), count: false })))
+        };
         prop_oneof![
+            self.scans().prop_map(find),
+            self.scans().prop_map(move |scan| find(Scan { scope: ScanScope::Keyspace, ..scan })),
             self.items().prop_map(|item| ClientRequest::Data(item.into())),
             prop::collection::vec(self.items(), 1..5).prop_map(ClientRequest::Batch),
             self.scans().prop_map(|scan| ClientRequest::Data(DataRequest::Scan(scan))),
