@@ -54,6 +54,18 @@ test('the pages of a collection have all keys that a batch has written', async (
   assert.deepEqual([...first.rows, ...second.rows].map((row) => row.key), ['a', 'b', 'c']);
 });
 
+test('a query finds a patched document', async () => {
+  const path = at('todos', '7');
+  await shoal.PUT(KEY, { params: { path, query: { as: 'document' } }, body: { title: 'Milk', note: 'x' } });
+  await shoal.PATCH(KEY, { params: { path }, body: { done: false, note: null } });
+  await shoal.POST(KEY, { params: { path }, body: { patch: [{ path: ['edits'], counter_add: 1 }] } });
+  const params = { path: { name: 'app', index: 'edits' } };
+  assert.ifError((await shoal.PUT('/v1/keyspaces/{name}/indexes/{index}', { params, body: { path: 'edits' } })).error);
+
+  const { data } = await shoal.POST('/v1/query/{keyspace}/{collection}', { params: { path }, body: { where: { done: false, edits: { ge: 1 } } } });
+  assert.deepEqual(data?.rows?.map((row) => row.value), [{ title: 'Milk', done: false, edits: 1 }]);
+});
+
 test('an error has its code', async () => {
   const { error } = await shoal.GET(KEY, { params: { path: at('cities', 'absent') } });
   assert.equal(error?.code, 'not_found');

@@ -68,7 +68,7 @@ operations! {
     AddSibling:   Some("add_sibling"),   None,              Some("register add-sibling");
     Delete:       Some("delete"),        Some("delete"),    Some("del");
     MapRemove:    Some("delete"),        None,              Some("map remove-field");
-    Patch:        None,                  Some("patch"),     None;
+    Patch:        Some("patch"),         Some("patch"),     None;
     MapUpdate:    None,                  None,              None;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Paths: `/v1/data/KEYSPACE/COLLECTION/KEY` is an object (`/v1/data/KEYSPACE/KEY` with layout `key`),
 //! `/v1/data/KEYSPACE/COLLECTION/` is a collection, and `/v1/keyspaces` are the keyspaces. Objects are
-//! returned as records, the same as `shoal export` prints.
+//! returned as records, the same as `shoal export` prints, or as documents. `/v1/query` finds them by their fields.
 //! Contexts travel in the header `Shoal-Context`, large ones in the record only. A write with a
 //! `Shoal-Session` counts once, however often it is sent.
 //! Source: docs/formats/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
@@ -15,10 +15,13 @@ mod cluster;
 mod collections;
 mod conditional;
 mod context;
+mod documents;
+mod indexes;
 mod keyspaces;
 mod listing;
 mod operation;
 mod parameters;
+mod queries;
 mod sessions;
 mod target;
 mod unsupported;
@@ -34,7 +37,7 @@ use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, delete, get, post, put};
+use axum::routing::{MethodRouter, delete, get, patch, post, put};
 use shoal_protocol::address::decode_part;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
@@ -47,7 +50,7 @@ use crate::connection::load::{is_large, take_large};
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
-use parameters::{DeleteParameters, ReadParameters, WriteParameters};
+use parameters::{DeleteParameters, ReadParameters, Representation, WriteParameters};
 use sessions::WriteNumber;
 use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
@@ -121,6 +124,8 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("put", "/v1/data/{*address}", put(write)),
         ("delete", "/v1/data/{*address}", delete(remove)),
         ("post", "/v1/data/{*address}", post(operate)),
+        ("patch", "/v1/data/{*address}", patch(documents::patch)),
+        ("post", "/v1/query/{*address}", post(queries::run)),
         ("post", BATCH, post(batch::run)),
         ("post", "/v1/sessions", post(sessions::grant)),
         ("get", "/v1/keyspaces", get(keyspaces::list)),
@@ -128,6 +133,10 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("put", "/v1/keyspaces/{name}", put(keyspaces::create)),
         ("delete", "/v1/keyspaces/{name}", delete(keyspaces::drop_one)),
         ("get", "/v1/keyspaces/{name}/collections", get(collections::list)),
+        ("get", "/v1/keyspaces/{name}/indexes", get(indexes::list)),
+        ("get", "/v1/keyspaces/{name}/indexes/{index}", get(indexes::show)),
+        ("put", "/v1/keyspaces/{name}/indexes/{index}", put(indexes::create)),
+        ("delete", "/v1/keyspaces/{name}/indexes/{index}", delete(indexes::drop_one)),
         ("get", "/v1/status", get(cluster::status)),
         ("get", "/v1/members", get(cluster::members)),
         ("get", "/v1/layouts", get(cluster::layouts)),
@@ -164,13 +173,15 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
     })
 }
 
-/// Replaces the value of a register by the body.
+/// Replaces the value of a register, or a document, by the body.
 async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
     let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
-    sent.seen.is_said(target.info.spec.conflict)?;
+    if writing.r#as == Representation::Record {
+        sent.seen.is_said(target.info.spec.conflict)?;
+    }
     target.write(&caller, &writing, sent).await
 }
 
@@ -224,7 +235,7 @@ fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedCh
 /// does it have no slash between its parts.
 fn path(uri: &Uri) -> Cow<'_, str> {
     let path = uri.path();
-    let path = path.strip_prefix(DATA).or_else(|| path.strip_prefix("/v1/explain/")).unwrap_or_default();
+    let path = [DATA, QUERY, "/v1/explain/"].iter().find_map(|root| path.strip_prefix(root)).unwrap_or_default();
     let whole = path.strip_suffix('/').unwrap_or(path);
     let decoded = (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
 
@@ -236,6 +247,7 @@ fn path(uri: &Uri) -> Cow<'_, str> {
 const JSON: &str = "application/json";
 /// Path before the address of an object or collection.
 const DATA: &str = "/v1/data/";
+const QUERY: &str = "/v1/query/";
 const BATCH: &str = "/v1/batch";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");
@@ -256,7 +268,8 @@ mod tests {
     use shoal_core::cluster::ring::REPLICAS_MAX;
     use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KEYSPACE_BYTES_MAX, KeyspaceName};
     use shoal_protocol::client::{BATCH_COUNT_MAX, SCAN_LIMIT_MAX};
-    use shoal_protocol::object::Limits;
+    use shoal_protocol::object::{Limits, PATCH_PARTS_MAX};
+    use shoal_protocol::query::CONDITIONS_MAX;
 
     use super::*;
 
@@ -309,6 +322,9 @@ mod tests {
             ("/parameters/timeout_ms/schema/maximum", u32::MAX.into()),
             ("/parameters/expires_in/schema/maximum", u32::MAX.into()),
             ("/requestBodies/Batch/content/application~1json/schema/maxItems", BATCH_COUNT_MAX as u64),
+            ("/schemas/Query/properties/limit/maximum", SCAN_LIMIT_MAX.into()),
+            ("/schemas/Where/maxProperties", CONDITIONS_MAX as u64),
+            ("/schemas/Patch/anyOf/1/maxItems", PATCH_PARTS_MAX as u64),
             ("/schemas/Replicas/maximum", REPLICAS_MAX.into()),
             ("/schemas/Path/maxItems", Limits::default().map_depth_max as u64),
             ("/schemas/Int64/maximum", i64::MAX as u64),

@@ -4,6 +4,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
+use serde_json::json;
 use shoal_protocol::error::RequestError;
 
 /// A response that is an error.
@@ -164,7 +165,14 @@ impl From<RequestError> for Problem {
             "unknown" | "timeout" | "stale" => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::BAD_REQUEST,
         };
-        Self { retry_after_ms: error.retry_after_ms(), ..Self::new(status, code, error.to_string()) }
+        let problem = Self { retry_after_ms: error.retry_after_ms(), ..Self::new(status, code, error.to_string()) };
+        if let RequestError::BadQuery { place, .. } = error {
+            problem.with(json!({ "place": place }))
+        } else if let RequestError::NeedsIndex { command, .. } = error {
+            problem.with(json!({ "command": command }))
+        } else {
+            problem
+        }
     }
 }
 

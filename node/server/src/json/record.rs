@@ -272,7 +272,7 @@ impl Name {
         }
     }
 
-    fn into_bytes(self) -> Result<Bytes, String> {
+    pub(crate) fn into_bytes(self) -> Result<Bytes, String> {
         match self {
             Self::Text(text) => Ok(text.into()),
             Self::Raw(RawName { base64 }) => from_base64(&base64),

@@ -6,6 +6,7 @@
 mod explain;
 mod gc;
 mod gone;
+mod index;
 mod keyspace;
 mod layouts;
 mod members;
@@ -16,6 +17,7 @@ mod versioning;
 pub use explain::{ExplainedKey, role};
 pub use gc::{date, purged};
 pub use gone::{Gone, Range};
+pub use index::IndexDocument;
 pub use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
 pub use layouts::{layouts, role_word};
 pub use members::{members, state_word, status, views};

@@ -32,7 +32,7 @@ use shoal_protocol::watch::Watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::listing::{pieces, record_of, row_bytes, view};
-use super::parameters::WatchParameters;
+use super::parameters::{Representation, WatchParameters};
 use super::{HttpCaller, Problem};
 use crate::json::record;
 use crate::limits::time_shares::step;
@@ -181,7 +181,7 @@ fn text_of(conflict: Conflict, now: WallTime, event: &WatchEvent) -> Result<Stri
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
         WatchEvent::Changed(row) => match Some(view(conflict, now, row)?).filter(|view| *view != View::Absent) {
-            Some(view) => ("changed", record_of(conflict, row, &view)?),
+            Some(view) => ("changed", record_of(conflict, Representation::Record, row, &view)?),
             None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
         },
     };

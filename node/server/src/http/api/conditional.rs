@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
+use shoal_core::admission::Reservation;
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
 use shoal_protocol::conditional::{
     Change, Condition, ConditionalWrite, Done, IdempotencyKey, Proposal, Stamp, Unmet, Version,
@@ -21,6 +22,7 @@ use shoal_protocol::conditional::{
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Operation, Value};
 
+use super::documents::DocumentWrite;
 use super::operation::{self, JsonMembers, take};
 use super::parameters::WriteParameters;
 use super::{AddressedObject, HttpCaller, Problem};
@@ -38,6 +40,7 @@ pub(super) struct Terms {
 pub(super) enum RequestedChange {
     /// An operation of the types that merge. A consistent keyspace takes `put` and `delete`.
     Operation(Operation),
+    Document(DocumentWrite),
     Conditional(Change),
     /// Takes so many numbers of a sequence.
     Next(NonZeroU32),
@@ -114,7 +117,9 @@ impl Terms {
 impl RequestedChange {
     /// Reads a JSON operation, without its terms.
     pub(super) fn read(mut members: JsonMembers) -> Result<Self, String> {
-        let change = if let Some(by) = take(&mut members, "add")? {
+        let change = if let Some(write) = DocumentWrite::take(&mut members)? {
+            Self::Document(write)
+        } else if let Some(by) = take(&mut members, "add")? {
             Self::Conditional(Change::Add {
                 by,
                 least: take(&mut members, "least")?,
@@ -138,11 +143,18 @@ impl RequestedChange {
         members.keys().next().map_or(Ok(change), |name| Err(format!("this operation has no member `{name}`")))
     }
 
-    /// Returns the operation for a keyspace that merges.
-    pub(super) fn merging(self, terms: Terms) -> Result<Operation, Problem> {
+    /// Returns the operation for a keyspace that merges, and the memory that must be held with it.
+    pub(super) async fn merging(
+        self,
+        caller: &HttpCaller,
+        terms: Terms,
+    ) -> Result<(Operation, Option<Reservation>), Problem> {
         match self {
-            Self::Operation(operation) if terms == Terms::default() => Ok(operation),
-            Self::Operation(_) | Self::Conditional(_) | Self::Next(_) => Err(Problem::request(NOT_CONSISTENT)),
+            Self::Operation(operation) if terms == Terms::default() => Ok((operation, None)),
+            Self::Document(write) if terms == Terms::default() => write.merging(caller).await,
+            Self::Operation(_) | Self::Document(_) | Self::Conditional(_) | Self::Next(_) => {
+                Err(Problem::request(NOT_CONSISTENT))
+            }
         }
     }
 
@@ -151,13 +163,14 @@ impl RequestedChange {
         match (self, condition) {
             (Self::Operation(Operation::Replace { value }), _) => Ok(Change::Put { value, condition: or_always }),
             (Self::Operation(Operation::Delete), _) => Ok(Change::Delete { condition: or_always }),
+            (Self::Document(write), _) => write.conditional(or_always),
             (Self::Operation(_), _) => Err(Problem::request(
-                "a consistent keyspace has only the operations put, delete, add, next, acquire, renew, release and refence, without `path`",
+                "a consistent keyspace has only the operations put, document, patch, delete, add, next, acquire, renew, release and refence, without `path`",
             )),
             (Self::Conditional(change), None) => Ok(change),
             (Self::Next(count), None) => Ok(Change::Add { by: count.get().into(), least: None, most: None }),
             (Self::Conditional(_) | Self::Next(_), Some(_)) => {
-                Err(Problem::request("only put and delete take a condition"))
+                Err(Problem::request("only put, patch and delete take a condition"))
             }
         }
     }

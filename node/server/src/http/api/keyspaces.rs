@@ -6,6 +6,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
+use serde::de::DeserializeOwned;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientRequest, ClientResponse, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest};
 
@@ -42,16 +43,7 @@ pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result
 }
 
 pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
-    // The body is parsed on the node's thread, before the caller's rights are checked.
-    if body.len() > SETTINGS_BYTES_MAX as usize {
-        return Err(frame_limit(body.len() as u64, SETTINGS_BYTES_MAX).into());
-    }
-    // The `Content-Type` is ignored, because `curl -d` sets a wrong one by default.
-    let settings: KeyspaceSettings = serde_json::from_slice(&body).map_err(|error| {
-        Problem::request(format!(
-            r#"the body does not contain settings of a keyspace, such as {{"conflict": "siblings"}}: {error}"#
-        ))
-    })?;
+    let settings: KeyspaceSettings = settings(&body, r#"a keyspace, such as {"conflict": "siblings"}"#)?;
     let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.into() });
     let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
@@ -62,12 +54,23 @@ pub(super) async fn drop_one(caller: HttpCaller, Path(name): Path<String>) -> Re
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
+/// Reads the settings of a keyspace or an index. An error calls that `subject`.
+pub(super) fn settings<T: DeserializeOwned>(body: &[u8], subject: &str) -> Result<T, Problem> {
+    // The body is parsed on the node's thread, before the caller's rights are checked.
+    if body.len() > SETTINGS_BYTES_MAX as usize {
+        return Err(frame_limit(body.len() as u64, SETTINGS_BYTES_MAX).into());
+    }
+    // The `Content-Type` is ignored, because `curl -d` sets a wrong one by default.
+    serde_json::from_slice(body)
+        .map_err(|error| Problem::request(format!("the body does not contain settings of {subject}: {error}")))
+}
+
 async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
     let ClientResponse::Keyspace(info) = caller.request(None, request).await? else { return Err(Problem::senseless()) };
     Ok(info)
 }
 
-fn named(name: String) -> Result<KeyspaceName, Problem> {
+pub(super) fn named(name: String) -> Result<KeyspaceName, Problem> {
     KeyspaceName::new(name).map_err(Problem::request)
 }
 

@@ -14,7 +14,9 @@ use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _};
 use serde_json::value::RawValue;
 use shoal_client::nested::wrap;
-use shoal_protocol::object::{DEPTH_MAX, Element, Operation, OperationKind, Value};
+use shoal_protocol::object::{
+    DEPTH_MAX, Element, Operation, OperationKind, PATCH_PARTS_MAX, Patch, PatchError, Path, Value,
+};
 
 use crate::json::minify;
 
@@ -58,7 +60,40 @@ pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
 ///
 /// # Errors
 /// A description of the mistake, for the client.
-pub(super) fn read(mut members: JsonMembers) -> Result<Operation, String> {
+pub(super) fn read(members: JsonMembers) -> Result<Operation, String> {
+    let (mut path, mut operation) = part(members)?;
+    if operation == Operation::Delete
+        && let Some(field) = path.pop()
+    {
+        operation = Operation::MapRemove { field };
+    }
+    Ok(wrap(&path, operation))
+}
+
+/// Reads a list of operations with paths as one patch.
+///
+/// # Errors
+/// As for `read`.
+pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
+    if minify::items_count(list).is_ok_and(|count| count > PATCH_PARTS_MAX) {
+        return Err(PatchError::TooManyParts.to_string());
+    }
+    let items: Vec<&RawValue> = serde_json::from_slice(list).map_err(|error| format!("patch: {error}"))?;
+
+    let mut parts = Vec::with_capacity(items.len());
+    for (at, item) in items.into_iter().enumerate() {
+        let members = members(item.get().as_bytes()).map_err(|error| error.to_string());
+        let (path, operation) = members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
+        parts.push((
+            path,
+            if let Operation::Replace { value } = operation { Operation::Put { value } } else { operation },
+        ));
+    }
+    Patch::new(parts).map(Operation::Patch).map_err(|error| error.to_string())
+}
+
+/// Reads a path, and the operation at its end.
+fn part(mut members: JsonMembers) -> Result<(Path, Operation), String> {
     let fields_count = members.get("path").and_then(|path| minify::items_count(path.get().as_bytes()).ok());
     if let Some(count) = fields_count.filter(|count| *count > DEPTH_MAX) {
         return Err(format!("`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"));
@@ -69,7 +104,7 @@ pub(super) fn read(mut members: JsonMembers) -> Result<Operation, String> {
     let (Some((name, about)), None) = (members.next(), members.next()) else {
         return Err("an operation has one member, and optionally `path`".into());
     };
-    within(path, &name, &about)
+    Ok((path, named(&name, &about)?))
 }
 
 /// Removes a member and decodes it; `None` if it is missing.
@@ -80,12 +115,12 @@ pub(super) fn take<T: DeserializeOwned>(members: &mut JsonMembers, name: &str) -
     members.remove(name).map(|about| one(name, &about)).transpose()
 }
 
-fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operation, String> {
+fn named(name: &str, about: &RawValue) -> Result<Operation, String> {
     let value = || minify::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
     let only =
         |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
     let unknown = || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
-    let operation = match OperationKind::from_http_name(name).ok_or_else(unknown)? {
+    Ok(match OperationKind::from_http_name(name).ok_or_else(unknown)? {
         OperationKind::CounterAdd => Operation::CounterAdd { by: one(name, about)? },
         OperationKind::CounterReset => only(Operation::CounterReset)?,
         OperationKind::SetAdd => Operation::SetAdd { element: element(name, about)? },
@@ -95,12 +130,11 @@ fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operati
         OperationKind::Enable | OperationKind::Disable => Operation::Disable,
         OperationKind::Put | OperationKind::Replace => Operation::Replace { value: value()? },
         OperationKind::AddSibling => Operation::AddSibling { value: value()? },
-        OperationKind::Delete | OperationKind::MapRemove => {
-            only(path.pop().map_or(Operation::Delete, |field| Operation::MapRemove { field }))?
-        }
-        OperationKind::MapUpdate | OperationKind::Patch => return Err(unknown()),
-    };
-    Ok(wrap(&path, operation))
+        OperationKind::Delete | OperationKind::MapRemove => only(Operation::Delete)?,
+        // `documents.rs` has taken a patch at the top level.
+        OperationKind::Patch => return Err("a patch cannot contain another one".into()),
+        OperationKind::MapUpdate => return Err(unknown()),
+    })
 }
 
 fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
@@ -205,7 +239,7 @@ mod tests {
 
     #[test]
     fn every_name_reads_as_an_operation_of_its_own_row() {
-        for name in names() {
+        for name in names().into_iter().filter(|name| *name != "patch") {
             let operation =
                 ["true", "1"].iter().find_map(|argument| read(&format!(r#"{{"{name}": {argument}}}"#)).ok());
             assert_eq!(operation.and_then(|operation| operation.kind().http_name()), Some(name));
@@ -221,7 +255,7 @@ mod tests {
             let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
             let described = choices.map(|choice| choice.as_str().unwrap());
             // `conditional.rs` reads the operations of consistent keyspaces.
-            let others = ["get", "add", "next", "acquire", "renew", "release", "refence"];
+            let others = ["get", "document", "add", "next", "acquire", "renew", "release", "refence"];
             assert_eq!(described.filter(|name| !others.contains(name)).collect::<Vec<_>>(), names(), "{schema}");
             for name in names() {
                 assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");

@@ -28,6 +28,28 @@ pub(super) struct ReadParameters {
     /// Replies to wait for.
     pub(super) r: Option<u8>,
     pub(super) timeout_ms: Option<u32>,
+    pub(super) r#as: Representation,
+}
+
+/// Parameters of a query. All else is in its body.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct QueryParameters {
+    pub(super) r: Option<u8>,
+    pub(super) timeout_ms: Option<u32>,
+}
+
+/// How the content of a key is read and written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Representation {
+    /// With its types, siblings and expiries.
+    #[default]
+    Record,
+    /// As plain JSON. A put writes a document, and neither it nor a delete needs a context.
+    Document,
 }
 
 /// Parameters of a write or a batch.
@@ -44,6 +66,7 @@ pub(super) struct WriteParameters {
     pub(super) expires_in: Option<NonZeroU32>,
     /// Expiry of register values, in milliseconds since 1970.
     pub(super) expires_at: Option<u64>,
+    pub(super) r#as: Representation,
 }
 
 impl WriteParameters {
@@ -64,11 +87,12 @@ pub(super) struct DeleteParameters {
     w: Option<u8>,
     quorum: Option<QuorumParameter>,
     timeout_ms: Option<u32>,
+    r#as: Representation,
 }
 
 impl From<DeleteParameters> for WriteParameters {
-    fn from(DeleteParameters { w, quorum, timeout_ms }: DeleteParameters) -> Self {
-        Self { w, quorum, timeout_ms, expires_in: None, expires_at: None }
+    fn from(DeleteParameters { w, quorum, timeout_ms, r#as }: DeleteParameters) -> Self {
+        Self { w, quorum, timeout_ms, r#as, expires_in: None, expires_at: None }
     }
 }
 
@@ -81,11 +105,16 @@ pub(super) struct ListParameters {
     pub(super) r: Option<u8>,
     pub(super) timeout_ms: Option<u32>,
     pub(super) prefix: Option<String>,
+    /// The least key.
+    pub(super) from: Option<String>,
+    /// The key before which the range ends.
+    pub(super) to: Option<String>,
     pub(super) limit: Option<u32>,
     pub(super) cursor: Option<String>,
     pub(super) reverse: bool,
     /// Return only the keys, without content.
     pub(super) keys: bool,
+    pub(super) r#as: Representation,
 }
 
 /// Parameters for watching a collection or a keyspace.
@@ -136,13 +165,14 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL};
+    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL, QUERY};
     use super::*;
 
     /// Returns the names of the parameters that a request accepts.
     fn accepted(method: &str, path: &str) -> BTreeSet<String> {
         let defaults = match method {
             _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
+            _ if path.starts_with(QUERY) => json!(QueryParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
             "get" if path.ends_with('/') => json!(ListParameters::default()),
             "get" => json!(ReadParameters::default()),

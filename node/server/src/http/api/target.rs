@@ -20,9 +20,11 @@ use shoal_protocol::object::{Object, Operation, View};
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
-use super::parameters::{QuorumParameter, ReadParameters, WriteParameters};
+use super::documents::DocumentWrite;
+use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
+use crate::json::document::DocumentRow;
 use crate::json::record::Whole;
 use crate::json::reports::Versioning;
 
@@ -97,16 +99,23 @@ impl AddressedObject {
         let object_bytes = object.len();
         let address = self.address.clone();
         let conflict = self.info.spec.conflict;
-        let (shown, now) = (context.to_string(), caller.now());
+        let (shown, now, representation) = (Some(context.to_string()), caller.now(), reading.r#as);
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
             let (view, versioning) = (object.view(conflict, now), Versioning::of(&object));
-            let whole =
-                Whole::new(&address.collection, &address.key, &view, Some(shown)).versioned(versioning).weak(weak);
+            let Address { collection, key, .. } = &address;
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
             } else {
-                to_raw_value(&whole).map_err(Problem::damaged)
+                let text = match representation {
+                    Representation::Record => {
+                        to_raw_value(&Whole::new(collection, key, &view, shown).versioned(versioning).weak(weak))
+                    }
+                    Representation::Document => {
+                        to_raw_value(&DocumentRow::new(collection, key, &view, shown).versioned(versioning).weak(weak))
+                    }
+                };
+                text.map_err(Problem::damaged)
             };
             Ok(FoundRecord { record, context, version: versioning.version })
         };
@@ -120,9 +129,18 @@ impl AddressedObject {
         writing: &WriteParameters,
         sent: SentWrite,
     ) -> Result<MadeWrite, Problem> {
-        let SentWrite { change, terms, seen, numbered } = sent;
+        let SentWrite { mut change, terms, mut seen, numbered } = sent;
+        if writing.r#as == Representation::Document {
+            if let RequestedChange::Operation(Operation::Replace { value }) = change {
+                change = RequestedChange::Document(DocumentWrite::Whole(value));
+            } else if matches!(seen, SeenContext::Unsaid) {
+                seen = SeenContext::Nothing;
+            }
+        }
+
         if !self.info.spec.is_consistent() {
-            let operation = seen.settle(change.merging(terms)?, self.info.spec.conflict)?;
+            let (operation, _memory) = change.merging(caller, terms).await?;
+            let operation = seen.settle(operation, self.info.spec.conflict)?;
             return self
                 .merge(caller, writing, RequestedWrite { operation, seen: seen.into(), numbered })
                 .await
@@ -169,7 +187,7 @@ impl AddressedObject {
         if self.info.spec.ttl_max_s.is_some() {
             return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
         }
-        let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
+        let reading = ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
         let got = self.get(caller, &reading, change.seen.clone()).await?;
         let (place, w) = (self.place.clone(), writing.w);
         // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use super::conditional::{FENCE, IDEMPOTENCY_KEY, NOT_CONSISTENT};
 use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
-use super::{BATCH, CONTEXT, DATA, Problem};
+use super::{BATCH, CONTEXT, DATA, Problem, QUERY};
 
 /// Refuses a request with a header or parameter that is not supported.
 pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
@@ -45,8 +45,8 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
     let lists_collections =
-        uri.path().strip_prefix("/v1/keyspaces/").is_some_and(|rest| rest.ends_with("/collections"));
-    if !is_data && uri.path() != BATCH && !lists_collections {
+        uri.path().strip_prefix("/v1/keyspaces/").is_some_and(|rest| rest.split('/').nth(1) == Some("collections"));
+    if !is_data && uri.path() != BATCH && !uri.path().starts_with(QUERY) && !lists_collections {
         let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())

@@ -18,6 +18,11 @@ pub(super) async fn read(caller: &HttpCaller, headers: &HeaderMap, body: Bytes) 
     if content_type != ContentType::Json {
         return Ok(Value { content_type, bytes: body, expires_at: None });
     }
+    json(caller, body).await
+}
+
+/// Returns a body that must be JSON.
+pub(super) async fn json(caller: &HttpCaller, body: Bytes) -> Result<Value, Problem> {
     let text = String::from_utf8(body.into()).map_err(|_| Problem::request("the body is JSON, but not UTF-8"))?;
     let compact = caller.beside(text.len(), move || minify::compact(&text)).await?.map_err(|error| {
         Problem::request(format!("the body is not JSON ({error}); for other data, set its Content-Type"))
@@ -25,7 +30,7 @@ pub(super) async fn read(caller: &HttpCaller, headers: &HeaderMap, body: Bytes) 
     Ok(Value::json(compact))
 }
 
-fn content_type(headers: &HeaderMap) -> Result<ContentType, Problem> {
+pub(super) fn content_type(headers: &HeaderMap) -> Result<ContentType, Problem> {
     let Some(said) = headers.get(CONTENT_TYPE) else { return Ok(ContentType::Json) };
     let wrong = |error: &dyn ToString| Problem::request(format!("{CONTENT_TYPE}: {}", error.to_string()));
     let media: Mime = said.to_str().map_err(|error| wrong(&error))?.parse().map_err(|error| wrong(&error))?;

@@ -12,6 +12,7 @@ import random
 import re
 import signal
 import sys
+import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -100,6 +101,79 @@ class Described(Shoal):
             content_type = "application/json" if status < 400 else "application/problem+json"
             self.description.check(method, path, status, content_type, response)
         return status, response, context
+
+
+def succeed(shoal, *request, **named):
+    status, response, _ = shoal.call(*request, **named)
+    assert status < 300, (request, response)
+    return response
+
+
+def documents(shoal):
+    # No keyspace asks for a context, and a field can change its type.
+    succeed(shoal, "PUT", "/v1/keyspaces/issues", {"conflict": "delete_wins", "layout": "key"})
+    for address, after_delete in [("app/issues/1", 200), ("issues/1", 404), ("core/issues/1", 200)]:
+        issue = f"/v1/data/{address}?as=document"
+        succeed(shoal, "PUT", issue, {"id": 2**63 + 1, "note": "x", "owner": "ada", "due": None})
+        succeed(shoal, "PATCH", issue, {"note": None, "owner": {"name": "Ada"}}, content_type="application/merge-patch+json")
+        expect(succeed(shoal, "GET", issue)["value"], {"id": 2**63 + 1, "owner": {"name": "Ada"}, "due": None})
+        succeed(shoal, "POST", issue, {"document": {}})
+        expect(succeed(shoal, "GET", issue)["value"], {})
+        expect([shoal.call(method, issue, [])[0] for method in ["PUT", "PATCH"]], [400, 400])
+        expect(shoal.call("PATCH", issue, {}, content_type="application/json-patch+json")[0], 415)
+        succeed(shoal, "DELETE", issue)
+        expect(shoal.call("PATCH", issue, {"late": True})[0], after_delete)
+
+    # A numbered patch counts once, and a document with a counter can be put back.
+    issue, session = "/v1/data/app/issues/2?as=document", succeed(shoal, "POST", "/v1/sessions")["session"]
+    vote = {"patch": [{"path": ["votes"], "counter_add": 1}, {"path": ["seen"], "put": True}]}
+    for number, operation in [(1, {"document": {"votes": 5}}), (2, vote), (2, vote)]:
+        succeed(shoal, "POST", issue, operation, session=f"{session}:{number}")
+    succeed(shoal, "PUT", issue, {**succeed(shoal, "GET", issue)["value"], "title": "a"})
+    succeed(shoal, "POST", issue, vote)
+    [read] = succeed(shoal, "POST", "/v1/batch?as=document", [{"at": "app/issues/2", "get": True}])
+    expect(read["record"]["value"], {"votes": 7, "seen": True, "title": "a"})
+
+    # Patches with the same context are concurrent.
+    for title in "bc":
+        succeed(shoal, "PATCH", issue, {"title": title}, read["record"]["context"])
+    expect(sorted(succeed(shoal, "GET", issue)["conflicts"]["title"]), ["b", "c"])
+
+    # Only one of several conditional patches matches. Other keyspaces refuse the condition.
+    claim = {"at": "core/issues/1", "patch": {"owner": "eve"}, "where": {"owner": {"exists": False}}}
+    responses = succeed(shoal, "POST", "/v1/batch", [claim, claim, {**claim, "at": "app/issues/1"}, {**claim, "where": []}])
+    expect(sorted(response.get("code", "") for response in responses), ["", "bad_query", "bad_request", "unmatched"])
+
+
+def queries(shoal):
+    def pages(scope, **query):
+        while True:
+            yield (page := succeed(shoal, "POST", f"/v1/query/{scope}", query))
+            if "cursor" not in page:
+                return
+            query["cursor"] = page["cursor"]
+
+    # Documents and plain values are found alike, in a collection and across partitions.
+    for scope in ["app/todos", "issues"]:
+        writes = [{"at": f"{scope}/{key}", ["put", "document"][n % 2]: {"due": -n}} for n, key in enumerate("abcd")]
+        expect([response["status"] for response in succeed(shoal, "POST", "/v1/batch", writes)], [200] * 4)
+        found = [row["key"] for page in pages(scope, where={"due": {"lt": 0}}, limit=2) for row in page["rows"]]
+        expect(found, ["d", "c", "b"])
+        expect(sum(page["count"] for page in pages(scope, where={"due": {"ne": 0}}, to="d", count=True)), 2)
+    rows = succeed(shoal, "GET", "/v1/data/app/todos/?from=b&to=d&reverse=true&as=document")["rows"]
+    expect([(row["key"], row["value"]) for row in rows], [("c", {"due": -2}), ("b", {"due": -1})])
+    for query, place in [({"where": {"due": {"lte": 1}}}, "where.due.lte"), ({"limit": 10_001}, "limit"), ({"cursor": "?"}, "cursor")]:
+        expect(shoal.call("POST", "/v1/query/issues", query)[1]["place"], place)
+
+    # A query uses an index once it is built.
+    index = "/v1/keyspaces/app/indexes/due"
+    for _ in range(2):
+        succeed(shoal, "PUT", index, {"collection": "todos", "path": "due"})
+    deadline = time.monotonic() + 300
+    while not succeed(shoal, "GET", index)["ready"] or next(pages("app/todos", order="due"))["index"] != "due":
+        assert time.monotonic() < deadline, "the index is not used"
+    expect([listed["name"] for listed in succeed(shoal, "GET", "/v1/keyspaces/app/indexes")], ["due"])
+    expect([shoal.call("DELETE", index)[0] for _ in range(2)], [200, 404])
 
 
 def main():
@@ -254,7 +328,7 @@ def main():
     for method, path, allowed in [
         ("PATCH", "/v1/data/app/a/", "GET,HEAD"),
         ("DELETE", "/v1/data/app/", "GET,HEAD"),
-        ("PATCH", "/v1/data/app/a/b", "GET,HEAD,PUT,DELETE,POST"),
+        ("TRACE", "/v1/data/app/a/b", "GET,HEAD,PUT,DELETE,POST,PATCH"),
         ("PUT", "/v1/batch", "POST"),
         ("POST", "/metrics", "GET,HEAD"),
     ]:
@@ -280,6 +354,9 @@ def main():
     assert '\nshoal_replica_duration_seconds_count{node="n2"} ' in metrics, metrics
     hottest = shoal.call("GET", "/v1/collections")[1]["hottest"][0]
     assert hottest["keyspace"] == "app" and 0 < hottest["share"] <= 1, hottest
+
+    documents(shoal)
+    queries(shoal)
 
     # Every described operation has responded by now, and takes exactly the described parameters.
     for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "repair", "openapi.json"]:

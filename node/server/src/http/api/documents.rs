@@ -1,0 +1,98 @@
+//! Writes of documents: a whole document, a merge patch, or a list of operations on fields.
+//!
+//! Shape: the JSON stays text until the keyspace is known. A keyspace that merges gets the parts of a patch; a consistent
+//! one gets the text. Source: docs/formats/http.md#documents-and-queries.
+//! Invariant: the parts count in the client's share of the memory, because each repeats the names above it.
+
+use axum::body::Bytes;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use serde_json::value::RawValue;
+use shoal_core::admission::Reservation;
+use shoal_protocol::conditional::{Change, Condition};
+use shoal_protocol::document::{NOT_AN_OBJECT, merge_patch, whole_write};
+use shoal_protocol::object::{ContentType, Operation, Value};
+
+use super::conditional::{NOT_CONSISTENT, RequestedChange};
+use super::operation::{self, JsonMembers};
+use super::parameters::{self, WriteParameters};
+use super::target::{AddressedObject, MadeWrite};
+use super::{HttpCaller, Problem, path, sent_write, value};
+use crate::http::memory::NO_CAPACITY;
+use crate::json::minify;
+
+/// A write of a document. Its JSON has no white space.
+pub(super) enum DocumentWrite {
+    Whole(Value),
+    /// A merge patch, and the `where` that the value must match.
+    Merge(Value, Option<String>),
+    /// A list of operations with paths.
+    Parts(Value),
+}
+
+/// Applies the body as a merge patch.
+pub(super) async fn patch(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+    let writing: WriteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
+    let content_type = value::content_type(&headers)?;
+    if content_type != ContentType::Json && content_type.name().split(';').next() != Some(MERGE_PATCH) {
+        let detail = format!("{CONTENT_TYPE}: a patch must be {MERGE_PATCH} or application/json");
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "bad_request", detail));
+    }
+    let change = RequestedChange::Document(DocumentWrite::Merge(value::json(&caller, body).await?, None));
+    target.write(&caller, &writing, sent_write(&target, &headers, change)?).await
+}
+
+impl DocumentWrite {
+    /// Removes the members `document`, or `patch` and `where`, from a JSON operation.
+    pub(super) fn take(members: &mut JsonMembers) -> Result<Option<Self>, String> {
+        let compact = |json: &RawValue| minify::compact(json.get()).map(Value::json).map_err(|error| error.to_string());
+        if let Some(document) = members.remove("document") {
+            return Ok(Some(Self::Whole(compact(&document)?)));
+        }
+        let Some(patch) = members.remove("patch") else { return Ok(None) };
+        Ok(Some(if patch.get().starts_with('[') {
+            Self::Parts(compact(&patch)?)
+        } else {
+            Self::Merge(compact(&patch)?, members.remove("where").map(|filter| filter.get().to_owned()))
+        }))
+    }
+
+    /// Returns the operation for a keyspace that merges, and the memory that a large one takes.
+    pub(super) async fn merging(self, caller: &HttpCaller) -> Result<(Operation, Option<Reservation>), Problem> {
+        let (Self::Whole(json) | Self::Merge(json, _) | Self::Parts(json)) = &self;
+        let text_bytes = json.bytes.len();
+        let read = move || match self {
+            Self::Whole(json) => Ok(whole_write(&String::from_utf8_lossy(&object(json)?.bytes))?),
+            Self::Merge(json, None) => Ok(merge_patch(&String::from_utf8_lossy(&json.bytes))?),
+            Self::Merge(_, Some(_)) => Err(Problem::request(format!("where: {NOT_CONSISTENT}"))),
+            Self::Parts(json) => operation::patch(&json.bytes).map_err(Problem::request),
+        };
+        let operation = caller.beside(text_bytes, read).await??;
+
+        let grown_bytes = operation.bytes_count().saturating_sub(text_bytes);
+        if grown_bytes <= UNCOUNTED_BYTES_MAX {
+            return Ok((operation, None));
+        }
+        Ok((operation, Some(caller.authorize(None).await?.reserve(grown_bytes).ok_or(NO_CAPACITY)?)))
+    }
+
+    /// Returns the change for a consistent keyspace.
+    pub(super) fn conditional(self, condition: Condition) -> Result<Change, Problem> {
+        match self {
+            Self::Whole(json) => Ok(Change::Put { value: object(json)?, condition }),
+            Self::Merge(json, filter) => Ok(Change::Patch { patch: object(json)?, filter, condition }),
+            Self::Parts(_) => Err(Problem::request("a consistent keyspace has no counters or sets; use a merge patch")),
+        }
+    }
+}
+
+fn object(json: Value) -> Result<Value, Problem> {
+    let is_object = json.content_type == ContentType::Json && json.bytes.starts_with(b"{");
+    if is_object { Ok(json) } else { Err(Problem::request(NOT_AN_OBJECT)) }
+}
+
+/// Source: RFC 7396 §4.
+const MERGE_PATCH: &str = "application/merge-patch+json";
+/// A patch may take this many bytes more than its text without a reservation, which costs a message to the node.
+const UNCOUNTED_BYTES_MAX: usize = 8 << 10;

@@ -1,0 +1,63 @@
+//! Queries: `POST /v1/query/KEYSPACE[/COLLECTION]` with a `QueryForm` as its body.
+//!
+//! Shape: a page is `{"rows" | "count", "cursor"?, "complete", "index", "examined"}`.
+//! Source: docs/formats/http.md#documents-and-queries.
+
+use axum::body::Bytes;
+use axum::http::Uri;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use shoal_protocol::client::{Cursor, DataRequest, Find, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::query::QueryForm;
+
+use super::listing::{self, ROWS_COUNT};
+use super::parameters::{self, QueryParameters, Representation};
+use super::{HttpCaller, JSON, Problem};
+
+/// Responds with one page of a query.
+pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
+    let QueryParameters { r, timeout_ms } = parameters::read(&uri)?;
+    let (info, collection) = listing::scope(&caller, &uri).await?;
+    let QueryForm { query, limit, cursor, from, to, prefix, count } =
+        caller.beside(body.len(), move || read(&body)).await??;
+
+    let cursor = cursor.map(|text| text.parse::<Cursor>()).transpose();
+    let cursor = cursor.map_err(|_| bad("cursor", "it is damaged; use that of the previous page as it is"))?;
+    let scan = Scan {
+        keyspace: info.id,
+        scope: collection.map_or(ScanScope::Keyspace, ScanScope::Collection),
+        prefix: prefix.unwrap_or_default().into(),
+        from: from.map(Bytes::from),
+        to: to.map(Bytes::from),
+        cursor: cursor.map(|cursor| cursor.0),
+        reverse: query.reverse,
+        limit: limit.unwrap_or(if count { SCAN_LIMIT_MAX } else { ROWS_COUNT }),
+        values: !count,
+        r,
+    };
+    let request = DataRequest::Find(Box::new(Find { scan, query, count }));
+    let page = listing::page(&caller, &info, r, timeout_ms, request).await?;
+
+    let rest =
+        format!(r#"{},"index":{},"examined":{}"#, listing::continuation(&page), json!(page.index), page.examined);
+    if count {
+        return Ok(([(CONTENT_TYPE, JSON)], format!(r#"{{"count":{},{rest}}}"#, page.count)).into_response());
+    }
+    listing::respond(&caller, info.spec.conflict, Representation::Document, page.rows, &rest).await
+}
+
+/// Reads the body. An empty one asks for all rows.
+fn read(body: &[u8]) -> Result<QueryForm, RequestError> {
+    let text = str::from_utf8(body).map_err(|_| bad("query", "write it in UTF-8"))?;
+    let form = if text.is_empty() { QueryForm::default() } else { QueryForm::parse(text)? };
+    if form.limit > Some(SCAN_LIMIT_MAX) {
+        return Err(bad("limit", &format!("ask for at most {SCAN_LIMIT_MAX} rows, and follow the cursor")));
+    }
+    Ok(form)
+}
+
+fn bad(place: &str, reason: &str) -> RequestError {
+    RequestError::BadQuery { place: place.into(), reason: reason.into() }
+}
