@@ -184,6 +184,20 @@ impl Rule {
         Self::RenewalsResetAges,
     ];
 
+    /// The rules of queries.
+    pub const QUERIES: [Self; 10] = [
+        Self::QuorumNamesKeys,
+        Self::CaughtUpNamesKeys,
+        Self::NamedKeysAreRead,
+        Self::OneFieldAtReplicas,
+        Self::WildKeysEveryResponse,
+        Self::OwnPositionOnly,
+        Self::PageWaitsForAllLists,
+        Self::CursorHasKey,
+        Self::DifferingSummariesAreRead,
+        Self::IndexesAreBuilt,
+    ];
+
     /// The rules of tombstone GC.
     pub const GC: [Self; 13] = [
         Self::ActorsEnd,

@@ -18,6 +18,7 @@ pub mod crowd;
 mod days;
 pub mod dice;
 pub mod disk;
+mod documents;
 mod ending;
 mod fallbacks;
 pub mod faults;
@@ -71,6 +72,8 @@ pub struct Options {
     pub days: bool,
     /// Whether to play a history of conditional writes.
     pub consistent: bool,
+    /// Whether to play a history of documents and queries, which has the faults of `mix`, too.
+    pub documents: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
@@ -135,7 +138,7 @@ impl Sim {
     fn new(seed: u64, options: Options) -> Self {
         let mut dice = Dice::new(seed);
         let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
-        if options.mix || options.days {
+        if options.mix || options.days || options.documents {
             scenario.mix(&mut dice);
         }
         if options.days {
@@ -146,6 +149,9 @@ impl Sim {
             if options.mix {
                 scenario.unmount_two(&mut dice);
             }
+        }
+        if options.documents {
+            scenario.hold_documents(&mut dice);
         }
         if options.workers {
             (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
@@ -183,7 +189,9 @@ impl Sim {
         for (at, act) in self.scenario.script.clone() {
             self.world.wake(at, Wake::Act(act));
         }
-        if options.days {
+        if options.documents {
+            return self.query_documents(options.days);
+        } else if options.days {
             return self.live_days();
         } else if options.consistent {
             return self.call_conditionally();

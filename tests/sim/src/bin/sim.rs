@@ -48,6 +48,9 @@ struct Arguments {
     /// Let clients write conditionally and take locks, and check that their calls are linearizable.
     #[arg(long, conflicts_with_all = ["days", "watches", "story"])]
     consistent: bool,
+    /// Let a client patch and query documents while indexes come and go. Includes `--mix`.
+    #[arg(long, conflicts_with_all = ["consistent", "watches", "story", "steps"])]
+    documents: bool,
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
@@ -77,9 +80,22 @@ fn main() -> ExitCode {
 
 /// Runs the histories. Returns how many of them broke a rule.
 fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
-    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, consistent, watches, workers, story } =
-        *arguments;
-    let options = Options { steps, trace, mutant, mix, days, consistent, watches, workers, story };
+    let Arguments {
+        seed,
+        count,
+        jobs,
+        steps,
+        trace,
+        mutant,
+        mix,
+        days,
+        consistent,
+        documents,
+        watches,
+        workers,
+        story,
+    } = *arguments;
+    let options = Options { steps, trace, mutant, mix, days, consistent, documents, watches, workers, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

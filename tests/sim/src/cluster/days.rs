@@ -52,7 +52,7 @@ impl Scenario {
     }
 
     /// Returns the links that cut a node off, alone or with a second one.
-    fn draw_split(&self, dice: &mut Dice, node: usize) -> Vec<(usize, usize)> {
+    pub(super) fn draw_split(&self, dice: &mut Dice, node: usize) -> Vec<(usize, usize)> {
         let side = [node, if dice.percent(50) { node } else { dice.index(self.nodes) }];
         let pairs = (0..self.hosts()).flat_map(|one| (0..self.hosts()).map(move |other| (one, other)));
         pairs.filter(|(one, other)| side.contains(one) != side.contains(other)).collect()
@@ -287,7 +287,7 @@ impl Cluster for Sim {
 }
 
 /// Days on which users work.
-const WORK_DAYS: u64 = 24;
+pub(super) const WORK_DAYS: u64 = 24;
 /// Additions during the last split: enough for some with one ack on its smaller side.
 const SPLIT_WRITES_COUNT: usize = 40;
 /// Time for which a user waits for a response.

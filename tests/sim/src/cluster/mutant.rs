@@ -39,6 +39,8 @@ pub enum Mutant {
     WriteUnderAnyView,
     /// A node keeps its links with a process after it has accepted another process of the same node.
     LinksToBoth,
+    /// A session goes on adding to the counters of a patch whose outcome is unknown.
+    AddsAfterUnknown,
     /// The nodes break this rule.
     Breaks(Rule),
 }
@@ -52,11 +54,11 @@ impl Mutant {
 
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
-        let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL);
+        let rules = Rule::LAYOUTS.into_iter().chain(Rule::GC).chain(Rule::CONDITIONAL).chain(Rule::QUERIES);
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 16] = [
+    const OUTSIDE: [Self; 17] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -73,6 +75,7 @@ impl Mutant {
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
+        Self::AddsAfterUnknown,
     ];
 }
 

@@ -9,14 +9,15 @@ use shoal_client::session::{Intent, Session};
 use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
-    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
-    Operate, QuorumMode, Status,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest,
+    KeyspaceSpec, Operate, QuorumMode, Status,
 };
 use shoal_protocol::cluster::{LayoutChange, RoleChange};
 use shoal_protocol::conditional::{self, Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::{GcReport, RateOverride};
 use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
+use shoal_protocol::index::{IndexRequest, IndexSpec};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
@@ -27,6 +28,7 @@ use super::disk::SimDisk;
 use super::faults::Act;
 use super::paper::{is_at_rest, quiet_with};
 use super::sweeps::place;
+use super::world::{ClientMessage, Outcome as Ending};
 use crate::days::{Cluster, Outcome};
 
 /// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
@@ -114,6 +116,12 @@ impl Stage {
         info.id
     }
 
+    pub fn create_index(&mut self, keyspace: &str, spec: IndexSpec) {
+        let name = KeyspaceName::new(keyspace).expect("a name");
+        let request = IndexRequest::Create { name: spec.path.to_string(), spec };
+        self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Indexes { name, request }));
+    }
+
     pub fn drop_keyspace(&mut self, name: &str) {
         let name = KeyspaceName::new(name).expect("a name");
         self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Drop { name }));
@@ -147,6 +155,24 @@ impl Stage {
     /// The node's response to the last of several attempts.
     pub fn send(&mut self, node: usize, request: DataRequest) -> Result<ClientResponse, RequestError> {
         self.response_to(node, &ClientRequest::Data(request))
+    }
+
+    /// Sends a request for data once, and lets a tenth of a second pass. `finish` takes the returned attempt.
+    pub fn begin(&mut self, node: usize, request: DataRequest) -> u64 {
+        let grant = self.0.grant(node, DEADLINE).and_then(Result::ok).expect("the node grants a session");
+        let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request: ClientRequest::Data(request) };
+        let attempt = self.0.send(node, ClientMessage::Call(grant, Box::new(call)));
+        self.0.run_for(Duration::from_millis(100));
+        attempt
+    }
+
+    /// Waits for the response to an attempt.
+    pub fn finish(&mut self, attempt: u64) -> ClientResponse {
+        self.0.run_until(self.now() + DEADLINE, |sim| sim.admin.inbox.contains_key(&attempt));
+        match self.0.admin.inbox.remove(&attempt) {
+            Some(Ending::Response(Ok(response))) => response,
+            other => panic!("{other:?} instead of a response"),
+        }
     }
 
     /// Returns the number of rows in the salvage files of all nodes: those that are lost, and those that are unsure.
@@ -328,5 +354,7 @@ pub const USUAL: KeyspaceSpec = KeyspaceSpec {
 };
 /// The same for a consistent keyspace.
 pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Refuse, ..USUAL };
+/// The deadline of a request that is sent once.
+const DEADLINE: Duration = Duration::from_secs(5);
 /// Limit on the attempts of each step of a visit.
 const VISITS_MAX: usize = 20;

@@ -5,6 +5,7 @@
 
 mod clocks;
 mod conditional;
+mod documents;
 mod gc;
 mod histories;
 mod stories;

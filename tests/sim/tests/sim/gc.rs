@@ -297,7 +297,7 @@ macro_rules! scripts {
     )* };
 }
 
-use scripts;
+pub(crate) use scripts;
 
 scripts! {
     a_node_that_was_left_out_shows_nothing_until_it_has_taken_over:

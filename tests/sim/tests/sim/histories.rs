@@ -18,6 +18,7 @@ const MIX: Options = Options {
     mix: true,
     days: false,
     consistent: false,
+    documents: false,
     watches: false,
     workers: false,
     story: None,
@@ -28,12 +29,19 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
     let mut metrics = BTreeMap::new();
     for seed in seeds {
         let report = run(seed, options);
-        assert!(report.findings.is_empty(), "{}{}", explain(&report), if options.mix { " --mix" } else { "" });
+        assert!(report.findings.is_empty(), "{}{}", explain(&report), flags(options));
         for (what, times) in report.metrics {
             *metrics.entry(what).or_default() += times;
         }
     }
     metrics
+}
+
+fn flags(options: Options) -> String {
+    let Options { mix, days, consistent, documents, watches, workers, .. } = options;
+    let names = [" --mix", " --days", " --consistent", " --documents", " --watches", " --workers"];
+    let flags = names.into_iter().zip([mix, days, consistent, documents, watches, workers]);
+    flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
 fn explain(report: &Report) -> String {
@@ -65,6 +73,17 @@ fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
     cover(0..200, [10, 40, 200], Options::default(), FAULTS);
+}
+
+#[test]
+fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
+    cover(0..300, [1, 8, 300], Options { documents: true, ..MIX }, QUERIES);
+}
+
+#[test]
+fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
+    let options = Options { documents: true, days: true, workers: true, ..MIX };
+    cover(0..50, [1, 2, 50], options, &["indexed pages after a purge"]);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
@@ -175,6 +194,27 @@ const CHANGES: &[&str] = &[
     "acks of fallbacks",
     "hints refused",
     "equal without reads",
+];
+/// Events that must happen in the histories of documents.
+const QUERIES: &[&str] = &[
+    "acks without a session",
+    "crashes",
+    "wipes",
+    "flushes",
+    "indexes dropped",
+    "reads judged",
+    "rows judged",
+    "rows that had to be found",
+    "cursors between index and scan",
+    "scanned pages of a collection",
+    "scanned pages of a keyspace",
+    "indexed pages of a collection",
+    "indexed pages across collections",
+    "indexed pages under layout key",
+    "indexed pages while replicas differ",
+    "indexed pages while hints wait",
+    "indexed pages during rebalancing",
+    "indexed pages while a node catches up",
 ];
 /// Events that must happen in a few hundred histories. `limits_in_merge_are_seen` shows that keys also exceed
 /// limits.

@@ -18,6 +18,7 @@ mod lost_votes;
 mod operating;
 mod oracle;
 mod patches;
+mod queries;
 mod ranges;
 mod replay;
 mod storage;

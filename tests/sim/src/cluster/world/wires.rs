@@ -335,6 +335,7 @@ impl World {
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
+            | Mutant::AddsAfterUnknown
             | Mutant::Breaks(_) => None,
         }
     }

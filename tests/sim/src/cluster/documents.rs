@@ -1,0 +1,372 @@
+//! Histories of real nodes in which an application writes and queries documents, and changes indexes, while all faults happen.
+//!
+//! Shape: requests overlap, and each goes to a random node. When the faults have ended, every index must be built, and is
+//! read whole. Then all responses are checked, because only then is the outcome of each write known.
+//! Rules: those of `ledger` for reads, and those of `search` for queries.
+
+mod filter;
+mod ledger;
+mod search;
+mod writing;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_client::session::{Observed, Session};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, Page, Scan,
+    ScanScope, SessionGrant,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
+use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
+use shoal_protocol::object::{Conflict, Limits, Object};
+use shoal_protocol::time::Instant;
+
+use self::filter::{Filter, PATHS};
+use self::ledger::{Document, Form, SKEW_MS_MAX, Window};
+use self::search::{Search, explain};
+use self::writing::Unsettled;
+use super::Sim;
+use super::days::WORK_DAYS;
+use super::dice::Dice;
+use super::ending::metric;
+use super::faults::{Act, Talk};
+use super::scenario::Scenario;
+use super::world::{ClientMessage, Outcome};
+
+impl Scenario {
+    /// Keeps one keyspace of each layout, and lets replicas stay different for longer.
+    pub(super) fn hold_documents(&mut self, dice: &mut Dice) {
+        self.limits = Limits::default();
+        self.skew_ms = self.skew_ms.min(SKEW_MS_MAX.unsigned_abs());
+        self.keyspaces.truncate(2);
+        for (_, spec) in &mut self.keyspaces {
+            spec.conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
+        }
+
+        // Disks are lost, and nodes join, when there are documents and indexes.
+        self.script.iter_mut().for_each(|(at, _)| *at += WORK / 4);
+        // A second process would take the place of an original that is cut off.
+        for _ in 0..if self.duplicates.is_empty() { 3 } else { 0 } {
+            let (node, from) = (dice.index(self.nodes), dice.millis((0, WORK.as_millis() as u64)));
+            let (links, until) = (self.draw_split(dice, node), from + dice.millis((300, 2_000)));
+            self.script.extend([(from, Act::Stop(links.clone())), (until, Act::Free(links))]);
+            self.script.extend([(from, Act::Hush(node, Talk::Handoff)), (until + WORK / 4, Act::Hear(node))]);
+        }
+    }
+}
+
+impl Sim {
+    /// Lets the application work, for some weeks if `has_days`, and checks its responses.
+    pub(super) fn query_documents(&mut self, has_days: bool) {
+        let weeks = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64 * WORK_DAYS);
+        let documents = (0..DOCUMENTS_COUNT).map(|index| self.draw_document(index)).collect();
+        let (sessions, in_flight, outbox, reads, searches) = Default::default();
+        let mut application =
+            Application { sim: self, documents, sessions, in_flight, outbox, reads, searches, latest: 0 };
+        application.work(if has_days { weeks } else { WORK }, STEPS_COUNT);
+
+        application.sim.calm();
+        application.drain();
+        let sim = &mut *application.sim;
+        sim.admin.forget_session();
+        if sim.see_leavers_off() && sim.wait_until_serving() && (!has_days || sim.await_horizon(Actor::BIND_DAYS)) {
+            application.work(WORK / 10, STEPS_COUNT / 10);
+            application.drain();
+            (0..2).for_each(|space| application.read_indexes(space));
+        }
+
+        let Application { documents, reads, searches, .. } = application;
+        for (index, window, object) in reads {
+            match explain(&documents[index], &window, &object) {
+                Ok(readings) => self.world.count(if readings.is_empty() { "reads not judged" } else { "reads judged" }),
+                Err(fault) => self.world.find("documents", fault),
+            }
+        }
+        searches.iter().for_each(|search| search.check(&mut self.world, &documents));
+        self.world.inspect();
+    }
+
+    fn draw_document(&mut self, index: usize) -> Document {
+        let (collection, dice) = (COLLECTIONS[index % COLLECTIONS.len()], &mut self.world.dice);
+        let space = &self.history.spaces[usize::from(collection.is_empty())];
+        Document {
+            place: Place { keyspace: space.id, collection: collection.into(), key: index.to_string().into() },
+            spec: space.spec,
+            form: dice.pick(&[Form::Plain, Form::Register, Form::Register, Form::Counter, Form::Set]),
+            writes_max: dice.pick(&[3, 60, 60, 60, 60]),
+            writes: Vec::new(),
+        }
+    }
+}
+
+/// The client of a history, with all that it has sent and received.
+struct Application<'a> {
+    sim: &'a mut Sim,
+    documents: Vec<Document>,
+    /// The last two bind new writes.
+    sessions: Vec<Session>,
+    /// Requests by attempt, each with the time at which it was sent.
+    in_flight: BTreeMap<u64, (Instant, Awaited)>,
+    outbox: VecDeque<Unsettled>,
+    /// The objects that reads have returned, each with the index of its document.
+    reads: Vec<(usize, Window, Bytes)>,
+    searches: Vec<Search>,
+    /// The document of the last step.
+    latest: usize,
+}
+
+/// What a response belongs to.
+#[derive(Debug)]
+enum Awaited {
+    Session,
+    /// A read of this document, which a write follows.
+    Read(usize),
+    Write(Unsettled),
+    /// The next page of this search.
+    Page(usize),
+    /// A change of indexes, which is counted under this name.
+    Indexes(&'static str),
+}
+
+impl Application<'_> {
+    fn work(&mut self, time: Duration, steps_count: u32) {
+        let mut leavers = if self.sim.is_stormy { self.sim.scenario.leavers.clone() } else { Vec::new() };
+        for step in 0..steps_count {
+            self.step();
+            let pause = self.sim.world.dice.micros((0, (2 * time / steps_count).as_micros() as u64));
+            self.receive_for(pause);
+            if step > steps_count / 4 && self.sim.world.dice.percent(1) {
+                self.sim.admin.forget_session();
+                leavers.retain(|node| !self.sim.let_any_leave(*node));
+            }
+        }
+    }
+
+    /// Begins one random request.
+    fn step(&mut self) {
+        let dice = &mut self.sim.world.dice;
+        if dice.percent(70) {
+            self.latest = dice.index(self.documents.len());
+        }
+        let (index, document) = (self.latest, &self.documents[self.latest]);
+        match if self.sessions.is_empty() { 0 } else { dice.index(100) } {
+            0..=5 => self.post(ClientMessage::Hello, Awaited::Session),
+            6..=9 => self.change_index(),
+            10..=21 => self.repeat(),
+            22..=29 => self.write(index, &Observed::default(), 0),
+            // After an unknown outcome of such a write, its document cannot be judged.
+            30..=44 if index % 5 == 0 => self.write_without_session(index),
+            30..=64 => {
+                let get = Get { place: document.place.clone(), r: None, min_ctx: None };
+                self.send(DataRequest::Get(get), Awaited::Read(index));
+            }
+            // A page of a whole keyspace costs as much as a hundred others.
+            _ if document.spec.layout == KeyspaceLayout::Key && dice.percent(88) => {}
+            _ => {
+                self.searches.push(Search::draw(dice, document));
+                self.ask(self.searches.len() - 1);
+            }
+        }
+    }
+
+    fn change_index(&mut self) {
+        let dice = &mut self.sim.world.dice;
+        let (space, path) = (dice.pick(&[0, 0, 1]), dice.pick(&PATHS));
+        let scopes = [("", true), ("", false), ("room", false)];
+        let (collection, across) = if space == 0 { dice.pick(&scopes) } else { scopes[0] };
+        let name = format!("{path}-{collection}-{across}");
+        let spec = IndexSpec { collection: collection.into(), path: path.parse().expect("a path"), across };
+        let (request, event) = if dice.percent(65) {
+            (IndexRequest::Create { name, spec }, "indexes created")
+        } else {
+            (IndexRequest::Drop { name }, "indexes dropped")
+        };
+        self.call(self.grant(), self.about_indexes(space, request), Awaited::Indexes(event));
+    }
+
+    fn about_indexes(&self, space: usize, request: IndexRequest) -> ClientRequest {
+        ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: self.sim.history.spaces[space].name.clone(), request })
+    }
+
+    /// Waits until the indexes of a keyspace are built, and reads each one whole.
+    fn read_indexes(&mut self, space: usize) {
+        let built = (0..BUILD_S_MAX).find_map(|_| {
+            self.sim.run_for(Duration::from_secs(1));
+            self.sim.admin.forget_session();
+            match self.sim.insist(0, &self.about_indexes(space, IndexRequest::List))? {
+                Ok(ClientResponse::Indexes(all)) if all.iter().all(IndexInfo::is_ready) => Some(all),
+                _ => None,
+            }
+        });
+        let Some(built) = built else { return self.sim.world.find("progress", "an index is not built") };
+
+        for IndexInfo { index, .. } in built {
+            let scope = if index.spec.across { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
+            let order = PATHS.into_iter().find(|path| *path == index.spec.path.to_string());
+            let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
+            let is_used = (0..TRIES_MAX).any(|_| {
+                let (scan, filter, number) = (scan.clone(), Filter { order, ..Filter::default() }, self.searches.len());
+                self.searches.push(Search { scan, filter, counts: false, pages: Vec::new() });
+                self.post(ClientMessage::Hello, Awaited::Session);
+                self.ask(number);
+                self.drain();
+                let search = &self.searches[number];
+                search.is_finished() && search.pages.iter().all(|(_, page)| page.index.is_some())
+            });
+            if !is_used {
+                self.sim.world.find("progress", format!("{index:?} serves no query, long after the faults stopped"));
+            }
+        }
+    }
+
+    fn ask(&mut self, search: usize) {
+        self.send(self.searches[search].request(), Awaited::Page(search));
+    }
+
+    fn grant(&self) -> SessionGrant {
+        self.sessions.last().expect("the first step gets a session").grant()
+    }
+
+    fn send(&mut self, request: DataRequest, awaited: Awaited) {
+        self.send_as(self.grant(), request, awaited);
+    }
+
+    fn send_as(&mut self, grant: SessionGrant, request: DataRequest, awaited: Awaited) {
+        self.call(grant, ClientRequest::Data(request), awaited);
+    }
+
+    fn call(&mut self, grant: SessionGrant, request: ClientRequest, awaited: Awaited) {
+        let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request };
+        self.post(ClientMessage::Call(grant, Box::new(call)), awaited);
+    }
+
+    fn post(&mut self, message: ClientMessage, awaited: Awaited) {
+        let node = self.sim.running_node().unwrap_or_default();
+        self.in_flight.insert(self.sim.send(node, message), (self.sim.world.now, awaited));
+    }
+
+    /// Repeats the outbox once, and waits for all responses.
+    fn drain(&mut self) {
+        (0..self.outbox.len()).for_each(|_| self.repeat());
+        while !self.in_flight.is_empty() && self.sim.world.findings.is_empty() {
+            self.receive_for(DEADLINE / 20);
+        }
+    }
+
+    fn receive_for(&mut self, time: Duration) {
+        let until = self.sim.world.now + time;
+        while self.sim.run_until(until, |sim| !sim.admin.inbox.is_empty()) {
+            for (attempt, outcome) in std::mem::take(&mut self.sim.admin.inbox) {
+                self.on_outcome(attempt, outcome);
+            }
+        }
+        while let Some((attempt, _)) = self.in_flight.first_key_value().filter(|(_, (at, _))| *at + DEADLINE < until) {
+            self.on_outcome(*attempt, Outcome::Lost);
+        }
+    }
+
+    fn on_outcome(&mut self, attempt: u64, outcome: Outcome) {
+        let Some((sent_at, awaited)) = self.in_flight.remove(&attempt) else { return };
+        let response = match outcome {
+            Outcome::Welcome(welcome) => return self.sessions.push(Session::new(welcome.session)),
+            Outcome::Response(response) => Some(response),
+            Outcome::NotSent => Some(Err(RequestError::Unavailable { replied: 0, needed: 1 })),
+            Outcome::Lost => None,
+        };
+        let world = &mut self.sim.world;
+        if let Some(Err(error)) = &response {
+            world.count(error.code());
+            if !error.is_retryable() && !REFUSALS.contains(&error.code()) && !matches!(awaited, Awaited::Indexes(_)) {
+                world.find("honest responses", format!("{error:?} to {awaited:?}"));
+            }
+        }
+
+        let time = sent_at..=world.now;
+        match (awaited, response) {
+            (Awaited::Write(unsettled), response) => self.on_written(unsettled, response),
+            (Awaited::Read(index), Some(Ok(ClientResponse::Got(got)))) => {
+                let object = Object::decode(&got.object).expect("nodes send canonical objects");
+                self.reads.push((index, Window { time, horizon: got.horizon }, got.object));
+                self.write(
+                    index,
+                    &Observed { object, contexts: vec![got.context] },
+                    self.documents[index].settled_by(sent_at),
+                );
+            }
+            (Awaited::Page(search), Some(Ok(ClientResponse::Page(page)))) if page.complete => {
+                self.on_page(search, Window { time, horizon: page.horizon }, page);
+            }
+            (Awaited::Page(search), _) => {
+                world.count("pages failed");
+                if !self.searches[search].pages.is_empty() && world.dice.percent(70) {
+                    self.ask(search);
+                }
+            }
+            (Awaited::Indexes(event), Some(Ok(_))) => world.count(event),
+            (Awaited::Session | Awaited::Read(_) | Awaited::Indexes(_), _) => {}
+        }
+    }
+
+    fn on_page(&mut self, number: usize, window: Window, page: Page) {
+        self.count_circumstances(number, &page);
+        let search = &mut self.searches[number];
+        search.pages.push((window, page));
+        if search.pages.len() > PAGES_MAX {
+            self.sim.world.find("progress", format!("{:?} does not end", search.request()));
+        } else if !search.is_finished() {
+            self.ask(number);
+        }
+    }
+
+    /// Counts what a page has met, so that tests can check the reach of their histories. No checker uses this.
+    fn count_circumstances(&mut self, search: usize, page: &Page) {
+        let (world, search) = (&mut self.sim.world, &self.searches[search]);
+        if search.pages.last().is_some_and(|(_, before)| before.index.is_some() != page.index.is_some()) {
+            world.count("cursors between index and scan");
+        }
+        let has_collections = search.scan.keyspace == self.sim.history.spaces[0].id;
+        world.count(match (page.index.is_some(), &search.scan.scope) {
+            (false, ScanScope::Keyspace) => "scanned pages of a keyspace",
+            (false, _) => "scanned pages of a collection",
+            (true, ScanScope::Keyspace) if has_collections => "indexed pages across collections",
+            (true, ScanScope::Keyspace) => "indexed pages under layout key",
+            (true, _) => "indexed pages of a collection",
+        });
+
+        // A status takes long to compute, so only one node is asked, and not always.
+        let node = world.dice.index(3 * world.nodes());
+        if page.index.is_some()
+            && node < world.nodes()
+            && let Some(status) = world.status(node)
+        {
+            let circumstances = [
+                ("indexed pages while replicas differ", metric(&status, "pending_handoffs") > 0),
+                ("indexed pages while hints wait", metric(&status, "hints_pending") > 0),
+                ("indexed pages during rebalancing", metric(&status, "layouts") > 1),
+                ("indexed pages while a node catches up", status.members.iter().any(|member| member.catching_up)),
+                ("indexed pages after a purge", metric(&status, "gc_purged_rows") > 0),
+            ];
+            circumstances.into_iter().filter(|(_, holds)| *holds).for_each(|(event, _)| world.count(event));
+        }
+    }
+}
+
+/// Documents are dealt to these collections. The empty name stands for the keyspace with layout `key`.
+const COLLECTIONS: [&str; 8] = ["room", "", "room", "room:a", "room", "", "room", "hall"];
+const DOCUMENTS_COUNT: usize = 24;
+/// The application takes so many steps in this time, unless it works for weeks.
+const STEPS_COUNT: u32 = 800;
+const WORK: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(2);
+/// The final errors that a correct application can get for its data.
+const REFUSALS: [&str; 4] = ["session_expired", "not_found", "counter_changed", "superseded"];
+/// Time in which a cluster without faults builds its indexes.
+const BUILD_S_MAX: usize = 120;
+/// Limit on the attempts of a query when the faults have ended.
+const TRIES_MAX: usize = 20;
+/// A search with more pages is an endless loop.
+const PAGES_MAX: usize = 1_000;

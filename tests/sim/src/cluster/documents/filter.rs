@@ -1,0 +1,147 @@
+//! Random queries, and their meaning. The evaluation shares no code with `protocol::query`.
+//!
+//! Source: docs/documents.md.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+
+use serde_json::{Value, json};
+use shoal_protocol::query::{Query, QueryForm};
+
+use super::ledger::{Edits, Reading};
+use crate::cluster::dice::Dice;
+
+/// The conditions and the order of a query.
+#[derive(Debug, Default)]
+pub(super) struct Filter {
+    /// The operand of each path and operator.
+    pub(super) conditions: BTreeMap<&'static str, BTreeMap<&'static str, Value>>,
+    pub(super) order: Option<&'static str>,
+    pub(super) reverse: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scalar {
+    Null,
+    Bool(bool),
+    Number(i64),
+    Text(String),
+}
+
+impl Filter {
+    pub(super) fn draw(dice: &mut Dice) -> Self {
+        let order = dice.percent(50).then(|| dice.pick(&PATHS));
+        let mut filter = Self { order, reverse: dice.percent(40), ..Self::default() };
+        for _ in 0..dice.pick(&[0, 1, 1, 1, 2]) {
+            let operator = dice.pick(&["eq", "eq", "eq", "lt", "le", "gt", "ge", "prefix", "in", "ne", "exists"]);
+            let operand = match operator {
+                "prefix" => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1]))),
+                "in" => (0..3).map(|_| draw_scalar(dice)).collect(),
+                "exists" => json!(dice.percent(50)),
+                _ => draw_scalar(dice),
+            };
+            filter.conditions.entry(dice.pick(&PATHS)).or_default().insert(operator, operand);
+        }
+        filter
+    }
+
+    pub(super) fn query(&self) -> Query {
+        let form = json!({"where": self.conditions, "order": self.order, "reverse": self.reverse});
+        QueryForm::parse(&form.to_string()).expect("drawn queries are valid").query
+    }
+
+    /// Returns the term by which a document is sorted, which is `Null` in key order; `None` if it does not match.
+    pub(super) fn term(&self, reading: &Reading) -> Option<Scalar> {
+        let holds = |path: &str, operator: &str, operand: &Value| match operator {
+            "exists" => *operand == values(reading, path).next().is_some(),
+            "ne" => !terms(reading, path).any(|(term, _)| compare(&term, "eq", operand)),
+            _ => self.first(reading, path).is_some(),
+        };
+        let mut paths = self.conditions.iter();
+        if !paths.all(|(path, tests)| tests.iter().all(|(operator, operand)| holds(path, operator, operand))) {
+            return None;
+        }
+        self.order_path().map_or(Some(Scalar::Null), |path| Some(self.first(reading, path)?.0))
+    }
+
+    /// Returns whether all `readings` owe their term to the same write, in each field whose index can serve the query.
+    pub(super) fn has_same_write(&self, readings: &[&Reading]) -> bool {
+        let equalities = self.conditions.iter().filter(|(_, tests)| tests.contains_key("eq")).map(|(path, _)| *path);
+        equalities.chain(self.order_path()).all(|path| {
+            let writes = readings.iter().map(|reading| self.first(reading, path).map_or(0, |(_, writes)| writes));
+            writes.fold(Edits::MAX, |common, writes| common & writes) != 0
+        })
+    }
+
+    fn order_path(&self) -> Option<&'static str> {
+        let is_range = |operator: &&str| ["lt", "le", "gt", "ge", "prefix"].contains(operator);
+        let mut ranged = self.conditions.iter().filter(|(_, tests)| tests.keys().any(is_range)).map(|(path, _)| *path);
+        self.order.or(ranged.next().filter(|_| ranged.next().is_none()))
+    }
+
+    /// Returns the first term that meets all comparisons on `path`, and the writes that have brought it.
+    fn first(&self, reading: &Reading, path: &str) -> Option<(Scalar, Edits)> {
+        let mut matching: BTreeMap<Scalar, Edits> = BTreeMap::new();
+        for (mut term, writes) in terms(reading, path) {
+            let mut tests = self.conditions.get(path).into_iter().flatten();
+            if tests.all(|(operator, operand)| compare(&term, operator, operand)) {
+                if let Scalar::Text(text) = &mut term {
+                    text.truncate(ORDERED_BYTES);
+                }
+                *matching.entry(term).or_default() |= writes;
+            }
+        }
+        if self.reverse { matching.pop_last() } else { matching.pop_first() }
+    }
+}
+
+fn compare(term: &Scalar, operator: &str, operand: &Value) -> bool {
+    let mut alike = scalars(operand).into_iter().filter(|operand| discriminant(operand) == discriminant(term));
+    matches!(operator, "ne" | "exists")
+        || alike.any(|operand| match (operator, term, &operand) {
+            ("lt", ..) => *term < operand,
+            ("le", ..) => *term <= operand,
+            ("gt", ..) => *term > operand,
+            ("ge", ..) => *term >= operand,
+            ("prefix", Scalar::Text(text), Scalar::Text(prefix)) => text.starts_with(prefix),
+            _ => *term == operand,
+        })
+}
+
+fn values(reading: &Reading, path: &str) -> impl Iterator<Item = (Value, Edits)> {
+    let pointer = format!("/{}", path.replace('.', "/"));
+    reading.iter().filter_map(move |((field, json), writes)| {
+        let inside = pointer.strip_prefix(field)?;
+        Some((json.parse::<Value>().ok()?.pointer_mut(inside)?.take(), *writes))
+    })
+}
+
+fn terms(reading: &Reading, path: &str) -> impl Iterator<Item = (Scalar, Edits)> {
+    values(reading, path).flat_map(|(value, writes)| scalars(&value).into_iter().map(move |term| (term, writes)))
+}
+
+fn scalars(value: &Value) -> Vec<Scalar> {
+    match value {
+        Value::Null => vec![Scalar::Null],
+        Value::Bool(value) => vec![Scalar::Bool(*value)],
+        Value::Number(number) => vec![Scalar::Number(number.as_i64().expect("only integers are drawn"))],
+        Value::String(text) => vec![Scalar::Text(text.clone())],
+        Value::Array(elements) => elements.iter().flat_map(scalars).collect(),
+        Value::Object(_) => Vec::new(),
+    }
+}
+
+/// Draws one of few values, so that conditions match and documents tie.
+pub(super) fn draw_scalar(dice: &mut Dice) -> Value {
+    match dice.index(16) {
+        0 => Value::Null,
+        1 => json!(dice.percent(50)),
+        2..=4 => json!("x".repeat(dice.pick(&[1, ORDERED_BYTES + 1, ORDERED_BYTES + 2]))),
+        _ => json!(dice.below(4)),
+    }
+}
+
+/// The paths of conditions, orders and indexes. `a` is drawn most often, because it has all types.
+pub(super) const PATHS: [&str; 4] = ["a", "a", "b", "m.c"];
+/// Texts are sorted by so many of their first bytes.
+const ORDERED_BYTES: usize = 128;

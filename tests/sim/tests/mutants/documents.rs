@@ -1,0 +1,30 @@
+//! One mutant for each checker of the histories of documents. `sim/queries.rs` has a script for each rule of queries.
+
+use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::{Options, run};
+use shoal_storage::rules::Rule;
+
+fn is_seen(mutant: Mutant, fault: &str) {
+    let options = Options { documents: true, mutant: Some(mutant), ..Options::default() };
+    crate::search(mutant, 100, |seed| run(seed, options).findings.iter().any(|finding| finding.contains(fault)));
+}
+
+#[test]
+fn a_stale_row_is_seen() {
+    is_seen(Mutant::Breaks(Rule::NamedKeysAreRead), "no quorum read shows");
+}
+
+#[test]
+fn a_missing_row_is_seen() {
+    is_seen(Mutant::Breaks(Rule::CursorHasKey), "comes 0 times");
+}
+
+#[test]
+fn a_row_out_of_order_is_seen() {
+    is_seen(Mutant::Breaks(Rule::OwnPositionOnly), "out of order");
+}
+
+#[test]
+fn an_addition_without_the_rest_of_its_patch_is_seen() {
+    is_seen(Mutant::AddsAfterUnknown, "no quorum read shows");
+}

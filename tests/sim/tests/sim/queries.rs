@@ -1,0 +1,157 @@
+//! Queries while replicas differ. Each script needs one rule of docs/design/queries.md. All times are virtual.
+//!
+//! Random histories: `cargo run --bin sim -- 0 --count 100 --documents`.
+
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::Dot;
+use shoal_protocol::client::{ClientResponse, DataRequest, Find, KeyspaceLayout, KeyspaceSpec, Scan, ScanScope};
+use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::index::IndexSpec;
+use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
+use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::query::QueryForm;
+use shoal_protocol::time::Hlc;
+use shoal_sim::cluster::faults::{Act, Talk};
+use shoal_sim::cluster::stage::{Stage, USUAL};
+use shoal_storage::rules::Rule;
+
+use crate::gc::scripts;
+
+/// Three replicas of a collection with an index on `a`, without anti-entropy. Node 0 coordinates, and prefers to ask
+/// itself and node 1. Each write reaches a quorum.
+struct Replicas {
+    stage: Stage,
+    keyspace: KeyspaceId,
+    writes_count: u64,
+}
+
+const ALL: &[usize] = &[0, 1, 2];
+const WITHOUT_0: &[usize] = &[1, 2];
+const WITHOUT_1: &[usize] = &[0, 2];
+const BY_A: &str = r#"{"order": "a"}"#;
+
+impl Replicas {
+    fn new() -> Self {
+        let mut stage = Stage::new(3);
+        let spec = KeyspaceSpec { layout: KeyspaceLayout::Collection, conflict: Conflict::Lww, ..USUAL };
+        let keyspace = stage.create_as("app", spec);
+        stage.create_index("app", IndexSpec { collection: "room".into(), path: "a".parse().unwrap(), across: false });
+        ALL.iter().for_each(|node| stage.act(Act::Hush(*node, Talk::Repair)));
+        Self { stage, keyspace, writes_count: 0 }
+    }
+
+    /// Lets a write to `KEY.FIELD` arrive at these nodes. It has an actor of its own, and the latest date.
+    fn write(&mut self, nodes: &[usize], at: &'static str, operation: Operation) -> &mut Self {
+        self.writes_count += 1;
+        let (key, field) = at.split_once('.').unwrap();
+        let dot = Dot { actor: Actor(self.writes_count), n: 1 };
+        let mint = Mint { dot, prev: 0, hlc: Hlc(self.writes_count), total: None };
+        let operation = Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+        let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
+        for &node in nodes {
+            let place = Place { keyspace: self.keyspace, collection: "room".into(), key: key.into() };
+            let apply = ReplicaRequest::Apply { place, delta: delta.clone(), cause: ApplyCause::Write };
+            let response = self.stage.request_as((node + 1) % 3, node, PeerRequest::Replica(apply));
+            assert!(matches!(response, PeerResponse::Applied(_)), "{response:?}");
+        }
+        self
+    }
+
+    fn put(&mut self, nodes: &[usize], at: &'static str, json: &str) -> &mut Self {
+        self.write(nodes, at, Operation::Put { value: Value::json(json.to_owned()) })
+    }
+
+    /// Returns the keys of all pages, which have one row each.
+    fn find(&mut self, json: &str) -> String {
+        self.find_during(json, |_| ())
+    }
+
+    /// Does the same, and calls `meanwhile` just after each page has begun.
+    fn find_during(&mut self, json: &str, meanwhile: impl Fn(&mut Self)) -> String {
+        let scan = Scan::new(self.keyspace, ScanScope::Collection("room".into()), 1);
+        let mut find = Find { scan, query: QueryForm::parse(json).unwrap().query, count: false };
+        let mut keys = String::new();
+        loop {
+            let attempt = self.stage.begin(0, DataRequest::Find(Box::new(find.clone())));
+            meanwhile(self);
+            let ClientResponse::Page(page) = self.stage.finish(attempt) else { panic!("no page") };
+            assert!(page.complete && page.index.is_some() == json.contains(r#""a""#), "{page:?}");
+            keys.extend(page.rows.iter().map(|row| String::from_utf8_lossy(&row.key)));
+            find.scan.cursor = page.cursor;
+            if find.scan.cursor.is_none() {
+                return keys;
+            }
+        }
+    }
+}
+
+fn a_missed_write_is_found() -> bool {
+    Replicas::new().put(WITHOUT_0, "x.a", "1").find(BY_A) == "x"
+}
+
+fn a_write_is_found_beside_a_wiped_replica() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.put(WITHOUT_0, "x.a", "1");
+    replicas.stage.act(Act::Wipe(1));
+    replicas.stage.act(Act::Boot(1));
+    replicas.stage.pause(10);
+    replicas.find(BY_A) == "x"
+}
+
+fn a_replaced_value_is_not_found() -> bool {
+    Replicas::new().put(ALL, "x.a", "1").put(WITHOUT_0, "x.a", "2").find(r#"{"where": {"a": 1}}"#).is_empty()
+}
+
+/// The first query uses the index, and the second one scans.
+fn fields_of_two_replicas_match_together() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.put(WITHOUT_0, "x.a", "1").put(WITHOUT_1, "x.b", "1").find(r#"{"where": {"a": 1, "b": 1}}"#) == "x"
+        && replicas.put(WITHOUT_0, "y.c", "1").put(WITHOUT_1, "y.b", "1").find(r#"{"where": {"b": 1, "c": 1}}"#) == "y"
+}
+
+/// The first response of node 0 names only `x`. Before its second one, a long array takes the entry of `y` away.
+fn a_row_that_becomes_wild_is_found() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.put(ALL, "x.a", "1").put(ALL, "y.b", "1");
+    replicas.write(WITHOUT_1, "y.a", Operation::SetAdd { element: Element::Int(2) });
+    replicas.stage.act(Act::Freeze(1, Duration::from_millis(300)));
+    let grow = |replicas: &mut Replicas| _ = replicas.put(WITHOUT_1, "y.a", &format!("{:?}", Vec::from_iter(3..300)));
+    replicas.find_during(r#"{"where": {"b": 1}, "order": "a"}"#, grow) == "y"
+}
+
+fn a_row_with_several_entries_comes_once() -> bool {
+    Replicas::new().put(ALL, "x.a", "[1, 3]").put(ALL, "y.a", "0").put(WITHOUT_0, "y.a", "2").find(BY_A) == "xy"
+}
+
+/// An old entry of `z` fills the first response of node 0, while that of node 1 lies beyond `x`.
+fn a_row_behind_old_entries_is_found() -> bool {
+    let mut replicas = Replicas::new();
+    replicas.put(WITHOUT_1, "z.a", "0").put(WITHOUT_0, "z.a", "3");
+    replicas.put(WITHOUT_1, "x.a", "1").put(ALL, "y.a", "2").find(BY_A) == "xyz"
+}
+
+fn rows_with_equal_terms_are_all_found() -> bool {
+    Replicas::new().put(ALL, "x.a", "1").put(ALL, "y.a", "1").find(BY_A) == "xy"
+}
+
+scripts! {
+    a_quorum_of_replicas_names_the_keys: a_missed_write_is_found needs QuorumNamesKeys;
+    a_replica_that_catches_up_names_no_keys: a_write_is_found_beside_a_wiped_replica needs CaughtUpNamesKeys;
+    a_named_key_is_read_from_a_quorum: a_replaced_value_is_not_found needs NamedKeysAreRead;
+    conditions_are_checked_on_the_merged_row: fields_of_two_replicas_match_together needs OneFieldAtReplicas;
+    the_wild_keys_of_every_response_are_read: a_row_that_becomes_wild_is_found needs WildKeysEveryResponse;
+    a_document_comes_only_at_its_own_position: a_row_with_several_entries_comes_once needs OwnPositionOnly;
+    a_page_goes_no_further_than_all_replicas_have_come: a_row_behind_old_entries_is_found needs PageWaitsForAllLists;
+    a_cursor_continues_among_equal_terms: rows_with_equal_terms_are_all_found needs CursorHasKey;
+}
+
+#[test]
+fn an_index_finds_a_sum_that_neither_replica_has_and_the_last_element_of_a_long_array() {
+    let mut replicas = Replicas::new();
+    replicas.write(WITHOUT_0, "x.a", Operation::CounterAdd { by: 3 });
+    replicas.write(WITHOUT_1, "x.a", Operation::CounterAdd { by: 4 });
+    replicas.put(ALL, "y.a", &format!("{:?}", Vec::from_iter(-300..=7)));
+    assert_eq!(replicas.find(r#"{"where": {"a": 7}}"#), "xy");
+}
