@@ -1,6 +1,6 @@
 //! The client: keyspaces, keys and typed handles. Requests fail over between nodes.
 //!
-//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Register`, `Counter`, `Set`, `Flag`, `Map`;
+//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Document`, `Register`, `Counter`, `Set`, `Flag`, `Map`;
 //! in a consistent keyspace, `Versioned` and `Lock`.
 //! Handles are cheap to clone and carry the options of their requests. The client's session binds every write
 //! before it is first sent, so the retries inside a call, and `Client::repeat` after an unknown outcome,
@@ -12,8 +12,10 @@ mod backup;
 mod batch;
 mod builder;
 mod collections;
+mod document;
 mod engine;
 mod entry;
+mod filter;
 mod key;
 mod keyspace;
 mod lock;
@@ -39,11 +41,13 @@ pub use backup::{BackupPosition, PartitionChanges, PartitionReader};
 pub use batch::{Batch, BatchResponse};
 pub use builder::Builder;
 pub use collections::CollectionList;
+pub use document::{Document, Patch};
 pub use entry::{Entry, Snapshot};
+pub use filter::Filter;
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace};
 pub use lock::{Lease, Lock};
-pub use scan::{Count, Cursor, Page, Row, Rows, Scan};
+pub use scan::{Count, Page, Row, Rows, Scan};
 pub use typed::{Counter, Flag, Map, Register, Set};
 pub use versioned::{Current, Versioned};
 pub use watch::Watch;

@@ -39,22 +39,25 @@ pub use shoal_protocol::access::{Credential, Grant};
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
 pub use shoal_protocol::client::{
-    KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView, NodeEndpoint, QuorumMode,
-    Routes, Status, Written,
+    Cursor, KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView, NodeEndpoint,
+    QuorumMode, Routes, Status, Written,
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 pub use shoal_protocol::error::RequestError;
 pub use shoal_protocol::id::ReplicationClass;
+#[cfg(feature = "quic")]
+pub use shoal_protocol::index::{IndexInfo, IndexSpec};
 pub use shoal_protocol::member::Liveness;
 pub use shoal_protocol::object::{Conflict, ContentType, Element, LeaseTerms, Operation, Value, View};
+pub use shoal_protocol::query::{FieldPath, Term};
 
 #[cfg(feature = "quic")]
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current, Cursor,
-    Entry, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader, Register, Row, Rows, Scan,
-    Set, Snapshot, Versioned, Watch, WatchFrom,
+    BackupPosition, Batch, BatchResponse, Builder, Client, Collection, CollectionList, Count, Counter, Current,
+    Document, Entry, Filter, Flag, Key, Keyspace, Lease, Lock, Map, Page, PartitionChanges, PartitionReader, Patch,
+    Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchFrom,
 };
 pub use error::Error;
 /// Gives `Rows` and `Watch` their method `next`.

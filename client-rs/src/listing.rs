@@ -35,7 +35,13 @@ impl CollectionListing {
     /// Lists the collections whose names begin with `prefix`.
     #[must_use]
     pub const fn new(prefix: Bytes) -> Self {
-        Self { prefix, partition: 0, cursor: None, unfinished: None }
+        Self::from_partition(0, prefix)
+    }
+
+    /// Does the same, but leaves out the partitions before this one.
+    #[must_use]
+    pub const fn from_partition(partition: u16, prefix: Bytes) -> Self {
+        Self { prefix, partition, cursor: None, unfinished: None }
     }
 
     /// Returns the prefix.

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::object::{ContentType, Element, Value};
+use shoal_protocol::document::Document;
+use shoal_protocol::object::{ContentType, Element, Value, View};
 use shoal_protocol::time::WallTime;
 
 use crate::error::Error;
@@ -23,7 +24,11 @@ pub fn latest_expiry(values: &[Value]) -> Option<WallTime> {
 /// # Errors
 /// `Error::Value` if it cannot be encoded.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
-    Ok(Value::json(serde_json::to_vec(value).map_err(wrong)?))
+    json_text(value).map(Value::json)
+}
+
+pub(crate) fn json_text<T: Serialize + ?Sized>(value: &T) -> Result<String, Error> {
+    serde_json::to_string(value).map_err(wrong)
 }
 
 /// Encodes `value` as MessagePack; structs have field names.
@@ -66,6 +71,38 @@ pub fn decode<T: DeserializeOwned>(value: &Value) -> Result<T, Error> {
         other @ (ContentType::Bytes | ContentType::Other(_)) => {
             Err(Error::Value { reason: format!("a value of type {other} can only be read as bytes") })
         }
+    }
+}
+
+/// Reads any content into a Rust type, as `plain` shows it; `None` if it is absent.
+///
+/// # Errors
+/// `Error::Value` if the content cannot be read as `T`.
+pub fn decode_document<T: DeserializeOwned>(view: &View) -> Result<Option<T>, Error> {
+    if let View::Register { values } = view {
+        return values.last().map(decode).transpose();
+    }
+    plain(view).map(|document| serde_json::from_str(&document.json).map_err(wrong)).transpose()
+}
+
+/// Returns any content as JSON text, with the siblings of each field that has some; `None` if it is absent. Values in
+/// MessagePack or text are converted where JSON can express them.
+#[must_use]
+pub fn plain(view: &View) -> Option<Document> {
+    Document::of(&in_json(view))
+}
+
+fn in_json(view: &View) -> View {
+    let each = |views: &[View]| views.iter().map(in_json).collect();
+    let converted = |value: &Value| {
+        let decoded = (value.content_type != ContentType::Json).then(|| json(&decode::<serde_json::Value>(value)?));
+        decoded.and_then(Result::ok).unwrap_or_else(|| value.clone())
+    };
+    match view {
+        View::Register { values } => View::Register { values: values.iter().map(converted).collect() },
+        View::Map(fields) => View::Map(fields.iter().map(|(name, views)| (name.clone(), each(views))).collect()),
+        View::Conflict(views) => View::Conflict(each(views)),
+        View::Absent | View::Flag(_) | View::Set(_) | View::Counter(_) => view.clone(),
     }
 }
 
@@ -136,6 +173,13 @@ mod tests {
             assert_eq!(decode::<Profile>(&value).unwrap(), profile, "{}", value.content_type);
         }
         assert_eq!(decode::<String>(&text("plain").unwrap()).unwrap(), "plain");
+    }
+
+    #[test]
+    fn a_document_reads_fields_in_text_and_message_pack() {
+        let field = |name: &str, value| (name.to_owned(), vec![View::Register { values: vec![value] }]);
+        let map = View::Map([field("name", text("Ada").unwrap()), field("tags", message_pack(&[1]).unwrap())].into());
+        assert_eq!(decode_document(&map).unwrap(), Some(Profile { name: "Ada".into(), tags: vec![1] }));
     }
 
     #[test]

@@ -66,6 +66,9 @@ pub(crate) struct Args {
     /// Number of elements in each set.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     elements: u32,
+    /// Number of fields in each patch. Documents have as many, but at least 10.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    fields: u8,
     /// How often each key is used [default: that of the mix].
     #[arg(long, value_enum)]
     distribution: Option<Distribution>,

@@ -1,10 +1,14 @@
-//! Commands that read, write and watch keys.
+//! Commands that read, write, query and watch keys.
 
 pub(crate) mod clear;
 pub(crate) mod conditional;
+mod filter;
+pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod ls;
+pub(crate) mod patch;
+pub(crate) mod rows;
 pub(crate) mod target;
 pub(crate) mod typed;
 pub(crate) mod watch;

@@ -56,14 +56,20 @@ enum Command {
     Keyspace(cluster::keyspace::Command),
     /// Read a key of any type.
     Get(data::keys::GetArgs),
-    /// Write a register.
+    /// Write a value or a document.
     Put(data::keys::PutArgs),
+    Patch(data::patch::Args),
     /// Delete the content of a key, of any type.
     Del(data::keys::DelArgs),
-    /// Print the rows of a collection in key order, or those of a whole keyspace in no particular order.
-    Scan(data::keys::ScanArgs),
+    /// Print the rows of a collection or keyspace in key order.
+    Scan(data::rows::ScanArgs),
+    /// Print the documents and JSON values whose fields meet conditions.
+    Find(data::rows::FindArgs),
     /// Count the rows of a collection or keyspace.
-    Count(data::keys::CountArgs),
+    Count(data::rows::CountArgs),
+    /// Create, list or drop secondary indexes.
+    #[command(subcommand)]
+    Index(data::index::Command),
     /// List keyspaces, collections with their sizes, or keys.
     #[command(alias = "list")]
     Ls(data::ls::Args),
@@ -193,9 +199,12 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
         Command::Get(args) => data::keys::get(args, &connect, out).await,
         Command::Put(args) => data::keys::put(args, &connect, out).await,
+        Command::Patch(args) => data::patch::run(args, &connect, out).await,
         Command::Del(args) => data::keys::del(args, &connect, out).await,
-        Command::Scan(args) => data::keys::scan(args, &connect, out).await,
-        Command::Count(args) => data::keys::count(args, &connect, out).await,
+        Command::Scan(args) => data::rows::scan(args, &connect, out).await,
+        Command::Count(args) => data::rows::count(args, &connect, out).await,
+        Command::Find(args) => data::rows::find(args, &connect, out).await,
+        Command::Index(command) => data::index::run(command, &connect, out).await,
         Command::Ls(args) => data::ls::run(args, &connect, out).await,
         Command::Clear(args) => data::clear::run(args, &connect, out).await,
         Command::Watch(args) => data::watch::run(args, &connect, out).await,

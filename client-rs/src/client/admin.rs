@@ -1,4 +1,4 @@
-//! Administration: keyspaces, layouts, credentials, routes and status.
+//! Administration: keyspaces, indexes, layouts, credentials, routes and status.
 
 use std::sync::Arc;
 
@@ -11,11 +11,12 @@ use shoal_protocol::client::{
 use shoal_protocol::cluster::{LayoutChange, Layouts};
 use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
 use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
+use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
 use shoal_protocol::time::WallTime;
 
-use super::Client;
 use super::engine::{Call, Engine};
 use super::operate::not_a;
+use super::{Client, Keyspace};
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::transport::locked;
@@ -235,6 +236,42 @@ impl Client {
         let info = keyspace(self.engine.cluster_request(request, repeat).await?)?;
         self.engine.forget_keyspace(&info.name);
         Ok(info)
+    }
+}
+
+impl Keyspace {
+    /// Creates an index, or returns the one with this name and definition. Nodes build it afterwards; see `indexes`.
+    /// The name has 1 to 64 of `A-Z a-z 0-9 _ - .`.
+    ///
+    /// # Errors
+    /// `bad_request`: the name is invalid or taken. `limit`: there are 8 indexes. `forbidden` without `admin`. After `unknown`,
+    /// call it again.
+    pub async fn create_index(&self, name: &str, spec: IndexSpec) -> Result<IndexInfo, Error> {
+        let all = self.index_request(IndexRequest::Create { name: name.into(), spec }, Repeat::CountsOnce).await?;
+        all.into_iter().find(|info| info.index.name == name).ok_or_else(|| not_a("list with the new index"))
+    }
+
+    /// Returns the indexes whose rows the caller may read, sorted by name, with the progress of each node.
+    ///
+    /// # Errors
+    /// `unknown_keyspace`, or no node responded.
+    pub async fn indexes(&self) -> Result<Vec<IndexInfo>, Error> {
+        self.index_request(IndexRequest::List, Repeat::Reads).await
+    }
+
+    /// Drops an index.
+    ///
+    /// # Errors
+    /// `bad_request`: there is no such index. `forbidden` without `admin`. After `unknown`, call `indexes`.
+    pub async fn drop_index(&self, name: &str) -> Result<(), Error> {
+        self.index_request(IndexRequest::Drop { name: name.into() }, Repeat::CountsAgain).await.map(drop)
+    }
+
+    async fn index_request(&self, request: IndexRequest, repeat: Repeat) -> Result<Vec<IndexInfo>, Error> {
+        let (client, info) = self.parts();
+        let request = ClientRequest::Keyspace(KeyspaceRequest::Indexes { name: info.name.clone(), request });
+        let response = client.engine.cluster_request(request, repeat).await?;
+        if let ClientResponse::Indexes(all) = response { Ok(all) } else { Err(not_a("list of indexes")) }
     }
 }
 

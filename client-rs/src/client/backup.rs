@@ -1,22 +1,20 @@
 //! Reads a partition for a backup: all of it, or the keys that have changed since the last backup.
 //!
 //! Source: docs/design/backups.md.
-//! Shape of a position: MessagePack of a position in the change feed of each replica, as hex text.
+//! Shape of a position: MessagePack of a position in the change feed of each replica, as the text of a cursor.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::{BackupRequest, ChangedKeys, FeedPosition, ListChanges};
-use shoal_protocol::client::{ClientResponse, DataRequest, ScanScope};
+use shoal_protocol::client::{ClientResponse, Cursor, DataRequest};
 use shoal_protocol::codec;
-use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId};
 
 use super::operate::not_a;
-use super::scan::{read_hex, write_hex};
 use super::{Keyspace, Row, Scan};
 use crate::error::Error;
 
@@ -28,7 +26,7 @@ use crate::error::Error;
 pub struct PartitionReader {
     scan: Scan,
     keyspace: KeyspaceId,
-    partition: Partition,
+    partition: u16,
     r: Option<u8>,
 }
 
@@ -51,10 +49,8 @@ impl Keyspace {
     /// Returns the reader of the partition with this index, below 256. It needs `r` replicas, or a read quorum.
     #[must_use]
     pub fn partition_reader(&self, index: u16, r: Option<u8>) -> PartitionReader {
-        let (client, info) = self.parts();
-        let scan = Scan::new(client.clone(), Arc::clone(info), vec![ScanScope::Partition(index)]);
-        let partition = Partition { class: info.spec.class, index };
-        PartitionReader { scan: r.into_iter().fold(scan, Scan::r), keyspace: info.id, partition, r }
+        let scan = r.into_iter().fold(self.scan_partition(index), Scan::r);
+        PartitionReader { scan, keyspace: self.info().id, partition: index, r }
     }
 }
 
@@ -118,13 +114,13 @@ impl PartitionReader {
     }
 
     async fn list(&self, after: Option<Vec<FeedPosition>>) -> Result<ChangedKeys, Error> {
-        let list = ListChanges { keyspace: self.keyspace, partition: self.partition.index, after, r: self.r };
+        let list = ListChanges { keyspace: self.keyspace, partition: self.partition, after, r: self.r };
         let response = self.send(BackupRequest::Changes(list)).await?;
         if let ClientResponse::ChangedKeys(page) = response { Ok(page) } else { Err(not_a("list of keys")) }
     }
 
     async fn send(&self, request: BackupRequest) -> Result<ClientResponse, Error> {
-        self.scan.send(self.partition, DataRequest::Backup(Box::new(request))).await
+        self.scan.send(DataRequest::Backup(Box::new(request))).await
     }
 }
 
@@ -166,7 +162,7 @@ impl BackupPosition {
 
 impl fmt::Display for BackupPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&codec::encode(&self.0), f)
+        Cursor(codec::encode(&self.0).freeze()).fmt(f)
     }
 }
 
@@ -174,7 +170,8 @@ impl FromStr for BackupPosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        read_hex(text).map(Self)
+        let position = text.parse().ok().and_then(|Cursor(bytes)| codec::decode(&bytes).ok());
+        position.map(Self).ok_or_else(|| Error::Config { reason: format!("invalid position `{text:.64}`") })
     }
 }
 

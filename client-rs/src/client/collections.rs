@@ -1,7 +1,9 @@
 //! Lists the collections of a keyspace. `listing` decides what to ask; this module sends the scans.
 
 use bytes::Bytes;
-use shoal_protocol::client::{KeyspaceLayout, ScanScope};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use shoal_protocol::client::{Cursor, KeyspaceLayout};
+use shoal_protocol::id::PARTITIONS_COUNT;
 
 use super::Keyspace;
 use crate::error::Error;
@@ -24,15 +26,28 @@ impl Keyspace {
     /// docs/errors.md.
     pub async fn collections(&self, prefix: impl Into<Bytes>) -> Result<CollectionList, Error> {
         self.expect_layout(KeyspaceLayout::Collection)?;
-        let scan = self.scan();
-        let mut listing = CollectionListing::new(prefix.into());
+        let prefix = prefix.into();
+        let lists = stream::iter(0..PARTITIONS_COUNT).map(|index| self.collections_in(index, prefix.clone()));
+        let lists: Vec<_> = lists.buffer_unordered(PARTITIONS_IN_FLIGHT).try_collect().await?;
+
+        let complete = lists.iter().all(|list| list.complete);
+        let mut collections: Vec<_> = lists.into_iter().flat_map(|list| list.collections).collect();
+        collections.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(CollectionList { collections, complete })
+    }
+
+    async fn collections_in(&self, partition: u16, prefix: Bytes) -> Result<CollectionList, Error> {
+        let mut listing = CollectionListing::from_partition(partition, prefix);
         let mut list = CollectionList { collections: Vec::new(), complete: true };
-        while let Some((partition, cursor)) = listing.next_scan() {
-            let page = scan.fetch_page(ScanScope::Partition(partition), Some(cursor), LISTING_PAGE_ROWS).await?;
+        while let Some((_, cursor)) = listing.next_scan().filter(|(next, _)| *next == partition) {
+            let scan = self.scan_partition(partition).page_rows(LISTING_PAGE_ROWS).cursor(Cursor(cursor));
+            let page = scan.fetch_page(false).await?;
             list.complete &= page.complete;
             list.collections.extend(listing.on_response(page, usize::MAX));
         }
-        list.collections.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(list)
     }
 }
+
+/// Guess: enough to hide most round trips, while full pages still arrive within their deadline.
+const PARTITIONS_IN_FLIGHT: usize = 16;

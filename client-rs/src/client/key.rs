@@ -12,7 +12,7 @@ use shoal_protocol::object::Operation;
 use shoal_protocol::time::WallTime;
 
 use super::operate::Options;
-use super::{Client, Counter, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
+use super::{Client, Counter, Document, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
 use crate::error::Error;
 use crate::nested;
 use crate::session::{Intent, Observed};
@@ -49,6 +49,12 @@ impl Key {
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.shared.address
+    }
+
+    /// Returns the key as a document.
+    #[must_use]
+    pub fn document(&self) -> Document {
+        Document { key: self.clone() }
     }
 
     /// Returns the key as a register.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use shoal_protocol::address::Address;
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, ScanScope};
-use shoal_protocol::id::PARTITIONS_COUNT;
 
 use super::typed::typed_keys;
-use super::{Client, Counter, Flag, Key, Lock, Map, Register, Scan, Set, Versioned};
+use super::{Client, Counter, Document, Flag, Key, Lock, Map, Register, Scan, Set, Versioned};
 use crate::error::Error;
 
 /// A keyspace, as it was looked up.
@@ -57,11 +56,16 @@ impl Keyspace {
 
     typed_keys!();
 
-    /// Scans the whole keyspace, partition by partition. The rows have no useful order.
+    /// Scans the whole keyspace in the order of collections and keys. Each page asks all partitions.
     #[must_use]
     pub fn scan(&self) -> Scan {
-        let scopes = (0..PARTITIONS_COUNT).map(ScanScope::Partition).collect();
-        Scan::new(self.client.clone(), Arc::clone(&self.info), scopes)
+        Scan::new(self.client.clone(), Arc::clone(&self.info), ScanScope::Keyspace)
+    }
+
+    /// Scans the partition with this index, below 256. Scanning each of them is the cheapest way to read all rows.
+    #[must_use]
+    pub fn scan_partition(&self, index: u16) -> Scan {
+        Scan::new(self.client.clone(), Arc::clone(&self.info), ScanScope::Partition(index))
     }
 
     pub(super) fn expect_layout(&self, layout: KeyspaceLayout) -> Result<(), Error> {
@@ -113,6 +117,6 @@ impl Collection {
     #[must_use]
     pub fn scan(&self) -> Scan {
         let Keyspace { client, info } = &self.keyspace;
-        Scan::new(client.clone(), Arc::clone(info), vec![ScanScope::Collection(self.name.clone())])
+        Scan::new(client.clone(), Arc::clone(info), ScanScope::Collection(self.name.clone()))
     }
 }

@@ -1,13 +1,11 @@
-//! Scans: pages and streams of rows.
+//! Scans and queries: pages and streams of rows.
 //!
 //! Consistent per key, not a snapshot (docs/design/requests.md#scans). A page says whether it is `complete`;
 //! a stream says so at its end.
-//! Shape of a cursor: MessagePack of (scope number, the node's own cursor), as hex text.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -16,56 +14,43 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
-    self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
+    self, ClientRequest, ClientResponse, Cursor, DataRequest, Find, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
 };
-use shoal_protocol::codec;
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::object::{Element, LeaseTerms, Operation, View};
+use shoal_protocol::object::{Element, LeaseTerms, Operation, Value, View};
+use shoal_protocol::query::{Term, Test};
 
 use super::engine::Call;
+use super::filter::{Filter, conditions};
 use super::operate::{decode, not_a, version_in};
 use super::{Client, Key, Keyspace};
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
 
-/// A scan with its settings.
+/// A scan with its settings. Conditions on fields or an `order` make it a query; [`Filter`] describes their paths.
+///
+/// Rows come in the order of the field of `order`, else of the only field with a range condition, else of the bytes of
+/// collection and key.
 #[derive(Clone, Debug)]
 pub struct Scan {
     client: Client,
     info: Arc<KeyspaceInfo>,
-    scopes: Vec<ScanScope>,
-    prefix: Bytes,
-    cursor: Option<Cursor>,
-    reverse: bool,
+    /// The request for the next page, whose `limit` is that of a page.
+    request: client::Scan,
+    filter: Filter,
+    order: Option<String>,
+    /// Rows that are left of the caller's limit.
     limit: Option<u64>,
-    page_rows: u32,
-    values: bool,
-    r: Option<u8>,
     deadline: Option<Duration>,
     /// The replicas that the scan of a backup must read.
     pinned: Option<Vec<NodeId>>,
-}
-
-/// A position where a scan can continue, also later or in another process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
-    scope: u16,
-    at: Option<Bytes>,
-}
-
-impl Cursor {
-    /// Returns whether the next page is the first of a partition. A scan of a keyspace reads one partition after the other.
-    #[must_use]
-    pub const fn begins_partition(&self) -> bool {
-        self.at.is_none()
-    }
 }
 
 /// One row.
@@ -100,6 +85,15 @@ impl Row {
         }
     }
 
+    /// Returns the content as a document; see [`Snapshot::document`](super::Snapshot::document).
+    ///
+    /// # Errors
+    /// `value` if it cannot be read as `T`. A row without content reads as `null`.
+    pub fn document<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        let document = value::decode_document(self.view.as_ref().unwrap_or(&View::Absent))?;
+        document.map_or_else(|| value::decode(&Value::json("null")), Ok)
+    }
+
     /// Returns the value of a counter; `None` for any other type and in a scan of keys only.
     #[must_use]
     pub const fn counter(&self) -> Option<i64> {
@@ -130,6 +124,10 @@ pub struct Page {
     pub complete: bool,
     /// Collection and key of a row that is too large for a page, if no other row is missing.
     pub left_out: Option<(Bytes, Bytes)>,
+    /// Name of the index that found the rows.
+    pub index: Option<String>,
+    /// Number of rows that were read for this page, whether they matched or not.
+    pub examined: u32,
 }
 
 /// Result of counting rows.
@@ -142,33 +140,48 @@ pub struct Count {
 }
 
 impl Scan {
-    pub(super) const fn new(client: Client, info: Arc<KeyspaceInfo>, scopes: Vec<ScanScope>) -> Self {
-        Self {
-            client,
-            info,
-            scopes,
-            prefix: Bytes::new(),
-            cursor: None,
-            reverse: false,
-            limit: None,
-            page_rows: PAGE_ROWS_DEFAULT,
-            values: true,
-            r: None,
-            deadline: None,
-            pinned: None,
-        }
+    pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, scope: ScanScope) -> Self {
+        let page_rows = if scope == ScanScope::Keyspace { KEYSPACE_PAGE_ROWS } else { PAGE_ROWS_DEFAULT };
+        let request = client::Scan::new(info.id, scope, page_rows);
+        Self { client, info, request, filter: Filter::new(), order: None, limit: None, deadline: None, pinned: None }
     }
 
     /// Returns only keys with this prefix.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<Bytes>) -> Self {
-        Self { prefix: prefix.into(), ..self }
+        self.with(|request| request.prefix = prefix.into())
+    }
+
+    /// Returns only this key and greater ones, by their bytes, also with `reverse`.
+    #[must_use]
+    pub fn from(self, key: impl Into<Bytes>) -> Self {
+        self.with(|request| request.from = Some(key.into()))
+    }
+
+    /// Returns only keys that are less than this one, by their bytes, also with `reverse`.
+    #[must_use]
+    pub fn to(self, key: impl Into<Bytes>) -> Self {
+        self.with(|request| request.to = Some(key.into()))
+    }
+
+    conditions!();
+
+    /// Adds the conditions of a filter.
+    #[must_use]
+    pub fn filter(self, filter: Filter) -> Self {
+        Self { filter: self.filter.and(filter), ..self }
+    }
+
+    /// Orders the rows by a field, and leaves out those without it.
+    #[must_use]
+    pub fn order(self, path: impl Into<String>) -> Self {
+        Self { order: Some(path.into()), ..self }
     }
 
     /// Returns rows in descending order.
     #[must_use]
     pub fn reverse(self) -> Self {
-        Self { reverse: true, ..self }
+        self.with(|request| request.reverse = true)
     }
 
     /// Limits the number of rows.
@@ -177,28 +190,28 @@ impl Scan {
         Self { limit: Some(rows), ..self }
     }
 
-    /// Sets the number of rows in one request: 1 to 10,000, by default 500.
+    /// Sets the number of rows in one request: 1 to 10,000, by default 500, or 2,000 for a whole keyspace.
     #[must_use]
     pub fn page_rows(self, rows: u32) -> Self {
-        Self { page_rows: rows.clamp(1, SCAN_LIMIT_MAX), ..self }
+        self.with(|request| request.limit = rows.clamp(1, SCAN_LIMIT_MAX))
     }
 
-    /// Continues where another scan of the same kind stopped.
+    /// Continues where another scan with the same settings stopped, in any client. A cursor can be stored as text.
     #[must_use]
-    pub fn from_cursor(self, cursor: Cursor) -> Self {
-        Self { cursor: Some(cursor), ..self }
+    pub fn cursor(self, cursor: Cursor) -> Self {
+        self.with(|request| request.cursor = Some(cursor.0))
     }
 
     /// Returns keys without their content.
     #[must_use]
     pub fn keys_only(self) -> Self {
-        Self { values: false, ..self }
+        self.with(|request| request.values = false)
     }
 
     /// Waits for `r` replies to each page.
     #[must_use]
     pub fn r(self, r: u8) -> Self {
-        Self { r: Some(r), ..self }
+        self.with(|request| request.r = Some(r))
     }
 
     /// Sets the deadline of each page.
@@ -212,56 +225,49 @@ impl Scan {
     }
 
     /// Returns the next rows, from one request. A page may be empty although the scan is not finished.
-    /// Continue with `from_cursor`.
+    /// Continue with `cursor`.
     ///
     /// # Errors
-    /// See docs/errors.md.
+    /// `bad_query`; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
-        let rows_max =
-            self.limit.map_or(self.page_rows, |limit| u32::try_from(limit).unwrap_or(u32::MAX).min(self.page_rows));
-        let start = self.cursor.clone().unwrap_or(Cursor { scope: 0, at: None });
-        let Some(scope) = self.scopes.get(usize::from(start.scope)).filter(|_| rows_max > 0) else {
-            return Ok(Page { rows: Vec::new(), cursor: None, complete: true, left_out: None });
-        };
-        let page = self.fetch_page(scope.clone(), start.at, rows_max).await?;
-        let mut rows = Vec::with_capacity(page.rows.len());
-        for row in page.rows {
-            rows.push(self.row(row)?);
-        }
-        let next_scope = start.scope + 1;
-        let cursor = match page.cursor {
-            Some(at) => Some(Cursor { scope: start.scope, at: Some(at) }),
-            None if usize::from(next_scope) < self.scopes.len() => Some(Cursor { scope: next_scope, at: None }),
-            None => None,
-        };
-        Ok(Page { rows, cursor, complete: page.complete, left_out: page.left_out })
+        let client::Page { rows, cursor, complete, left_out, index, examined, .. } = self.fetch_page(false).await?;
+        let rows = rows.into_iter().map(|row| self.row(row)).collect::<Result<_, _>>()?;
+        Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
     }
 
-    /// Returns a stream of all rows.
+    /// Returns a stream of all rows. It ends after an error of `page`.
     #[must_use]
     pub fn rows(self) -> Rows {
-        Rows { scan: self, in_flight: None, ready: VecDeque::new(), ended: false, complete: true }
+        Rows {
+            scan: self,
+            in_flight: None,
+            ready: VecDeque::new(),
+            ended: false,
+            complete: true,
+            index: None,
+            examined: 0,
+        }
     }
 
-    /// Counts the rows.
+    /// Counts the rows, up to the `limit`.
     ///
     /// # Errors
     /// See docs/errors.md.
     pub async fn count(self) -> Result<Count, Error> {
-        let mut scan = Self { values: false, page_rows: SCAN_LIMIT_MAX, ..self };
+        let mut scan = self.keys_only().page_rows(SCAN_LIMIT_MAX);
         let mut count = Count { rows: 0, complete: true };
         loop {
-            let page = scan.page().await?;
-            count.rows += page.rows.len() as u64;
+            let page = scan.fetch_page(true).await?;
+            count.rows += u64::from(page.count);
             count.complete &= page.complete;
-            if !scan.advance(&page) {
+            if !scan.advance(page.count as usize, page.cursor.map(Cursor)) {
                 return Ok(count);
             }
         }
     }
 
     /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
-    /// content that is written after that read stays.
+    /// content that is written after that read stays. Conditions are not checked again by that read.
     ///
     /// # Errors
     /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
@@ -281,8 +287,10 @@ impl Scan {
 
             if scan.info.spec.is_consistent() {
                 let keys: Vec<_> = keys.iter().map(Key::versioned).collect();
-                let deletes: Vec<_> = keys.iter().map(|key| key.delete(Condition::Always)).collect();
-                try_join_all(deletes).await?;
+                for some in keys.chunks(PAGE_ROWS_DEFAULT as usize) {
+                    let deletes: Vec<_> = some.iter().map(|key| key.delete(Condition::Always)).collect();
+                    try_join_all(deletes).await?;
+                }
             } else {
                 let mut batch = scan.client.batch();
                 keys.iter().for_each(|key| batch.operate(key, Operation::Delete));
@@ -296,77 +304,74 @@ impl Scan {
 
             count.rows += page.rows.len() as u64;
             count.complete &= page.complete;
-            if !scan.advance(&page) {
+            if !scan.advance(page.rows.len(), page.cursor) {
                 return refused.map_or(Ok(count), Err);
             }
         }
     }
 
-    /// Moves to the end of `page`. Returns false if the scan is finished.
-    fn advance(&mut self, page: &Page) -> bool {
-        self.limit = self.limit.map(|limit| limit - page.rows.len() as u64);
-        self.cursor = page.cursor.clone();
-        self.cursor.is_some() && self.limit != Some(0)
+    fn with(mut self, change: impl FnOnce(&mut client::Scan)) -> Self {
+        change(&mut self.request);
+        self
     }
 
-    pub(super) async fn fetch_page(
-        &self,
-        scope: ScanScope,
-        cursor: Option<Bytes>,
-        limit: u32,
-    ) -> Result<client::Page, Error> {
-        let class = self.info.spec.class;
-        let partition = match &scope {
-            ScanScope::Collection(collection) => {
-                let place = shoal_protocol::address::Place {
-                    keyspace: self.info.id,
-                    collection: collection.clone(),
-                    key: Bytes::new(),
-                };
-                place.partition(class)
-            }
-            ScanScope::Partition(index) => Partition { class, index: *index },
-            ScanScope::Keyspace => Partition { class, index: 0 },
-        };
-        let scan = client::Scan {
-            keyspace: self.info.id,
-            scope,
-            prefix: self.prefix.clone(),
-            cursor,
-            reverse: self.reverse,
-            limit,
-            values: self.values,
-            r: self.r,
-            from: None,
-            to: None,
-        };
+    fn test(self, path: &str, test: Test) -> Self {
+        Self { filter: self.filter.test(path, test), ..self }
+    }
+
+    /// Moves to the end of a page. Returns false if the scan is finished.
+    fn advance(&mut self, rows_count: usize, cursor: Option<Cursor>) -> bool {
+        self.limit = self.limit.map(|limit| limit - rows_count as u64);
+        self.request.cursor = cursor.map(|cursor| cursor.0);
+        self.request.cursor.is_some() && self.limit != Some(0)
+    }
+
+    /// Requests the next page, or with `count` only the number of its rows.
+    pub(super) async fn fetch_page(&self, count: bool) -> Result<client::Page, Error> {
+        let query = self.filter.query(self.order.as_deref(), self.request.reverse)?;
+        let limit = self.limit.and_then(|left| u32::try_from(left).ok()).unwrap_or(u32::MAX).min(self.request.limit);
+        if limit == 0 {
+            return Ok(client::Page { complete: true, ..client::Page::default() });
+        }
+
+        let scan = client::Scan { limit, ..self.request.clone() };
+        let is_query = !query.conditions.is_empty() || query.order.is_some();
         let request = match self.pinned.clone() {
+            Some(_) if is_query => return Err(Error::Config { reason: "the scan of a backup takes no query".into() }),
             Some(pinned) => DataRequest::Backup(Box::new(BackupRequest::Scan { scan, pinned })),
+            None if is_query || count => DataRequest::Find(Box::new(Find { scan, query, count })),
             None => DataRequest::Scan(scan),
         };
-        let response = self.send(partition, request).await?;
-        let ClientResponse::Page(page) = response else { return Err(not_a("page")) };
+        let ClientResponse::Page(page) = self.send(request).await? else { return Err(not_a("page")) };
 
-        // Check the limit, because `limit - rows` below would underflow.
-        if page.rows.len() > limit as usize {
+        // Check the limit, because `advance` would underflow.
+        if page.rows.len() > limit as usize || page.count > limit {
             return Err(Error::Protocol { reason: "the page has more rows than requested".into() });
         }
         Ok(page)
     }
 
-    /// Sends a request that only reads.
-    pub(super) async fn send(&self, partition: Partition, request: DataRequest) -> Result<ClientResponse, Error> {
-        let engine = &self.client.engine;
-        engine.refresh_routes(partition.class);
+    /// Sends a request that only reads, if possible to a replica of the rows.
+    pub(super) async fn send(&self, request: DataRequest) -> Result<ClientResponse, Error> {
+        let (engine, class) = (&self.client.engine, self.info.spec.class);
+        let partition = match self.request.scope.clone() {
+            ScanScope::Collection(collection) => {
+                Some(Place { keyspace: self.info.id, collection, key: Bytes::new() }.partition(class))
+            }
+            ScanScope::Partition(index) => Some(Partition { class, index }),
+            ScanScope::Keyspace => None,
+        };
+
+        engine.refresh_routes(class);
         let (request, deadline) = (ClientRequest::Data(request), engine.deadline(self.deadline));
         let session = engine.session(deadline).await?;
-        let call = Call { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
+        let call = Call { request, repeat: Repeat::Reads, partition, deadline, again: false };
         let response = engine.send_request(session.grant(), call).await;
         response.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))
     }
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
-        let object = self.values.then(|| decode(&row.object)).transpose()?;
+        let object = self.request.values.then(|| decode(&row.object)).transpose()?;
         let view = object.as_ref().map(|object| object.view(self.info.spec.conflict, self.client.time()));
         let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
         Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease })
@@ -380,6 +385,8 @@ pub struct Rows {
     ready: VecDeque<Row>,
     ended: bool,
     complete: bool,
+    index: Option<String>,
+    examined: u64,
 }
 
 type PageFuture = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
@@ -393,8 +400,20 @@ impl Rows {
 
     /// Returns the position after the pages received so far, which may include rows that were not taken yet.
     #[must_use]
-    pub const fn cursor(&self) -> Option<&Cursor> {
-        self.scan.cursor.as_ref()
+    pub fn cursor(&self) -> Option<Cursor> {
+        self.scan.request.cursor.clone().map(Cursor)
+    }
+
+    /// Returns the name of the index that the latest page has used.
+    #[must_use]
+    pub fn index(&self) -> Option<&str> {
+        self.index.as_deref()
+    }
+
+    /// Returns the number of rows that were read for the pages so far, whether they matched or not.
+    #[must_use]
+    pub const fn examined(&self) -> u64 {
+        self.examined
     }
 }
 
@@ -427,7 +446,9 @@ impl Stream for Rows {
             match page {
                 Ok(page) => {
                     this.complete &= page.complete;
-                    this.ended = !this.scan.advance(&page);
+                    this.index = page.index;
+                    this.examined += u64::from(page.examined);
+                    this.ended = !this.scan.advance(page.rows.len(), page.cursor);
                     this.ready.extend(page.rows);
                 }
                 Err(error) => {
@@ -439,36 +460,6 @@ impl Stream for Rows {
     }
 }
 
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&codec::encode(self), f)
-    }
-}
-
-impl FromStr for Cursor {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        read_hex(text)
-    }
-}
-
-/// Writes a cursor as text.
-pub(super) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-}
-
-/// Reads a cursor from text.
-pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    let wrong = || Error::Config { reason: format!("invalid cursor `{text:.64}`") };
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(wrong());
-    }
-    let digits = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16));
-    let bytes = digits.collect::<Result<Vec<u8>, _>>().map_err(|_| wrong())?;
-    codec::decode(&bytes).map_err(|_| wrong())
-}
-
 /// Returns whether the content of a key can have caused the error of its delete.
 const fn concerns_one_key(error: &Error) -> bool {
     matches!(error, Error::Request(RequestError::Limit { .. } | RequestError::Overloaded { .. }))
@@ -476,19 +467,5 @@ const fn concerns_one_key(error: &Error) -> bool {
 
 /// Large enough to hide the round trip, small enough to show the first rows at once.
 const PAGE_ROWS_DEFAULT: u32 = 500;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cursor_can_be_written_and_read_as_text_and_other_text_is_refused() {
-        for at in [None, Some(Bytes::from_static(b"\x00\xff"))] {
-            let cursor = Cursor { scope: 255, at };
-            assert_eq!(cursor.to_string().parse::<Cursor>().unwrap(), cursor);
-        }
-        for bad in ["", "0", "zz", "+1", "é", "00"] {
-            assert!(bad.parse::<Cursor>().is_err(), "{bad}");
-        }
-    }
-}
+/// A page of a keyspace costs a request to each partition, however few rows it has.
+const KEYSPACE_PAGE_ROWS: u32 = 2_000;

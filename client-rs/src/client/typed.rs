@@ -19,9 +19,23 @@ use super::Key;
 use super::key::request_options;
 use super::operate::Options;
 
-/// Methods that return the typed keys of a keyspace or collection.
+/// Methods of both keyspaces and collections.
 macro_rules! typed_keys {
     () => {
+        /// Starts a query, which is a `scan` with conditions: `find().eq("done", false).order("due").limit(20)`.
+        #[must_use]
+        pub fn find(&self) -> Scan {
+            self.scan()
+        }
+
+        /// Returns a key as a document.
+        ///
+        /// # Errors
+        /// See `key`.
+        pub fn document(&self, key: impl Into<Bytes>) -> Result<Document, Error> {
+            Ok(self.key(key)?.document())
+        }
+
         /// Returns a key as a register.
         ///
         /// # Errors

@@ -16,7 +16,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{LeaseTerms, Value, View};
 use tokio::time::sleep;
 
-use super::{Key, WatchFrom};
+use super::{Filter, Key, WatchFrom};
 use crate::error::Error;
 use crate::retry::backoff;
 use crate::transport::locked;
@@ -109,6 +109,30 @@ impl Versioned {
     /// See `Versioned`.
     pub async fn put_value(&self, value: Value, condition: Condition) -> Result<Version, Error> {
         Ok(self.apply(Change::Put { value, condition }).await?.version)
+    }
+
+    /// Applies a JSON merge patch (RFC 7396) if the value matches `filter`, and returns the new version. With an empty filter,
+    /// it creates an absent key.
+    ///
+    /// # Errors
+    /// `unmatched`, `absent`, `not_json`, `too_large` or `bad_query`; see `Versioned` for others.
+    pub async fn patch<T: Serialize + ?Sized>(&self, patch: &T, filter: &Filter) -> Result<Version, Error> {
+        self.patch_when(patch, filter, Condition::Always).await
+    }
+
+    /// Like `patch`, if `condition` holds, too.
+    ///
+    /// # Errors
+    /// See `patch`.
+    pub async fn patch_when<T: Serialize + ?Sized>(
+        &self,
+        patch: &T,
+        filter: &Filter,
+        condition: Condition,
+    ) -> Result<Version, Error> {
+        let query = filter.query(None, false)?;
+        let filter = (!query.conditions.is_empty()).then(|| query.where_json());
+        Ok(self.apply(Change::Patch { patch: value::json(patch)?, filter, condition }).await?.version)
     }
 
     /// Deletes the value if `condition` holds.

@@ -2,12 +2,15 @@
 //! collections. They are not deleted afterwards.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
+use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
-use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Value, Version, value};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Scan, Value, Version, value};
 use shoal_protocol::client::KeyspaceLayout;
-use shoal_protocol::object::{Conflict, Operation};
+use shoal_protocol::object::{Conflict, Operation, Patch};
 
 use super::Args;
 use super::mix::{BenchAction, Content, Mix};
@@ -62,6 +65,8 @@ impl Keys {
             Content::Counter => "bench-counter",
             Content::Set => "bench-set",
             Content::Number => "bench-number",
+            Content::Json => "bench-json",
+            Content::Document => "bench-document",
         };
         let mut keys = Self {
             keyspace,
@@ -98,6 +103,13 @@ impl Keys {
         self.collections.get(number as usize % self.collections.len().max(1))
     }
 
+    /// Reads the first documents whose `f0` is at least `least`, from the collection of a key.
+    pub(super) async fn find(&self, number: u64, least: u32) -> Result<(), Error> {
+        let query = self.collection(number).map_or_else(|| self.keyspace.find(), Collection::find);
+        let query = self.replies.0.into_iter().fold(query, Scan::r).ge("f0", least).limit(FOUND_ROWS);
+        query.rows().try_collect::<Vec<_>>().await.map(drop)
+    }
+
     fn make(&self, number: u64) -> Result<Key, Error> {
         let name = format!("{}-{number:08}", self.prefix);
         let key = match self.collection(number) {
@@ -111,20 +123,28 @@ impl Keys {
     /// Writes all initial keys without measuring, so that every get finds a value and every set has its
     /// elements.
     pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
-        let content: Vec<Operation> = match mix.content() {
-            Content::Register => vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }],
-            Content::Number => Vec::new(),
-            Content::Counter => vec![Operation::CounterAdd { by: 1 }],
-            Content::Set => {
-                let elements = (0..i64::from(args.elements)).map(Element::Int);
-                elements.map(|element| Operation::SetAdd { element }).collect()
-            }
+        let rng = RefCell::new(ChaCha8Rng::seed_from_u64(u64::MAX));
+        // Elsewhere a patch creates its document, and needs no read.
+        let is_whole = self.keyspace.info().spec.conflict == Conflict::DeleteWins;
+        let content = || {
+            Ok::<Vec<Operation>, Error>(match mix.content() {
+                Content::Json => vec![put_json(args.value_bytes as usize, &mut rng.borrow_mut())],
+                Content::Document => vec![patch(args.fields.max(FIELDS_MIN), is_whole, &mut rng.borrow_mut())?],
+                Content::Register => vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }],
+                Content::Number => Vec::new(),
+                Content::Counter => vec![Operation::CounterAdd { by: 1 }],
+                Content::Set => {
+                    let elements = (0..i64::from(args.elements)).map(Element::Int);
+                    elements.map(|element| Operation::SetAdd { element }).collect()
+                }
+            })
         };
+
         let keys_per_task = self.first.len().div_ceil(CONCURRENCY).max(1);
         let tasks =
             self.first.chunks(keys_per_task).zip(self.versions.chunks(keys_per_task)).map(async |(chunk, versions)| {
                 for (key, version) in chunk.iter().zip(versions) {
-                    for operation in &content {
+                    for operation in &content()? {
                         match operation.value().filter(|_| self.keyspace.info().spec.is_consistent()) {
                             Some(value) => {
                                 version.set(Some(key.versioned().put_value(value.clone(), Condition::Always).await?))
@@ -140,5 +160,22 @@ impl Keys {
     }
 }
 
+/// Returns the put of a JSON value of this size, or of the 26 bytes that it needs.
+pub(super) fn put_json(bytes: usize, rng: &mut ChaCha8Rng) -> Operation {
+    let start = format!(r#"{{"f0":{},"pad":""#, rng.next_u32());
+    let pad = "x".repeat(bytes.saturating_sub(start.len() + 2));
+    Operation::Put { value: Value::json(start + &pad + "\"}") }
+}
+
+/// Returns a patch that writes random numbers to the first fields.
+pub(super) fn patch(fields_count: u8, is_whole: bool, rng: &mut ChaCha8Rng) -> Result<Operation, Error> {
+    let part = |n| (vec![format!("f{n}")], Operation::Put { value: Value::json(rng.next_u32().to_string()) });
+    let parts = (0..fields_count).map(part).collect();
+    let patch = if is_whole { Patch::whole(parts) } else { Patch::new(parts) };
+    patch.map(Operation::Patch).map_err(|error| Error::Request(error.into()))
+}
+
+const FIELDS_MIN: u8 = 10;
+const FOUND_ROWS: u64 = 20;
 /// Concurrent requests while the initial keys are written.
 const CONCURRENCY: usize = 64;

@@ -31,6 +31,12 @@ pub(super) enum Mix {
     Counter,
     /// Only additions to sets of `--elements` elements.
     Set,
+    /// Only puts of JSON values, whose field `f0` is a random number.
+    Json,
+    /// Only patches of `--fields` fields of documents, from `f0` on.
+    Patch,
+    /// Only queries for 20 of these documents in the order of `f0`, from a random number on. Create the index first.
+    Find,
     /// Only puts by version, each client to keys of its own. Needs a consistent keyspace.
     Replace,
     /// Only additions to numbers. Needs a consistent keyspace.
@@ -47,6 +53,8 @@ pub(super) enum Content {
     Counter,
     Set,
     Number,
+    Json,
+    Document,
 }
 
 /// One operation on a key.
@@ -62,6 +70,9 @@ pub(super) enum BenchAction {
     Modify,
     CounterAdd,
     SetAdd,
+    PutJson,
+    Patch,
+    Find,
     Replace,
     Add,
     Update,
@@ -95,6 +106,9 @@ impl Mix {
             Self::F => &[(BenchAction::Get, 50), (BenchAction::Modify, 50)],
             Self::Counter => &[(BenchAction::CounterAdd, 100)],
             Self::Set => &[(BenchAction::SetAdd, 100)],
+            Self::Json => &[(BenchAction::PutJson, 100)],
+            Self::Patch => &[(BenchAction::Patch, 100)],
+            Self::Find => &[(BenchAction::Find, 100)],
             Self::Replace => &[(BenchAction::Replace, 100)],
             Self::Add => &[(BenchAction::Add, 100)],
             Self::Update => &[(BenchAction::Update, 100)],
@@ -120,6 +134,8 @@ impl Mix {
             Self::Add | Self::Update => Content::Number,
             Self::Counter => Content::Counter,
             Self::Set => Content::Set,
+            Self::Json => Content::Json,
+            Self::Patch | Self::Find => Content::Document,
         }
     }
 
@@ -129,6 +145,7 @@ impl Mix {
             Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add | Self::Update => {
                 Distribution::Uniform
             }
+            Self::Json | Self::Patch | Self::Find => Distribution::Uniform,
             Self::A | Self::B | Self::C | Self::E | Self::F => Distribution::Zipf,
             Self::D => Distribution::Latest,
         }
@@ -139,7 +156,9 @@ impl BenchAction {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
-            Self::Put => "put",
+            Self::Put | Self::PutJson => "put",
+            Self::Patch => "patch",
+            Self::Find => "find",
             Self::Insert => "insert",
             Self::Scan => "scan",
             Self::Modify => "get and put",

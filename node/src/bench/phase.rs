@@ -20,7 +20,7 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{interval, sleep_until};
 
 use super::Args;
-use super::keys::Keys;
+use super::keys::{Keys, patch, put_json};
 use super::measured::Measured;
 use super::mix::{BenchAction, Mix};
 use crate::terminal::output::plural;
@@ -129,6 +129,9 @@ impl Phase {
             }
             BenchAction::CounterAdd
             | BenchAction::SetAdd
+            | BenchAction::PutJson
+            | BenchAction::Patch
+            | BenchAction::Find
             | BenchAction::Replace
             | BenchAction::Add
             | BenchAction::Update => distribution.choose(self.args.keys.into(), rng),
@@ -156,6 +159,9 @@ impl Phase {
                 }
                 Operation::Put { value: value::bytes(bytes.to_vec()) }
             }
+            BenchAction::PutJson => put_json(bytes.len(), rng),
+            BenchAction::Patch => patch(self.args.fields, false, rng)?,
+            BenchAction::Find => return keys.find(number, rng.next_u32()).await,
             BenchAction::CounterAdd => Operation::CounterAdd { by: 1 },
             BenchAction::SetAdd => {
                 let element = rng.next_u64() % u64::from(self.args.elements);

@@ -10,6 +10,7 @@
 mod catalog;
 mod chain;
 mod create;
+mod indexes;
 mod lock;
 mod manifest;
 mod merge;

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use shoal_client::{Cursor, Keyspace, View};
+use shoal_client::{Error, Keyspace, Scan, View};
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::id::PARTITIONS_COUNT;
 use shoal_server::json::record;
 use shoal_server::json::reports::is_weak;
 use shoal_server::os::private_files;
@@ -44,6 +45,8 @@ pub(crate) struct Args {
 struct ExportState {
     /// The keyspace's id. A keyspace that is dropped and created again gets another id.
     keyspace: String,
+    partition: u16,
+    /// Empty at the beginning of the partition.
     cursor: String,
     /// Length of the valid part of the file in bytes.
     bytes: u64,
@@ -111,11 +114,16 @@ async fn copy(
     mut state: ExportState,
     target: &mut impl ExportSink,
 ) -> Result<ExportState, Failure> {
-    let cursor = (!state.cursor.is_empty()).then(|| state.cursor.parse::<Cursor>()).transpose()?;
-    let mut scan = WholeScan::new(keyspace, args.r, cursor);
+    let scan_from = |partition, cursor| {
+        let mut scan = WholeScan::new(args.r.into_iter().fold(keyspace.scan_partition(partition), Scan::r), cursor);
+        scan.can_list = !keyspace.info().spec.is_consistent();
+        scan
+    };
+    let cursor = (!state.cursor.is_empty()).then(|| state.cursor.parse()).transpose().map_err(Error::Request)?;
+    let mut scan = scan_from(state.partition, cursor);
 
     let bar = progress::bytes(None);
-    loop {
+    while state.partition < PARTITIONS_COUNT {
         let page = scan.page().await?;
         for row in page.rows {
             let view = row.view.unwrap_or(View::Absent);
@@ -131,8 +139,11 @@ async fn copy(
         state.complete &= page.complete;
         bar.set_position(state.bytes);
         bar.set_message(plural(state.records, "record"));
-        let Some(cursor) = page.cursor else { break };
-        state.cursor = cursor.to_string();
+        state.cursor = page.cursor.as_ref().map_or_else(String::new, ToString::to_string);
+        if page.cursor.is_none() {
+            state.partition += 1;
+            scan = scan_from(state.partition, None);
+        }
         target.page(&state)?;
     }
 
@@ -143,7 +154,7 @@ async fn copy(
 impl ExportState {
     fn of(keyspace: &Keyspace) -> Self {
         let keyspace = keyspace.info().id.to_string();
-        Self { keyspace, cursor: String::new(), bytes: 0, records: 0, conflicts: 0, complete: true }
+        Self { keyspace, partition: 0, cursor: String::new(), bytes: 0, records: 0, conflicts: 0, complete: true }
     }
 }
 
@@ -253,6 +264,7 @@ mod tests {
         std::fs::write(&path, "old").unwrap();
         let state = |bytes, complete| ExportState {
             keyspace: "k".into(),
+            partition: 0,
             cursor: String::new(),
             bytes,
             records: 0,

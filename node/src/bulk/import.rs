@@ -10,6 +10,7 @@
 mod apply;
 mod chunk;
 mod decoding;
+mod documents;
 mod expiry;
 mod formats;
 mod input;
@@ -47,7 +48,7 @@ use formats::{FormatOptions, LineForm};
 use input::Input;
 use ledger::{ImportProgress, Ledger};
 use lines::Lines;
-use plan::Counters;
+use plan::{Counters, ValuesAs};
 use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
@@ -69,6 +70,9 @@ pub(crate) struct Args {
     collection: Option<String>,
     #[command(flatten)]
     input: FormatOptions,
+    /// Write each JSON object as a document, whose fields can be patched and merge one by one.
+    #[arg(long, conflicts_with = "as_siblings")]
+    documents: bool,
     /// Write values without the expiry that their records name, also those that have expired. The keyspace's --ttl applies.
     #[arg(long)]
     without_expiry: bool,
@@ -103,7 +107,7 @@ pub(crate) struct LineCounts {
     pub(crate) failed: u64,
 }
 
-pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     check_collection(&args, &keyspace)?;
@@ -113,6 +117,9 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             args.keyspace
         )));
     }
+    // A consistent keyspace keeps each document as one value.
+    args.documents &= !keyspace.info().spec.is_consistent();
+
     if args.dry_run {
         return preview::run(&args, &keyspace, client.time(), out);
     }
@@ -123,7 +130,13 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     import.collection = args.collection.clone().map(Bytes::from);
     import.applier.without_expiry = args.without_expiry;
     import.is_strict = args.strict;
-    import.applier.as_siblings = args.as_siblings;
+    import.applier.values = if args.documents {
+        ValuesAs::Documents
+    } else if args.as_siblings {
+        ValuesAs::Siblings
+    } else {
+        ValuesAs::Replacements
+    };
     import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         let unit = input.form.unit;

@@ -1,4 +1,4 @@
-//! The scan of a whole keyspace, for an export or a backup.
+//! The scan of a whole partition, for an export or a backup.
 //!
 //! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for ever. Listing keys is
 //! faster than both. So a scan that stays long in one partition lists the rest of its keys, and then leaves out newer ones.
@@ -7,16 +7,16 @@
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use shoal_client::{Cursor, Error, Keyspace, Page, Row, Scan, View};
+use shoal_client::{Cursor, Error, Page, Row, Scan, View};
 use shoal_protocol::address::encode_part;
 use shoal_protocol::client::SCAN_LIMIT_MAX;
 
-/// A scan of whole partitions of a keyspace.
+/// A scan of one partition of a keyspace.
 pub(crate) struct WholeScan {
     scan: Scan,
     /// False in a consistent keyspace, where a listing reads each key and is no faster than the scan.
     pub(crate) can_list: bool,
-    /// Pages read in this partition since the last listing.
+    /// Pages read since the last listing.
     pages_count: usize,
     listing: Option<Listing>,
 }
@@ -32,15 +32,9 @@ struct Listing {
 }
 
 impl WholeScan {
-    /// Starts at `cursor`, or at the first key. `r` is the number of replies to wait for.
-    pub(crate) fn new(keyspace: &Keyspace, r: Option<u8>, cursor: Option<Cursor>) -> Self {
-        let scan = r.into_iter().fold(keyspace.scan(), Scan::r);
-        Self { can_list: !keyspace.info().spec.is_consistent(), ..Self::without_listing(scan, cursor) }
-    }
-
-    /// Continues a scan of any partitions at `cursor`. It lists no keys until `can_list` is set.
-    pub(crate) fn without_listing(scan: Scan, cursor: Option<Cursor>) -> Self {
-        Self { scan: cursor.into_iter().fold(scan, Scan::from_cursor), can_list: false, pages_count: 0, listing: None }
+    /// Continues a scan at `cursor`, or starts it. It lists no keys until `can_list` is set.
+    pub(crate) fn new(scan: Scan, cursor: Option<Cursor>) -> Self {
+        Self { scan: cursor.into_iter().fold(scan, Scan::cursor), can_list: false, pages_count: 0, listing: None }
     }
 
     /// Returns the next rows to save. The last page has no cursor.
@@ -59,10 +53,7 @@ impl WholeScan {
         page.rows.retain(is_saved);
 
         if let Some(cursor) = &page.cursor {
-            self.scan = self.scan.clone().from_cursor(cursor.clone());
-            if cursor.begins_partition() {
-                (self.pages_count, self.listing) = (0, None);
-            }
+            self.scan = self.scan.clone().cursor(cursor.clone());
         }
         Ok(page)
     }
@@ -90,11 +81,11 @@ impl Listing {
                 break;
             }
             listing.add(&page.rows);
-            let Some(cursor) = page.cursor.filter(|cursor| !cursor.begins_partition()) else {
+            let Some(cursor) = page.cursor else {
                 listing.end = None;
                 break;
             };
-            scan = scan.from_cursor(cursor);
+            scan = scan.cursor(cursor);
         }
         listing.hashes.sort_unstable();
         Ok(listing)

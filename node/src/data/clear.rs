@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use super::keys::{RowsArgs, complete};
+use super::rows::{RowsArgs, complete};
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, confirms, plural, plural_as};

@@ -80,9 +80,9 @@ impl ConditionArgs {
         self,
         client: &Client,
         address: &Address,
-        if_absent: bool,
+        has_other_condition: bool,
     ) -> Result<Option<Versioned>, Failure> {
-        let is_conditional = if_absent || self != Self::default();
+        let is_conditional = has_other_condition || self != Self::default();
         if is_conditional || client.keyspace(address.keyspace.as_str()).await?.info().spec.is_consistent() {
             return Ok(Some(self.fence.of(versioned(client, address).await?)));
         }
@@ -118,7 +118,10 @@ pub(crate) async fn versioned(client: &Client, address: &Address) -> Result<Vers
 
 /// Applies a change, and prints the new version as JSON; without `--json`, success prints nothing.
 pub(crate) async fn apply(key: &Versioned, change: Change, out: &mut Output) -> Result<(), Failure> {
-    let version = key.apply(change).await?.version;
+    print_version(key, key.apply(change).await?.version, out)
+}
+
+pub(crate) fn print_version(key: &Versioned, version: Version, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         out.document(&json!({ "address": key.key().address().to_string(), "version": version }))
     } else {

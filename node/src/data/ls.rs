@@ -7,7 +7,7 @@ use shoal_client::{Keyspace, KeyspaceLayout, Scan, View};
 use shoal_protocol::address::{KeyspaceName, decode_part, encode_part};
 use shoal_server::json::record::{self, CollectionDocument};
 
-use super::keys::complete;
+use super::rows::complete;
 use crate::cluster::keyspace;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;

@@ -11,7 +11,7 @@ use shoal_server::json::reports::Versioning;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
 use crate::terminal::output::{Output, note, plural};
-use crate::terminal::value::plain_view;
+use crate::terminal::value::{plain_document, plain_view};
 
 /// A key, or a place inside the map at the key.
 #[derive(Clone, Debug, clap::Args)]
@@ -145,7 +145,13 @@ impl Target {
         if views.len() > 1 {
             note(format_args!("note: the key holds values of {} types; `shoal del` removes them all", views.len()));
         }
-        views.iter().try_for_each(|view| print_view(view, out))
+        views.iter().try_for_each(|view| {
+            if let View::Map(_) = view {
+                out.line(plain_document(&self.address.to_string(), view))
+            } else {
+                print_view(view, out)
+            }
+        })
     }
 }
 

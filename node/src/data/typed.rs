@@ -66,7 +66,7 @@ pub(crate) enum CounterCommand {
     Reset(WriteArgs),
 }
 
-fn amount(text: &str) -> Result<i64, &'static str> {
+pub(super) fn amount(text: &str) -> Result<i64, &'static str> {
     text.parse().map_err(|_| "a counter takes whole numbers of 64 bits; count in a smaller unit, such as cents")
 }
 
@@ -202,7 +202,15 @@ pub(crate) async fn map(command: MapCommand, connect: &Connect, out: &mut Output
         MapCommand::SetField { change: WriteArgs { target, acks }, name: field, value } => {
             let target = target.field(field);
             keys::put(
-                PutArgs { target, value, blind: false, acks, if_absent: false, conditions: Default::default() },
+                PutArgs {
+                    target,
+                    value,
+                    document: false,
+                    blind: false,
+                    acks,
+                    if_absent: false,
+                    conditions: Default::default(),
+                },
                 connect,
                 out,
             )

@@ -60,7 +60,9 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     for command in [
         r#"put app/users/ada '{"name":"Ada"}'"#,
         "get app/users/ada",
-        "set add app/lists/ada milk bread",
+        r#"put docs/todos/7 '{"title":"Milk","done":false}' --document"#,
+        r#"patch docs/todos/7 '{"done":true}' --add edits=1"#,
+        "find docs/todos --where done=true",
         "counter add app/stats/visits 5",
         "scan app/users",
         "status",

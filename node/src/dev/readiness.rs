@@ -25,6 +25,7 @@ pub(super) async fn of_cluster(url: &ClusterUrl, token: &str) -> Result<(), Fail
         ("app", KeyspaceLayout::Collection, Conflict::Siblings),
         ("cache", KeyspaceLayout::Key, Conflict::Lww),
         ("core", KeyspaceLayout::Collection, Conflict::Refuse),
+        ("docs", KeyspaceLayout::Collection, Conflict::DeleteWins),
     ] {
         let spec = KeyspaceSpec {
             class,

@@ -8,6 +8,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::value::RawValue;
 use shoal_client::Key;
 use shoal_protocol::object::{ContentType, Value, View};
 use shoal_server::json::minify;
@@ -15,6 +16,7 @@ use shoal_server::json::reports::{element_json, plain};
 use shoal_server::os::private_files::refuse_url;
 
 use super::failure::Failure;
+use super::output::note;
 
 /// The value of a write.
 #[derive(Debug, clap::Args)]
@@ -92,6 +94,23 @@ fn json(text: &str, argument: &str) -> Result<String, Failure> {
             failure.hint("use --text if it is plain text")
         }
     })
+}
+
+/// Checks and compacts the JSON of a document or a merge patch.
+pub(crate) fn json_object(bytes: &[u8]) -> Result<Box<RawValue>, Failure> {
+    let text = str::from_utf8(bytes).ok().filter(|text| text.trim_start().starts_with('{'));
+    let text = text.ok_or_else(|| Failure::usage(r#"expected a JSON object, such as '{"done":true}'"#))?;
+    RawValue::from_string(json(text, "")?).map_err(Failure::usage)
+}
+
+/// Formats content as one line of JSON, and notes the siblings that this hides.
+pub(crate) fn plain_document(name: &str, view: &View) -> String {
+    let Some(document) = shoal_client::value::plain(view) else { return String::new() };
+    for (path, siblings) in &document.conflicts {
+        let place = if path.is_empty() { name.to_owned() } else { format!("`{path}` of {name}") };
+        note(format_args!("note: {place} has {} siblings: {}", siblings.len(), siblings.join(" ")));
+    }
+    document.json.replace(['\n', '\r'], "")
 }
 
 /// Formats content for reading: registers as one value per line, other types as JSON.

@@ -68,7 +68,7 @@ operations! {
     AddSibling:   Some("add_sibling"),   None,              Some("register add-sibling");
     Delete:       Some("delete"),        Some("delete"),    Some("del");
     MapRemove:    Some("delete"),        None,              Some("map remove-field");
-    Patch:        Some("patch"),         Some("patch"),     None;
+    Patch:        Some("patch"),         Some("patch"),     Some("patch");
     MapUpdate:    None,                  None,              None;
 }
 

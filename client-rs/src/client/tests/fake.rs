@@ -308,7 +308,7 @@ impl FakeCluster {
             ClientRequest::Keyspace(KeyspaceRequest::List) => Ok(ClientResponse::Keyspaces(world.keyspaces.clone())),
             ClientRequest::Cluster(ClusterRequest::Routes { .. }) => world.routes(),
             ClientRequest::Data(DataRequest::Backup(request)) => Ok(super::backups::respond(*request)),
-            ClientRequest::Data(DataRequest::Find(_)) => Err(RequestError::Unsupported),
+            ClientRequest::Data(DataRequest::Find(find)) => Ok(ClientResponse::Page(world.page(&find.scan))),
             ClientRequest::Data(DataRequest::OperateOnCopy(_))
             | ClientRequest::Keyspace(_)
             | ClientRequest::Cluster(_)
@@ -336,7 +336,7 @@ impl World {
         };
         let rows: Vec<Row> = places.iter().take(limit).map(row).collect();
         let cursor = (places.len() > limit).then(|| rows.last().unwrap().key.clone());
-        Page { rows, cursor, complete: true, horizon: Day::NONE, ..Page::default() }
+        Page { count: rows.len() as u32, rows, cursor, complete: true, ..Page::default() }
     }
 
     /// Returns all rows, for any cursor.

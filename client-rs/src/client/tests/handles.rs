@@ -169,7 +169,7 @@ async fn scans_page_resume_and_count() {
     assert_eq!(values, [0, 1, 2, 3, 4, 5, 6]);
     let page = chat.scan().limit(2).page().await.unwrap();
     let cursor = page.cursor.unwrap().to_string().parse().unwrap();
-    let rest: Vec<_> = chat.scan().keys_only().page_rows(2).limit(3).from_cursor(cursor).rows().collect().await;
+    let rest: Vec<_> = chat.scan().keys_only().page_rows(2).limit(3).cursor(cursor).rows().collect().await;
     let keys: Vec<_> = rest.into_iter().map(|row| row.unwrap().key).collect();
     assert_eq!(keys, ["k2", "k3", "k4"]);
     let count = chat.scan().count().await.unwrap();

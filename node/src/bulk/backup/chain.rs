@@ -10,6 +10,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::KeyspaceSettings;
 
+use super::indexes::SavedIndex;
 use super::manifest::{BackupId, Part, RecordFrame, Saved};
 use super::repository::Repository;
 use crate::terminal::failure::{BACKUP, DAMAGED, Failure};
@@ -25,6 +26,7 @@ pub(super) struct Chain {
 pub(super) struct KeyspaceContent {
     pub(super) name: KeyspaceName,
     pub(super) settings: KeyspaceSettings,
+    pub(super) indexes: Vec<SavedIndex>,
     /// The oldest run of each partition.
     pub(super) bases: Vec<StoredRun>,
     /// All other runs. Those of one partition are in the order of their age, the newest first.
@@ -79,7 +81,8 @@ impl Chain {
 impl KeyspaceContent {
     fn new(saved: &Saved) -> Self {
         let (name, id, open) = (saved.name.clone(), saved.id.clone(), (0..saved.partitions.len()).collect());
-        Self { name, settings: saved.settings, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
+        let (settings, indexes) = (saved.settings, saved.indexes.clone());
+        Self { name, settings, indexes, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
     }
 
     /// Returns a digest of the runs.

@@ -21,7 +21,7 @@ use super::manifest::{BackupId, Manifest};
 use super::partition::{Absences, KeyspaceBackup};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
-use super::{check_nothing_left_out, print};
+use super::{check_nothing_left_out, indexes, print};
 use crate::cluster::keyspace::name;
 use crate::cluster::layout::unaccepted_losses;
 use crate::connection::Connect;
@@ -89,8 +89,11 @@ impl Args {
         lock: &RepositoryLock,
     ) -> Result<Manifest, Failure> {
         let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
-        let manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
+        let mut manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
+        for saved in &mut manifest.keyspaces {
+            saved.indexes = indexes::read(client, &saved.name).await?;
+        }
         if !unaccepted_losses(status).is_empty() {
             note(
                 "warning: `shoal status` reports lost data, which this backup can lack; make a new one if the disks return",

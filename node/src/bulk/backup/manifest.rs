@@ -17,6 +17,8 @@ use shoal_protocol::time::WallTime;
 use shoal_server::json::reports::KeyspaceSettings;
 use time::OffsetDateTime;
 
+use super::indexes::SavedIndex;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     /// Version of the format.
@@ -53,6 +55,8 @@ pub(super) struct Saved {
     /// The keyspace's id in its cluster. A keyspace that is dropped and created again gets another id.
     pub(super) id: String,
     pub(super) settings: KeyspaceSettings,
+    #[serde(default)]
+    pub(super) indexes: Vec<SavedIndex>,
     pub(super) parts: Vec<Part>,
     pub(super) partitions: Vec<SavedPartition>,
 }
@@ -122,6 +126,7 @@ impl Manifest {
             name: info.name.clone(),
             id: info.id.to_string(),
             settings: info.spec.into(),
+            indexes: Vec::new(),
             parts: Vec::new(),
             partitions: vec![SavedPartition::default(); PARTITIONS_COUNT.into()],
         };

@@ -76,7 +76,7 @@ impl KeyspaceBackup<'_, '_> {
             if partition.changes(&partition.position, 0).await?.is_none() {
                 return partition.save_whole().await;
             }
-            partition.scan(Some(cursor.parse()?)).await?;
+            partition.scan(Some(cursor.parse().map_err(Error::Request)?)).await?;
         }
         if partition.save_changes().await? { Ok(()) } else { partition.save_whole().await }
     }
@@ -127,7 +127,7 @@ impl PartitionBackup<'_, '_> {
 
     fn scan_from(&self, cursor: Option<Cursor>) -> WholeScan {
         let page_rows = u32::try_from(self.shared.frame_bytes / ROW_BYTES_MIN).unwrap_or(u32::MAX).min(PAGE_ROWS_MAX);
-        WholeScan::without_listing(self.reader.scan(&self.position).page_rows(page_rows), cursor)
+        WholeScan::new(self.reader.scan(&self.position).page_rows(page_rows), cursor)
     }
 
     /// Saves the keys that have changed after the position. Returns false if the whole partition must be saved instead.

@@ -22,7 +22,7 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out, hint_at_intact, scratch_dir};
+use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, scratch_dir};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -260,6 +260,10 @@ impl Restore<'_> {
         let keyspace = self.client.keyspace(into.as_str()).await?;
         let memory = self.memory_of(saved, keyspace.info());
         let mut finished = FinishedBatches::open(memory.clone())?;
+        // Indexes come first, so that they are ready when the last record is written.
+        if !self.args.as_new {
+            indexes::restore(&saved.indexes, &keyspace).await?;
+        }
 
         let bar = progress::bytes(Some(saved.bytes)).with_message(into.to_string());
         let mut records = MergedRecords::start(&self.repository, saved, memory);

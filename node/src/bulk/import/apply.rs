@@ -24,8 +24,8 @@ use tokio::time::sleep;
 
 use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use super::ledger::{CountId, Counted, ImportProgress, Ledger};
-use super::plan::{Counters, ImportStep, is_blind, steps};
-use super::{RETRY_FOR, expiry};
+use super::plan::{Counters, ImportStep, ValuesAs, is_blind, steps};
+use super::{RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure};
 
@@ -35,8 +35,7 @@ pub(super) struct Applier<'a> {
     client: Client,
     keyspace: Keyspace,
     pub(super) counters: Counters,
-    /// Whether the present values of registers stay.
-    pub(super) as_siblings: bool,
+    pub(super) values: ValuesAs,
     /// The condition of writes to a consistent keyspace.
     pub(super) condition: Condition,
     pub(super) without_expiry: bool,
@@ -76,7 +75,7 @@ impl<'a> Applier<'a> {
             client,
             keyspace,
             counters: Counters::Add,
-            as_siblings: false,
+            values: ValuesAs::Replacements,
             condition: Condition::Always,
             without_expiry: false,
             saved_at: WallTime(0),
@@ -189,7 +188,13 @@ impl<'a> Applier<'a> {
     /// Finds the key of each line. A line without a valid key is added to `refused`.
     fn open(&self, lines: Vec<ValidLine>, refused: &mut Vec<LineOutcome>) -> Vec<PendingLine> {
         let mut open = Vec::new();
-        for line in lines {
+        for mut line in lines {
+            if self.values == ValuesAs::Documents
+                && let Err(why) = documents::of(&line.record.view).map(|document| line.record.view = document)
+            {
+                refused.extend(line.outcomes(Err(why)));
+                continue;
+            }
             let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict);
             match self.key(&line.record) {
                 Ok((key, place)) => open.push(PendingLine { line, key, place, is_blind }),
@@ -222,11 +227,10 @@ impl<'a> Applier<'a> {
         let mut counts = Vec::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
-            match steps(&open.line.record.view, there, conflict, self.counters) {
+            match self.values.steps(&open.line.record.view, there, conflict, self.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
-                    let keep = |step| if self.as_siblings { ImportStep::beside(step, there) } else { Some(step) };
-                    for step in steps.into_iter().filter_map(keep) {
+                    for step in steps {
                         match step.count_index {
                             None => batched.push((at, step)),
                             Some(index) => counts.push((at, open.count_id(index), step)),

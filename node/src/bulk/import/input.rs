@@ -52,6 +52,7 @@ impl Input {
         let mut hasher = blake3::Hasher::new();
         hasher.update(scope.as_bytes());
         hasher.update(args.collection.as_deref().unwrap_or_default().as_bytes());
+        hasher.update(if args.documents { &b"documents"[..] } else { &[] });
         let bar = progress::bytes(Some(file.metadata()?.len())).with_message("checking");
         let mut lines = Self::of(Box::new(bar.wrap_read(file.try_clone()?)), args)?.lines;
         let length = io::copy(&mut lines, &mut Hashing(&mut hasher));

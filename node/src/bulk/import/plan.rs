@@ -2,14 +2,16 @@
 //!
 //! An import adds and replaces, but never removes what the record does not mention: existing elements and
 //! fields stay, as do concurrent values of other clients. A register that already has the record's values is
-//! not written.
+//! not written. Only `--documents` replaces whole documents.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_client::nested;
-use shoal_protocol::object::{Conflict, Operation, Patch, Path, Value, View};
+use shoal_protocol::object::{Conflict, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View};
 use shoal_protocol::time::WallTime;
+
+use super::documents::plain_fields_count;
 
 /// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ impl ImportStep<'_> {
     }
 
     /// Returns this step so that it replaces no sibling in `there`; `None` if its value is one of them.
-    pub(super) fn beside(self, there: &View) -> Option<Self> {
+    fn beside(self, there: &View) -> Option<Self> {
         let (Operation::Replace { value } | Operation::AddSibling { value }) = &self.innermost else {
             return Some(self);
         };
@@ -48,6 +50,60 @@ pub(crate) enum Counters {
     Add,
     /// The counter is set to the record's value.
     Set,
+}
+
+/// How the values of records are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ValuesAs {
+    /// Each replaces the present values of its register.
+    Replacements,
+    /// The present values of registers stay.
+    Siblings,
+    /// A map that has only values replaces all that its key holds.
+    Documents,
+}
+
+impl ValuesAs {
+    /// Returns the steps from the current content `there` to the record's content. A new map is one patch if it fits, which
+    /// is cheaper than a write for each field and never shows half.
+    pub(super) fn steps<'a>(
+        self,
+        record: &'a View,
+        there: &View,
+        conflict: Conflict,
+        counters: Counters,
+    ) -> Result<Vec<ImportStep<'a>>, String> {
+        if self == Self::Documents && plain_fields_count(record).is_some() && record != there {
+            let steps = steps(record, &View::Absent, conflict, counters)?;
+            return as_one_patch(record, &steps, true).map_err(|error| error.to_string());
+        }
+
+        let steps = steps(record, there, conflict, counters)?;
+        if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, there, steps.len())
+            && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>() <= PATCH_BYTES_MAX
+            && steps.iter().any(|step| step.count_index.is_none())
+            && let Ok(steps) = as_one_patch(record, &steps, self == Self::Documents || conflict == Conflict::DeleteWins)
+        {
+            return Ok(steps);
+        }
+        Ok(steps
+            .into_iter()
+            .filter_map(|step| if self == Self::Siblings { step.beside(there) } else { Some(step) })
+            .collect())
+    }
+}
+
+/// Combines the steps for the fields of a map. Those for counters follow the patch, because the ledger records each.
+fn as_one_patch<'a>(map: &View, steps: &[ImportStep<'a>], is_whole: bool) -> Result<Vec<ImportStep<'a>>, PatchError> {
+    let parts = steps.iter().filter(|step| step.count_index.is_none() && !step.path.is_empty());
+    let parts = parts
+        .map(|step| (step.path.iter().map(|field| (*field).to_owned()).collect(), step.innermost.clone()))
+        .collect();
+    let mut innermost = Operation::Patch(if is_whole { Patch::whole(parts) } else { Patch::new(parts) }?);
+    innermost.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
+
+    let patch = ImportStep { path: Rc::default(), innermost, count_index: None };
+    Ok([patch].into_iter().chain(steps.iter().filter(|step| step.count_index.is_some()).cloned()).collect())
 }
 
 /// Whether the record can be written without reading its key first.
@@ -207,6 +263,8 @@ fn name(view: &View) -> String {
     nested::tag(view).map_or_else(|| "nothing".to_owned(), |tag| tag.to_string())
 }
 
+/// A larger map is written field by field, because that of a backup can exceed a request.
+const PATCH_BYTES_MAX: usize = 1 << 20;
 const NEVER: WallTime = WallTime(u64::MAX);
 
 #[cfg(test)]
@@ -271,6 +329,22 @@ mod tests {
         assert_eq!(siblings(&both("1"), &both("1")), []);
         assert_eq!(siblings(&both("1"), &register(&["1"])), [(None, Operation::Enable)]);
         assert_eq!(siblings(&both("1"), &both("2"))[1..], [(None, Operation::Enable)]);
+    }
+
+    #[test]
+    fn a_new_map_is_one_patch_unless_it_has_siblings_and_an_equal_document_is_not_written() {
+        let map = |b| View::Map([("a".to_owned(), vec![register(&["1"])]), ("b".to_owned(), vec![b])].into());
+        let count = |values: ValuesAs, record: &View, there: &View, conflict| {
+            values.steps(record, there, conflict, Counters::Add).unwrap().len()
+        };
+        let plain = map(register(&["2"]));
+        for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
+            assert_eq!(count(ValuesAs::Replacements, &plain, &View::Absent, conflict), 1);
+            assert_eq!(count(ValuesAs::Documents, &map(View::Counter(1)), &View::Absent, conflict), 2);
+            assert_eq!(count(ValuesAs::Documents, &plain, &register(&["1"]), conflict), 1);
+            assert_eq!(count(ValuesAs::Documents, &plain, &plain, conflict), 0);
+        }
+        assert_eq!(count(ValuesAs::Replacements, &map(register(&["2", "3"])), &View::Absent, Conflict::Siblings), 3);
     }
 
     #[test]

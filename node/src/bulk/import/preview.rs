@@ -12,7 +12,7 @@ use super::apply::versioned_value;
 use super::input::Input;
 use super::lines::Lines;
 use super::survey::InputSurvey;
-use super::{Args, LineCounts, expiry};
+use super::{Args, LineCounts, documents, expiry};
 use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
@@ -66,6 +66,8 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
 fn placed(record: JsonRecord, args: &Args, keyspace: &Keyspace) -> Result<JsonRecord, String> {
     if keyspace.info().spec.is_consistent() {
         versioned_value(&record)?;
+    } else if args.documents {
+        documents::of(&record.view)?;
     }
     let collection = record.collection.clone().or_else(|| args.collection.clone().map(Bytes::from));
     let key = match &collection {

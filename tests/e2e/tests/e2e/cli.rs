@@ -15,6 +15,7 @@ mod consistent;
 mod data;
 mod dev;
 mod disk;
+mod documents;
 mod examples;
 mod fixtures;
 mod gc;

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use serde_json::{Value, json};
 use shoal_client::{
-    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, View, Watch,
-    WatchEvent, WatchFrom,
+    BatchResponse, Client, Conflict, Element, Error, Keyspace, KeyspaceLayout, KeyspaceSpec, Operation, Patch, View,
+    Watch, WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
 use shoal_sim::cluster::stage::USUAL;
@@ -135,7 +136,7 @@ async fn a_scan_returns_every_row_once_and_a_collection_in_order() {
 
     let first = users.scan().prefix("u1").reverse().limit(3).page().await.unwrap();
     assert_eq!(first.rows.iter().map(|row| row.key.clone()).collect::<Vec<_>>(), ["u119", "u118", "u117"]);
-    let rest = users.scan().prefix("u1").reverse().from_cursor(first.cursor.unwrap()).count().await.unwrap();
+    let rest = users.scan().prefix("u1").reverse().cursor(first.cursor.unwrap()).count().await.unwrap();
     assert_eq!((rest.rows, rest.complete), (17, true));
 
     let all: Vec<_> = app.scan().rows().map(Result::unwrap).collect().await;
@@ -312,4 +313,26 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
     let mut later = same.watch(WatchFrom::Position(position.parse().unwrap())).await.unwrap();
     watch_until(&mut later, &values(&changed)).await;
     watch_until(&mut all, &values(&changed)).await;
+}
+
+#[tokio::test]
+async fn a_batch_writes_documents_and_one_that_is_put_back_keeps_later_additions() {
+    let (_cluster, client) = start().await;
+    let cache = client.keyspace("cache").await.unwrap();
+    let [one, other] = ["a", "b"].map(|key| cache.document(key).unwrap());
+    let mut batch = client.batch();
+    batch.put(&one, &json!({ "id": u64::MAX, "votes": 1 })).unwrap();
+    batch.patch(&other, Patch::new().put("id", &(u64::MAX - 1)).put("to", &json!({ "city": "Turin" }))).unwrap();
+    assert!(batch.patch(&other, Patch::new().add("a..b", 1).add("c", 1)).is_err());
+    batch.send().await.unwrap().into_iter().for_each(|response| drop(response.unwrap()));
+    other.patch(Patch::new().put("to.zip", &7)).await.unwrap();
+    assert_eq!(other.get::<Value>().await.unwrap().unwrap()["to"], json!({ "city": "Turin", "zip": 7 }));
+
+    one.patch(Patch::new().add("votes", 2)).await.unwrap();
+    let read = one.key().read().await.unwrap();
+    one.patch(Patch::new().add("votes", 4)).await.unwrap();
+    read.put_document(&read.document::<Value>().unwrap()).await.unwrap();
+
+    let found = cache.find().eq("id", u64::MAX).rows().map(|row| row.unwrap().document::<Value>().unwrap());
+    assert_eq!(found.collect::<Vec<_>>().await, [json!({ "id": u64::MAX, "votes": 7 })]);
 }

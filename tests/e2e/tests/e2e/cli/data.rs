@@ -159,7 +159,7 @@ fn keyspaces_can_be_created_shown_changed_and_dropped() {
     dev.run(&["keyspace", "create", "k", "--conflict", "lww"]).fails("keyspace_exists", 5);
     dev.run(&["put", "k/c/a", "1"]).ok();
     let names = |text: &str| text.lines().map(|line| json_of(line)["name"].clone()).collect::<Vec<_>>();
-    assert_eq!(names(&dev.run(&["keyspace", "list", "--json"]).ok()), ["app", "cache", "core", "k"]);
+    assert_eq!(names(&dev.run(&["keyspace", "list", "--json"]).ok()), ["app", "cache", "core", "docs", "k"]);
     dev.run(&["keyspace", "set", "k", "--ttl", "60"]).ok();
     assert_eq!(json_of(&dev.run(&["keyspace", "show", "k", "--json"]).ok())["ttl"], 60);
     dev.run(&["keyspace", "drop", "k"]).fails("usage", 2);

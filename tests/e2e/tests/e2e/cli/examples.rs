@@ -3,7 +3,11 @@
 use super::program::{Dev, Done, beside};
 
 /// The output of each example at its first run.
-const FIRST: [(&str, &str); 6] = [
+const FIRST: [(&str, &str); 7] = [
+    (
+        "document",
+        "Some(Todo { title: \"Milk\", due: 12, done: true, votes: 1 })\nopen: Bread\nopen: Taxes\ndue soon: 2\n",
+    ),
     ("quickstart", "siblings: [\"London\", \"Turin\"]\nmerged: Some(\"London, Turin\")\nvisits: 1\n"),
     (
         "register",

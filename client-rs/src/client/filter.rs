@@ -1,0 +1,104 @@
+//! Conditions on fields, for queries and conditional patches.
+//!
+//! Source: docs/documents.md.
+
+use shoal_protocol::error::RequestError;
+use shoal_protocol::query::{FieldPath, Predicate, Query, Term, Test};
+
+use crate::error::Error;
+
+/// Up to 16 conditions that must all hold: the `where` of a query.
+///
+/// In a path, a dot separates fields, and a backslash escapes a dot or a backslash. An array or set meets a comparison if
+/// one of its elements does. The request that uses an invalid filter fails with `bad_query`.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    conditions: Vec<(String, Test)>,
+}
+
+/// The methods that add a condition, for a type with the method `test`.
+macro_rules! conditions {
+    () => {
+        conditions! {
+            /// Requires that the field equals `value`.
+            eq Eq,
+            /// Requires that the field does not equal `value`, or is missing.
+            ne Ne,
+            /// Requires that the field has the type of `value`, and is less.
+            lt Lt,
+            /// Requires that the field has the type of `value`, and is less or equal.
+            le Le,
+            /// Requires that the field has the type of `value`, and is greater.
+            gt Gt,
+            /// Requires that the field has the type of `value`, and is greater or equal.
+            ge Ge
+        }
+
+        /// Requires that the field is a text with this prefix: the operator `prefix`.
+        #[must_use]
+        pub fn starts_with(self, path: &str, prefix: impl Into<String>) -> Self {
+            self.test(path, Test::Prefix(prefix.into()))
+        }
+
+        /// Requires that the field equals one of up to 100 values: the operator `in`.
+        #[must_use]
+        pub fn one_of(self, path: &str, values: impl IntoIterator<Item = impl Into<Term>>) -> Self {
+            self.test(path, Test::In(values.into_iter().map(Into::into).collect()))
+        }
+
+        /// Requires that the field is present, even as `null`; or with `false`, that it is missing.
+        #[must_use]
+        pub fn exists(self, path: &str, exists: bool) -> Self {
+            self.test(path, Test::Exists(exists))
+        }
+    };
+    ($($(#[$doc:meta])* $method:ident $test:ident),+) => { $(
+        $(#[$doc])*
+        #[must_use]
+        pub fn $method(self, path: &str, value: impl Into<Term>) -> Self {
+            self.test(path, Test::$test(value.into()))
+        }
+    )+ };
+}
+pub(super) use conditions;
+
+impl Filter {
+    /// Creates a filter without conditions.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Reads conditions as the other clients write them: `{"done": false, "due": {"lt": 20}}`.
+    ///
+    /// # Errors
+    /// `bad_query`, with the place and the remedy.
+    pub fn from_json(json: &str) -> Result<Self, Error> {
+        let conditions = Query::parse_where(json).map_err(RequestError::from)?;
+        Ok(Self { conditions: conditions.into_iter().map(|it| (it.path.to_string(), it.test)).collect() })
+    }
+
+    conditions!();
+
+    /// Adds the conditions of another filter.
+    #[must_use]
+    pub fn and(mut self, other: Self) -> Self {
+        self.conditions.extend(other.conditions);
+        self
+    }
+
+    pub(super) fn test(mut self, path: &str, test: Test) -> Self {
+        self.conditions.push((path.to_owned(), test));
+        self
+    }
+
+    /// Returns the checked query with these conditions.
+    pub(super) fn query(&self, order: Option<&str>, reverse: bool) -> Result<Query, RequestError> {
+        let mut query = Query { conditions: Vec::new(), order: order.map(FieldPath::parse).transpose()?, reverse };
+        for (path, test) in &self.conditions {
+            query.conditions.push(Predicate { path: FieldPath::parse(path)?, test: test.clone() });
+        }
+        query.check()?;
+        Ok(query)
+    }
+}

@@ -1,0 +1,87 @@
+//! `shoal patch`: changes several fields of a document at once.
+
+use std::time::Duration;
+
+use serde_json::value::RawValue;
+use shoal_client::{Client, Element, Patch};
+use shoal_protocol::address::Address;
+
+use super::conditional::{ConditionArgs, print_version};
+use super::filter::FilterArgs;
+use super::target::{AckArgs, print_written};
+use super::typed::amount;
+use crate::connection::{Connect, address};
+use crate::terminal::failure::{Failure, to_write};
+use crate::terminal::output::Output;
+use crate::terminal::value::{json_object, source};
+
+/// Change several fields of a document at once.
+///
+/// Readers see all of the changes or none. The conditions --where, --if-version and --fence need a consistent keyspace.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
+    #[arg(value_parser = address)]
+    address: Address,
+    /// A JSON merge patch, in which `null` removes a field; `@FILE` reads a file, `-` reads standard input.
+    #[arg(value_name = "JSON", required_unless_present_any = ["add", "set_add", "set_remove"])]
+    merge: Option<String>,
+    /// Add to a counter or whole number; negative to subtract. Can be repeated.
+    #[arg(long, value_name = "PATH=AMOUNT", value_parser = addition)]
+    add: Vec<(String, i64)>,
+    /// Add a text or whole number to a set. Can be repeated.
+    #[arg(long, value_name = "PATH=ELEMENT", value_parser = element)]
+    set_add: Vec<(String, Element)>,
+    /// Remove an element from a set. Can be repeated.
+    #[arg(long, value_name = "PATH=ELEMENT", value_parser = element)]
+    set_remove: Vec<(String, Element)>,
+    /// Let the written values expire after this many seconds.
+    #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    expires_in: Option<u64>,
+    #[command(flatten)]
+    acks: AckArgs,
+    #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+}
+
+pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let (merge, filter) = (json_object(&source(args.merge.as_deref().unwrap_or("{}"))?)?, args.filter.read()?);
+    let patch = async |client: Client| {
+        let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await? else {
+            let key = args.acks.of(client.key(&args.address).await?);
+            let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
+            return print_written(&args.address, &key.document().patch(args.patch(&merge)).await?, out);
+        };
+
+        let is_plain = args.add.is_empty() && args.set_add.is_empty() && args.set_remove.is_empty();
+        if !is_plain || args.acks.is_given() || args.expires_in.is_some() {
+            return Err(Failure::usage("a consistent keyspace takes only a merge patch and its conditions"));
+        }
+        print_version(&key, key.patch_when(&merge, &filter, args.conditions.condition(false)).await?, out)
+    };
+    connect.in_session(patch).await.map_err(|failure| match failure.code() {
+        "not_found" | "wrong_type" => failure.hint("`shoal put --document` creates or replaces a whole document"),
+        _ => to_write(failure),
+    })
+}
+
+impl Args {
+    fn patch(&self, merge: &RawValue) -> Patch {
+        let patch = self.add.iter().fold(Patch::new().merge(merge), |patch, (path, by)| patch.add(path, *by));
+        let patch = self.set_add.iter().fold(patch, |patch, (path, element)| patch.set_add(path, element));
+        self.set_remove.iter().fold(patch, |patch, (path, element)| patch.set_remove(path, element))
+    }
+}
+
+fn addition(text: &str) -> Result<(String, i64), &'static str> {
+    let (path, by) = text.rsplit_once('=').ok_or("expected PATH=AMOUNT, such as votes=1")?;
+    Ok((path.to_owned(), amount(by)?))
+}
+
+fn element(text: &str) -> Result<(String, Element), &'static str> {
+    let (path, given) = text.split_once('=').ok_or("expected PATH=ELEMENT, such as tags=urgent")?;
+    let text = |_| Element::Text(serde_json::from_str(given).unwrap_or_else(|_| given.to_owned()));
+    Ok((path.to_owned(), serde_json::from_str(given).map_or_else(text, Element::Int)))
+}

@@ -1,0 +1,220 @@
+//! Commands that read many keys: `scan`, `find`, `count`.
+
+use futures_util::StreamExt;
+use shoal_client::{Client, Cursor, Row, Rows, Scan, View};
+use shoal_protocol::address::{decode_part, encode_part};
+use shoal_server::json::document::DocumentRow;
+use shoal_server::json::record;
+use shoal_server::json::reports::{Versioning, is_weak};
+
+use super::filter::FilterArgs;
+use crate::connection::Connect;
+use crate::terminal::failure::{Failure, INCOMPLETE};
+use crate::terminal::output::{Output, note, plural};
+use crate::terminal::value::{plain_document, plain_view};
+
+/// Print the rows of a collection or keyspace in key order.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ScanArgs {
+    #[command(flatten)]
+    rows: RowsArgs,
+    /// Print at most this many rows.
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<u64>,
+    /// Print from the last row to the first.
+    #[arg(long)]
+    reverse: bool,
+    /// Print only the keys.
+    #[arg(long)]
+    keys: bool,
+    /// Continue after an earlier command for the same rows, which had a --limit and printed this cursor.
+    #[arg(long)]
+    cursor: Option<Cursor>,
+}
+
+/// Print the documents and JSON values whose fields meet conditions.
+#[derive(Debug, clap::Args)]
+pub(crate) struct FindArgs {
+    #[command(flatten)]
+    filter: FilterArgs,
+    /// Order by this field, and leave out rows without it [default: the only field with a range condition, or the key].
+    #[arg(long, value_name = "PATH")]
+    order: Option<String>,
+    #[command(flatten)]
+    scan: ScanArgs,
+}
+
+/// Count the rows of a collection or keyspace.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CountArgs {
+    #[command(flatten)]
+    rows: RowsArgs,
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RowsArgs {
+    /// KEYSPACE/COLLECTION or KEYSPACE
+    #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
+    scope: ScanAddress,
+    /// Only keys with this prefix (percent-encoded).
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Only this key and greater ones (percent-encoded).
+    #[arg(long, value_name = "KEY")]
+    from: Option<String>,
+    /// Only keys that are less than this one (percent-encoded).
+    #[arg(long, value_name = "KEY")]
+    to: Option<String>,
+    /// Replies to wait for [default: the keyspace's].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    r: Option<u8>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ScanAddress {
+    pub(super) keyspace: String,
+    pub(super) collection: Option<Vec<u8>>,
+}
+
+pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
+    let print = |row: &Row, view: &View, out: &mut Output| {
+        if out.is_json() {
+            return print_records(row, view, out);
+        }
+        out.line(format_args!("{}\t{}", args.name(row), plain_view(view).replace('\n', "\t")))
+    };
+    let rows = args.print(scan, print, out).await?;
+    complete(rows.is_complete(), is_weak, out)
+}
+
+pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let filter = args.filter.read()?;
+    let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
+    let print = |row: &Row, view: &View, out: &mut Output| {
+        if out.is_json() {
+            let document = DocumentRow::new(&row.collection, &row.key, view, None);
+            return out.document(&document.versioned(Versioning::new(row.version, row.lease)));
+        }
+        let name = args.scan.name(row);
+        out.line(format_args!("{name}\t{}", plain_document(&name, view)))
+    };
+    let rows = args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
+
+    let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
+    note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));
+    complete(rows.is_complete(), is_weak, out)
+}
+
+pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let filter = args.filter.read()?;
+    let (scan, is_weak) = args.rows.scan(&connect.open().await?).await?;
+    let count = scan.filter(filter).count().await?;
+    if out.is_json() {
+        out.document(&serde_json::json!({ "rows": count.rows, "complete": count.complete && !is_weak }))?;
+    } else {
+        out.line(count.rows)?;
+    }
+    complete(count.complete, is_weak, out)
+}
+
+impl ScanArgs {
+    /// Prints the rows, those with content by `print`, and the cursor after them. Returns the finished stream.
+    async fn print(
+        &self,
+        mut scan: Scan,
+        print: impl Fn(&Row, &View, &mut Output) -> Result<(), Failure>,
+        out: &mut Output,
+    ) -> Result<Rows, Failure> {
+        scan = if self.reverse { scan.reverse() } else { scan };
+        scan = if self.keys { scan.keys_only() } else { scan };
+        scan = self.limit.into_iter().fold(scan, Scan::limit);
+        scan = self.cursor.iter().cloned().fold(scan, Scan::cursor);
+
+        let mut rows = scan.rows();
+        while let Some(row) = rows.next().await.transpose()? {
+            match &row.view {
+                // The value has expired on its way from the node.
+                Some(View::Absent) => {}
+                Some(view) => print(&row, view, out)?,
+                None if out.is_json() => print_records(&row, &View::Absent, out)?,
+                None => out.line(self.name(&row))?,
+            }
+        }
+
+        out.flush()?;
+        if let Some(cursor) = rows.cursor() {
+            note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
+        }
+        Ok(rows)
+    }
+
+    /// Returns the address of a row within the scope.
+    fn name(&self, row: &Row) -> String {
+        if self.rows.scope.collection.is_some() || row.collection.is_empty() {
+            return encode_part(&row.key);
+        }
+        format!("{}/{}", encode_part(&row.collection), encode_part(&row.key))
+    }
+}
+
+impl RowsArgs {
+    /// Prepares the scan, and returns whether `--r` is lower than the keyspace requires.
+    pub(crate) async fn scan(&self, client: &Client) -> Result<(Scan, bool), Failure> {
+        let keyspace = client.keyspace(&self.scope.keyspace).await?;
+        let mut scan = match &self.scope.collection {
+            Some(collection) => keyspace.collection(collection.clone())?.scan(),
+            None => keyspace.scan(),
+        };
+        scan = self.prefix.iter().fold(scan, |scan, key| scan.prefix(decode_part(key)));
+        scan = self.from.iter().fold(scan, |scan, key| scan.from(decode_part(key)));
+        scan = self.to.iter().fold(scan, |scan, key| scan.to(decode_part(key)));
+        let is_weak = is_weak(self.r, keyspace.info().spec.class);
+        Ok((self.r.map_or(scan.clone(), |r| scan.r(r)), is_weak))
+    }
+}
+
+fn print_records(row: &Row, view: &View, out: &mut Output) -> Result<(), Failure> {
+    record::lines(&row.collection, &row.key, view)?.iter().try_for_each(|line| out.line(line))
+}
+
+/// Reports whether rows may be missing. This is only a note, not an error, if the command asked for it with a
+/// low `--r` (`is_weak`).
+pub(crate) fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Result<(), Failure> {
+    out.flush()?;
+    if is_weak {
+        note("note: --r is lower than the keyspace requires; the newest rows may be missing");
+    }
+    let reason = "too few replicas responded, or an object is too large; rows may be missing";
+    if is_complete { Ok(()) } else { Err(Failure::new(INCOMPLETE, reason)) }
+}
+
+pub(super) fn scope(text: &str) -> Result<ScanAddress, String> {
+    let (keyspace, collection) = match text.split_once('/') {
+        Some((keyspace, collection)) => (keyspace, Some(collection)),
+        None => (text, None),
+    };
+    if collection.is_some_and(|collection| collection.is_empty() || collection.contains('/')) {
+        return Err("KEYSPACE or KEYSPACE/COLLECTION".into());
+    }
+    let keyspace = crate::cluster::keyspace::name(keyspace)?.to_string();
+    let collection = collection.map(decode_part);
+    Ok(ScanAddress { keyspace, collection })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_names_a_keyspace_or_a_collection() {
+        assert_eq!(scope("app"), Ok(ScanAddress { keyspace: "app".into(), collection: None }));
+        let collection = Some(b"chat/42".to_vec());
+        assert_eq!(scope("app/chat%2F42"), Ok(ScanAddress { keyspace: "app".into(), collection }));
+        for wrong in ["", "App", "app/", "app/a/b"] {
+            assert!(scope(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Documents, queries and indexes, also through import, export and backup.
+
+use serde_json::{Value, json};
+
+use super::program::{Dev, Done};
+
+fn run(dev: &Dev, command: &str) -> Done {
+    dev.run(&command.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn documents_are_patched_and_found_with_and_without_an_index() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    dev.place.write("todos.csv", "id,due,done\n1,30,false\n2,10,false\n3,20,true\n");
+    ok("import docs todos.csv --collection todos --key id --documents");
+    ok(r#"put docs/todos/4 {"due":5,"done":true,"note":"x","price":1.50} --document"#);
+    ok(r#"patch docs/todos/4 {"done":false,"note":null} --add due=10 --set-add tags=a"#);
+    assert_eq!(ok("get docs/todos/4").trim(), r#"{"done":false,"due":15,"price":1.50,"tags":["a"]}"#);
+    run(&dev, "patch docs/todos/5 --add votes=1").fails("not_found", 3);
+
+    // The cursor of a scan continues in an index.
+    let open = "find docs/todos --where done=false --order due --keys";
+    let first = run(&dev, &format!("{open} --limit 1"));
+    assert!(first.out == "2\n" && first.err.contains("without an index"), "{first:?}");
+    let cursor = first.err.split_once("--cursor ").unwrap().1.lines().next().unwrap();
+    assert!(ok("index create docs/todos due --wait").contains("ready"));
+    let rest = run(&dev, &format!("{open} --cursor {cursor}"));
+    assert!(rest.out == "4\n1\n" && rest.err.contains("with the index todos-due"), "{rest:?}");
+    ok("index drop docs todos-due");
+    assert_eq!(ok("index list docs --json"), "");
+
+    let row: Value = serde_json::from_str(&ok("find docs --where due>20 --json")).unwrap();
+    assert_eq!(row, json!({ "collection": "todos", "key": "1", "value": { "id": 1, "due": 30, "done": false } }));
+    assert_eq!(ok("count docs/todos --where due<=20 --to 4"), "2\n");
+    assert_eq!(ok("scan docs --from 2 --to 4 --reverse --keys"), "todos/3\ntodos/2\n");
+    run(&dev, "find docs/todos --where due=>1").fails("bad_query", 2);
+
+    ok(r#"put core/orders/1 {"state":"open"} --document"#);
+    let pay = r#"patch core/orders/1 {"state":"paid"} --where state=open"#;
+    ok(pay);
+    run(&dev, pay).fails("unmatched", 5);
+    run(&dev, &pay.replace("core", "docs")).fails("usage", 2);
+
+    for line in ok("bench --keyspace docs --mix json,patch,find --keys 4 --count 4 --rounds 1 --json").lines() {
+        assert_eq!(serde_json::from_str::<Value>(line).unwrap()["errors"], 0, "{line}");
+    }
+}
+
+#[test]
+fn documents_under_delete_wins_survive_import_export_and_restore_with_their_indexes() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    dev.place.write("rows", "{\"id\":1,\"to\":null,\"old\":1}\n{\"id\":1,\"to\":{\"city\":\"Turin\"}}\n");
+    dev.place.write("votes", "id,votes\n2,3\n");
+    for _ in 0..2 {
+        ok("import docs rows --collection c --key id --documents");
+        ok("import docs votes --collection c --key id --documents --type votes=counter");
+    }
+    ok(r#"patch docs/c/1 {"to":{"zip":7}}"#);
+    ok("put docs/c/empty {} --document");
+    let all = "1\t{\"id\":1,\"to\":{\"city\":\"Turin\",\"zip\":7}}\n2\t{\"id\":2,\"votes\":3}\nempty\t{}\n";
+    assert_eq!(ok("find docs/c"), all);
+
+    // This document is too large for one patch.
+    let tags = json!({ "type": "set", "value": (0..260).collect::<Vec<_>>() });
+    dev.place.write("large", &json!({ "key": "large", "type": "map", "value": { "tags": tags } }).to_string());
+    ok("import docs large --collection c");
+    assert_eq!(ok("count docs/c --where tags=259"), "1\n");
+
+    ok("export docs --output dump");
+    ok("keyspace create imported --conflict delete_wins");
+    ok("import imported dump");
+    ok("index create docs/c to.city");
+    ok("backup create backup --keyspace docs");
+    ok("restore backup --into restored");
+    for copy in ["imported", "restored"] {
+        assert_eq!(ok(&format!("scan {copy}/c --json")), ok("scan docs/c --json"), "{copy}");
+    }
+    assert!(ok("index list restored").contains("c-to.city"));
+}
