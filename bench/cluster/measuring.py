@@ -1,0 +1,47 @@
+"""Starts a temporary cluster, runs `shoal bench` on it, and prints results."""
+
+import contextlib
+import pathlib
+import shutil
+import tempfile
+import time
+
+from relay import Relays
+from servers import WAIT_SECONDS, Servers, fail
+
+# The round trip between two regions.
+REGIONS_SECONDS = 0.080
+
+
+@contextlib.contextmanager
+def cluster(binary, count, limits="", under=(), regions=None, settings=""):
+    """Starts a cluster, waits until it accepts requests, and creates the keyspace for `shoal bench`."""
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="shoal-cluster-"))
+    servers = Servers(binary, directory, count, limits, under)
+    servers.settings = settings
+    try:
+        if regions:
+            servers.advertised = Relays(dict(zip(servers.ports, regions)), REGIONS_SECONDS).ports
+        servers.start_all()
+        began = time.monotonic()
+        while servers.run("keyspace", "create", "cache", "--conflict", "lww", "--layout", "key") is None:
+            if time.monotonic() - began > WAIT_SECONDS:
+                fail(f"{count} nodes do not serve after {WAIT_SECONDS} s")
+        yield servers
+    finally:
+        servers.stop()
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def bench(servers, *arguments, index=0):
+    """Runs `shoal bench`. Returns its results for each mix."""
+    pids = [part for pid in servers.pids() for part in ("--pid", pid)]
+    phases = servers.run("bench", "--rounds", 1, *pids, *arguments, index=index)
+    return {phase["op"]: phase for phase in phases or fail("shoal bench failed")}
+
+
+def table(head, lines):
+    lines = [head, *lines]
+    widths = [max(len(str(line[column])) for line in lines) for column in range(len(head))]
+    for line in lines:
+        print("  ".join(str(cell).ljust(width) for cell, width in zip(line, widths)).rstrip())
