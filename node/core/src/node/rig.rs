@@ -139,8 +139,9 @@ impl Rig {
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
         let (connection, request) = (self.connection, RequestId(1));
         self.handle(Input::ClientCall { connection, request, caller, call });
-        // Requests for large rows are queued.
-        while self.is_storing && self.client_responses.is_empty() {
+        // Requests for large rows are queued, and so is the one after a scan of a keyspace.
+        let began = self.now.instant;
+        while self.client_responses.is_empty() && (self.is_storing || self.now.instant == began) {
             self.now.instant = self.now.instant + Duration::from_millis(1);
             self.handle(Input::Tick);
         }

@@ -315,7 +315,7 @@ fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
     for (json, first, count, bytes_max, rounds_max) in [
         ("{}", 0, 20, 100_000, 8),
         (r#"{"limit":1000}"#, 0, 1_000, 4_000_000, 5),
-        (r#"{"where":{"n":4999}}"#, 4_999, 1, 5_000_000, 20),
+        (r#"{"where":{"n":4999}}"#, 4_999, 1, 5_000_000, 50),
     ] {
         assert_eq!(keys(&[cluster.page(&across(json)).unwrap()]), Vec::from_iter(first..first + count));
         let (bytes, rounds) = (cluster.moved_bytes, cluster.rounds_count);
