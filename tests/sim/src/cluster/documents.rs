@@ -76,7 +76,7 @@ impl Sim {
         if sim.see_leavers_off() && sim.wait_until_serving() && (!has_days || sim.await_horizon(Actor::BIND_DAYS)) {
             application.work(WORK / 10, STEPS_COUNT / 10);
             application.drain();
-            (0..2).for_each(|space| application.read_indexes(space));
+            (0..=usize::from(application.searches_keyspaces())).for_each(|space| application.read_indexes(space));
         }
 
         let Application { documents, reads, searches, .. } = application;
@@ -149,28 +149,35 @@ impl Application<'_> {
     /// Begins one random request.
     fn step(&mut self) {
         let dice = &mut self.sim.world.dice;
-        if dice.percent(70) {
+        if dice.percent(50) {
             self.latest = dice.index(self.documents.len());
         }
         let (index, document) = (self.latest, &self.documents[self.latest]);
         match if self.sessions.is_empty() { 0 } else { dice.index(100) } {
             0..=5 => self.post(ClientMessage::Hello, Awaited::Session),
             6..=9 => self.change_index(),
-            10..=21 => self.repeat(),
-            22..=29 => self.write(index, &Observed::default(), 0),
+            10..=25 => self.repeat(),
             // After an unknown outcome of such a write, its document cannot be judged.
-            30..=44 if index % 5 == 0 => self.write_without_session(index),
-            30..=64 => {
+            26..=58 if index % 5 == 0 => self.write_without_session(index),
+            26..=33 => self.write(index, &Observed::default(), 0),
+            34..=67 => {
                 let get = Get { place: document.place.clone(), r: None, min_ctx: None };
                 self.send(DataRequest::Get(get), Awaited::Read(index));
             }
-            // A page of a whole keyspace costs as much as a hundred others.
             _ if document.spec.layout == KeyspaceLayout::Key && dice.percent(88) => {}
             _ => {
-                self.searches.push(Search::draw(dice, document));
-                self.ask(self.searches.len() - 1);
+                let search = Search::draw(dice, document);
+                if search.scan.scope != ScanScope::Keyspace || self.searches_keyspaces() {
+                    self.searches.push(search);
+                    self.ask(self.searches.len() - 1);
+                }
             }
         }
+    }
+
+    /// A page of a whole keyspace costs as much as a hundred others. So they are rare, and only odd seeds have any.
+    fn searches_keyspaces(&self) -> bool {
+        self.sim.scenario.seed % 2 == 1
     }
 
     fn change_index(&mut self) {
@@ -205,7 +212,8 @@ impl Application<'_> {
         let Some(built) = built else { return self.sim.world.find("progress", "an index is not built") };
 
         for IndexInfo { index, .. } in built {
-            let scope = if index.spec.across { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
+            let is_wide = index.spec.across && self.searches_keyspaces();
+            let scope = if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
             let order = PATHS.into_iter().find(|path| *path == index.spec.path.to_string());
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
             let is_used = (0..TRIES_MAX).any(|_| {

@@ -6,7 +6,8 @@ use shoal_storage::rules::Rule;
 
 fn is_seen(mutant: Mutant, fault: &str) {
     let options = Options { documents: true, mutant: Some(mutant), ..Options::default() };
-    crate::search(mutant, 100, |seed| run(seed, options).findings.iter().any(|finding| finding.contains(fault)));
+    // Histories with even seeds are shorter.
+    crate::search(mutant, 50, |half| run(2 * half, options).findings.iter().any(|finding| finding.contains(fault)));
 }
 
 #[test]

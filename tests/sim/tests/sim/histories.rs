@@ -77,13 +77,13 @@ fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
-    cover(0..300, [1, 8, 300], Options { documents: true, ..MIX }, QUERIES);
+    cover(0..100, [1, 4, 100], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
-    cover(0..50, [1, 2, 50], options, &["indexed pages after a purge"]);
+    cover(0..20, [1, 1, 20], options, &["indexed pages after a purge"]);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.

@@ -97,6 +97,8 @@ fn a_write_is_found_beside_a_wiped_replica() -> bool {
     replicas.stage.act(Act::Wipe(1));
     replicas.stage.act(Act::Boot(1));
     replicas.stage.pause(10);
+    // The coordinator looks for another replica when this one is slow.
+    replicas.stage.act(Act::SlowNode(2, 600));
     replicas.find(BY_A) == "x"
 }
 

@@ -64,8 +64,9 @@ impl Application<'_> {
     /// Lets a node bind a patch or a whole write. The ledger knows what that has seen only if all other writes are settled.
     pub(super) fn write_without_session(&mut self, index: usize) {
         let (world, document) = (&mut self.sim.world, &mut self.documents[index]);
-        let Some(edit) = document.draw(&mut world.dice, world.now, false) else { return };
-        let (operation, seen) = (edit.operation(), document.settled_by(world.now));
+        let seen = document.settled_by(world.now);
+        let Some(edit) = document.draw(&mut world.dice, world.now, seen == 0) else { return };
+        let operation = edit.operation();
         if matches!(operation, Operation::Patch(_)) && seen == document.select(|_| true) {
             let unsettled = Unsettled { document: index, write: document.writes.len(), bound: None };
             document.writes.push(Edit { seen, ..edit });
