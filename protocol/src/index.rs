@@ -124,7 +124,7 @@ pub struct IndexNode {
 pub struct IndexProgress {
     /// An estimate from 0 to 99, or 100 when the index is built.
     pub percent: u8,
-    /// Entries in the rows files. Those of recent writes are still in memtables, and do not count.
+    /// Entries in rows files and memtables. A row that was changed recently can count in both.
     pub entries: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,

@@ -123,13 +123,14 @@ impl Store {
         }
     }
 
-    /// Returns the state of an index, as the last sweep has found it.
+    /// Returns the state of an index: what the last sweep has found, and its postings.
     #[must_use]
     pub fn index_stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
         let mut stats = self.row_stats().indexes.get(&(keyspace, index)).copied().unwrap_or_else(|| {
             let rows_count = self.row_stats().keyspaces.get(&keyspace).map_or(1, |counts| counts.rows());
             IndexStats { rows_count, rows_left: rows_count, ..IndexStats::default() }
         });
+        stats.add(&self.memtables.postings.stats(keyspace, index));
         stats.rows_left += u64::from(self.lookups.backfilling.contains(&(keyspace, index)));
         stats
     }

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::{IndexId, KeyspaceId, Lsn, Partition};
 
-use super::entry::{EntryRange, entries_of, weight};
-use super::{IndexSpecs, Indexes};
+use super::entry::{EntryRange, Section, entries_of, weight};
+use super::{IndexSpecs, IndexStats, Indexes};
 use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey};
 use crate::memtable::flush_debt::flush_debt;
@@ -26,7 +26,28 @@ pub(crate) struct Postings {
     keys: RowMap<KeyPostings>,
     /// The last delta that may have changed the postings of each partition.
     last: BTreeMap<Partition, Lsn>,
-    bytes: usize,
+    sizes: PostingSizes,
+}
+
+#[derive(Debug, Default)]
+struct PostingSizes {
+    memory: usize,
+    /// The number and the length of the postings of each index that has any.
+    indexes: BTreeMap<(KeyspaceId, IndexId), [u64; 2]>,
+}
+
+impl PostingSizes {
+    /// Counts a posting that comes, with the `sign` 1, or goes, with -1.
+    fn count(&mut self, entry: &[u8], sign: isize) {
+        self.memory = self.memory.saturating_add_signed(sign * memory(entry).cast_signed());
+        let Some(Section { keyspace, index, .. }) = Section::of(entry) else { return };
+        let [count, bytes] = self.indexes.entry((keyspace, index)).or_default();
+        *count = count.saturating_add_signed(sign as i64);
+        *bytes = bytes.saturating_add_signed((sign * entry.len().cast_signed()) as i64);
+        if *count == 0 {
+            self.indexes.remove(&(keyspace, index));
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +59,12 @@ struct KeyPostings {
 
 impl Postings {
     pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
+        self.sizes.memory
+    }
+
+    pub(crate) fn stats(&self, keyspace: KeyspaceId, index: IndexId) -> IndexStats {
+        let [entries, bytes] = self.sizes.indexes.get(&(keyspace, index)).copied().unwrap_or_default();
+        IndexStats { entries, bytes, ..IndexStats::default() }
     }
 
     pub(crate) fn last(&self, partition: Partition) -> Lsn {
@@ -66,7 +92,7 @@ impl Postings {
         self.last.insert(key.partition(), lsn.max(self.last(key.partition())));
         let mut entries: Vec<Arc<[u8]>> = entries.into_iter().map(Arc::from).collect();
         entries.retain(|entry| self.entries.insert(Arc::clone(entry)));
-        self.bytes += memory(&entries);
+        entries.iter().for_each(|entry| self.sizes.count(entry, 1));
         match self.keys.get_mut(key) {
             Some(posted) => posted.entries.extend(entries),
             None if entries.is_empty() => {}
@@ -80,7 +106,7 @@ impl Postings {
             let is_old = |old: &mut Arc<[u8]>| entries.binary_search_by(|entry| entry[..].cmp(old)).is_err();
             for old in posted.entries.extract_if(.., is_old) {
                 self.entries.remove(&old);
-                self.bytes -= memory(&[old]);
+                self.sizes.count(&old, -1);
             }
             posted.credit = 0;
             if posted.entries.len() == entries.len() {
@@ -91,9 +117,10 @@ impl Postings {
     }
 
     fn remove(&mut self, key: &RowKey) {
-        let entries = self.keys.remove(key).unwrap_or_default().entries;
-        self.bytes -= memory(&entries);
-        entries.iter().for_each(|entry| _ = self.entries.remove(entry));
+        for entry in self.keys.remove(key).unwrap_or_default().entries {
+            self.entries.remove(&entry);
+            self.sizes.count(&entry, -1);
+        }
     }
 }
 
@@ -177,17 +204,17 @@ impl Memtables {
     }
 
     pub(crate) fn check_postings(&self) -> Result<(), Violation> {
-        let Postings { entries, keys, bytes, .. } = &self.postings;
-        ensure_count("bytes of postings", *bytes, keys.sum(|_, posted| memory(&posted.entries)))?;
+        let Postings { entries, keys, sizes, .. } = &self.postings;
+        ensure_count("bytes of postings", sizes.memory, entries.iter().map(|entry| memory(entry)).sum())?;
         ensure_count("postings", entries.len(), keys.sum(|_, posted| posted.entries.len()))?;
         let is_held = keys.range((Unbounded, Unbounded)).all(|(key, _)| self.entries_bytes(key) > 0);
         ensure("postings leave with their deltas", is_held)
     }
 }
 
-/// Returns the memory of postings. Their bytes count twice, for the copy of a long row key.
-fn memory(entries: &[Arc<[u8]>]) -> usize {
-    entries.iter().map(|entry| POSTING_BYTES + 2 * entry.len()).sum()
+/// Returns the memory of a posting. Its bytes count twice, for the copy of a long row key.
+const fn memory(entry: &[u8]) -> usize {
+    POSTING_BYTES + 2 * entry.len()
 }
 
 /// Memory of a posting beside its bytes: its allocation, and its slots in both maps.

@@ -262,6 +262,7 @@ fn a_hot_key_has_one_posting_and_reads_no_row() {
     (0..50).for_each(|number| rig.put("c/k", number));
     assert!(rig.out.iter().all(|effect| matches!(effect, StoreEffect::Wal(_))));
     assert_eq!(rig.named().unwrap(), "k");
+    assert_eq!(rig.store.index_stats(keyspace(false), spec(false).id()).entries, 1);
 }
 
 #[test]
