@@ -99,7 +99,7 @@ impl RowsWriter {
             })
         })?;
         swept.written.add(&WriteVolume { chunks: 1, feed_bytes: chunk.written_bytes, ..WriteVolume::default() });
-        swept.is_unfinished = true;
+        swept.is_unfinished |= chunk.is_full();
         Ok(())
     }
 }
