@@ -86,8 +86,12 @@ impl Snapshot {
     /// Applies an operation that is based on this state.
     ///
     /// # Errors
-    /// See docs/errors.md; `unknown` contains the bound operation.
+    /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if it changes fields of a
+    /// document that was absent.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
+        if self.is_absent() {
+            self.key.check_target(self, &operation)?;
+        }
         self.key.apply(operation, &self.observed).await
     }
 

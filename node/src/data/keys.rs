@@ -89,7 +89,12 @@ pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> R
         }
         conditional::apply(&key, Change::Put { value, condition: args.conditions.condition(args.if_absent) }, out).await
     };
-    connect.in_session(put).await.map_err(to_write)
+    connect.in_session(put).await.map_err(|failure| match failure.code() {
+        "wrong_type" if args.target.path.is_empty() => {
+            failure.hint("add --document to write a document; `shoal del` removes what is there, of any type")
+        }
+        _ => to_write(failure),
+    })
 }
 
 async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Written, Failure> {

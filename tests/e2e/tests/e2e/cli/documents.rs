@@ -18,6 +18,8 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     ok(r#"patch docs/todos/4 {"done":false,"note":null} --add due=10 --set-add tags=a"#);
     assert_eq!(ok("get docs/todos/4").trim(), r#"{"done":false,"due":15,"price":1.50,"tags":["a"]}"#);
     run(&dev, "patch docs/todos/5 --add votes=1").fails("not_found", 3);
+    run(&dev, "map set-field docs/todos/5 due 1").fails("not_found", 3);
+    assert!(run(&dev, "put docs/todos/4 {}").err.contains("--document"));
 
     // The cursor of a scan continues in an index.
     let open = "find docs/todos --where done=false --order due --keys";
