@@ -52,10 +52,11 @@ impl Calls {
         let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Version(seen)];
         let condition = if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
         let change = match (purpose, dice.index(10)) {
-            (Purpose::Register, 0..=5) => Change::Put { value, condition },
-            (Purpose::Register, 6) => Change::Patch { patch: value, filter: None, condition },
-            (Purpose::Register, 7) => {
-                let filter = format!(r#"{{"n":{{"ge":{}}}}}"#, self.keys[key].len().saturating_sub(3));
+            (Purpose::Register, 0..=4) => Change::Put { value, condition },
+            (Purpose::Register, 5) => Change::Patch { patch: value, filter: None, condition },
+            (Purpose::Register, 6..=7) => {
+                let least = self.keys[key].len().saturating_sub(dice.pick(&[0, 6]));
+                let filter = format!(r#"{{"n":{{"ge":{least}}}}}"#);
                 Change::Patch { patch: value, filter: Some(filter), condition: Condition::Always }
             }
             (Purpose::Register, _) => Change::Delete { condition },
