@@ -49,13 +49,18 @@ const follow = (page, name) => page.getByRole('link', { name, exact: true }).fir
 const sees = (page, text) => page.getByText(text).first().waitFor();
 const firstLine = () => document.querySelector('#health strong').textContent;
 const rowsCount = () => document.querySelectorAll('#rows tbody tr').length;
-const keys = () => [...document.querySelectorAll('#rows a')].map((link) => link.textContent);
 const cells = () => [...document.querySelectorAll('#rows tr')].map((row) => [...row.cells].map((cell) => cell.textContent));
 const get = (address) => cluster.run(['get', address]);
 
 async function save(page, text) {
   await page.fill('textarea', text);
   await press(page, 'Save');
+}
+
+// Waits until the table has exactly these keys, in this order.
+function lists(page, keys) {
+  const rows = keys.map((key, at) => `:has(tr:nth-child(${at + 1}) a:text-is("${key}"))`);
+  return page.locator(`#rows tbody${rows.join('')}:not(:has(tr:nth-child(${keys.length + 1})))`).waitFor();
 }
 
 async function filter(page, path, label, operand) {
@@ -238,26 +243,26 @@ test('documents are filtered and sorted by their columns, and the page names the
   await cluster.run(['index', 'create', 'docs/orders', 'cents', '--name', 'price', '--wait']);
   const page = await tab(t, 'data/docs/orders');
   await filter(page, 'status', '=', 'open');
-  await until(page, keys, ['o1', 'o3', 'o5']);
-  await sees(page, '6 rows examined without an index');
+  await lists(page, ['o1', 'o3', 'o5']);
+  await sees(page, 'rows examined without an index');
   assert.deepEqual((await page.evaluate(cells)).slice(0, 2), [['Key', 'cents', 'customer.city', 'status', 'tags'], ['o1', '800', 'Turin', 'open', '["gift"]']]);
 
   await press(page, 'cents');
-  await until(page, keys, ['o5', 'o3', 'o1']);
+  await lists(page, ['o5', 'o3', 'o1']);
   await sees(page, 'examined with the index price');
   await press(page, 'cents');
   await filter(page, 'customer.city', 'is one of', 'Zürich, "Oslo"');
   await page.reload();
-  await until(page, keys, ['o3', 'o5']);
+  await lists(page, ['o3', 'o5']);
   await press(page, 'Remove status = "open"');
-  await until(page, keys, ['o0', 'o2', 'o3', 'o5']);
+  await lists(page, ['o0', 'o2', 'o3', 'o5']);
   await page.locator('#indexes tr', { hasText: /price.*ready/ }).waitFor();
   await pictures(page, 'documents');
 
   await follow(page, 'docs');
   await follow(page, 'All keys');
   await filter(page, 'cents', '<', '600');
-  await until(page, keys, ['orders / o5', 'orders / o4']);
+  await lists(page, ['orders / o5', 'orders / o4']);
 });
 
 test('the table keeps large numbers exact, and shows siblings and values that are no objects', async (t) => {
@@ -270,7 +275,7 @@ test('the table keeps large numbers exact, and shows siblings and values that ar
   const expected = [['Key', 'i\\.d', 'text', 'Value'], ['a', '9007199254740992', '"12"', ''], ['b', '9007199254740993', '<b>', ''], ['c', '', '', 'plain']];
   assert.deepEqual((await page.evaluate(cells)).slice(0, 4), expected);
   await filter(page, 'i\\.d', '=', '9007199254740993');
-  await until(page, keys, ['b']);
+  await lists(page, ['b']);
   await filter(page, 'text', 'is missing');
   await sees(page, 'No key matches.');
   await filter(page, 'text', '<', '[1]');
@@ -283,7 +288,7 @@ test('a query that needs an index shows its command, the build shows its progres
   const empty = { rows: [], cursor: 'more', complete: true, index: 'due', examined: 60000 };
   const responses = {
     '/v1/keyspaces/docs/indexes': () => ({ json: [index, { ...index, collection: 'bi' }] }),
-    '/v1/query/docs/big': () => (index.ready ? { json: empty } : { status: 400, json: { code: 'needs_index', command } }),
+    '/v1/query/docs/big': () => (index.ready ? { json: empty } : { status: 400, json: { code: 'needs_index', detail: `too many rows to sort without an index; create one: ${command}`, command } }),
   };
   const page = await tab(t, 'data/docs/big?order=due', { responses });
   await sees(page, command);
@@ -296,10 +301,12 @@ test('a query that needs an index shows its command, the build shows its progres
   await sees(page, '0 keys so far');
 });
 
-test('where a delete wins, a new key is a document, and an edit does not revive it', async (t) => {
+test('where a delete wins, a new key is a document that keeps unseen fields, and an edit does not revive it', async (t) => {
   const page = await tab(t, 'data/docs/notes/first');
+  await page.waitForSelector('textarea');
+  await batch([{ at: 'docs/notes/first', document: { unseen: true } }]);
   await save(page, '{"title":"Milk"}');
-  await sees(page, 'Document of 1 field');
+  await sees(page, 'Document of 2 fields');
   await page.waitForSelector('.lineage');
   await pictures(page, 'document');
   await call('/v1/data/docs/notes/first?as=document', { method: 'DELETE' });

@@ -8,11 +8,11 @@ export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const logIn = (token) => sessionStorage.setItem(TOKEN, token);
 export const logOut = () => sessionStorage.removeItem(TOKEN);
 
-// A request that failed. The status is 0 if the node did not respond.
+// A request that failed. The status is 0 if the node did not respond. That for an absent key can have a context.
 export class Refusal extends Error {
-  constructor(status, { code, detail, command }) {
+  constructor(status, { code, detail, command }, context) {
     super(detail);
-    Object.assign(this, { status, code, command });
+    Object.assign(this, { status, code, command, context });
   }
 }
 
@@ -26,7 +26,8 @@ export async function send(path, { headers, withinMs = RESPONSE_TIMEOUT_MS, ...r
   } catch {
     throw new Refusal(0, { detail: `${location.host} does not respond` });
   }
-  throw new Refusal(response.status, await response.json().catch(() => ({ detail: `the response has status ${response.status}` })));
+  const reason = await response.json().catch(() => ({ detail: `the response has status ${response.status}` }));
+  throw new Refusal(response.status, reason, response.headers.get('shoal-context') ?? undefined);
 }
 
 export const fetchJson = async (path, options) => JSON.parse(await send(path, options));

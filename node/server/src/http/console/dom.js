@@ -37,8 +37,8 @@ export const input = (name, label, attributes = {}) =>
 
 // Shows an error. That of a query that needs an index has a command, which one click selects.
 export function problem({ message, command }) {
-  const remedy = command && ['There are too many keys to sort without an index. Create it with this command, and run the query again when it is ready.', make('code', {}, command)];
-  return make('p', { class: 'problem', role: 'alert' }, remedy || sentence(message));
+  const text = sentence(message);
+  return make('p', { class: 'problem', role: 'alert' }, command ? [text.split(command)[0], make('code', {}, command)] : text);
 }
 
 // Returns a form. `submit` gets its fields by name.

@@ -10,7 +10,7 @@ import { creation, view } from './values.js';
 // A larger context does not fit into a header.
 const HEADER_BYTES_MAX = 4096;
 // The operations that take something away, and so need the context.
-const REPLACING = ['put', 'delete', 'set_remove', 'flag'];
+const REPLACING = ['put', 'document', 'delete', 'set_remove', 'flag'];
 
 export async function keyPage(page, keyspace, parts) {
   const place = address(parts);
@@ -18,8 +18,10 @@ export async function keyPage(page, keyspace, parts) {
   const isConsistent = keyspace.conflict === 'refuse';
 
   async function show() {
-    const record = await send(`/v1/data/${place}`).then(parse, (error) => (error.code === 'not_found' ? undefined : Promise.reject(error)));
-    const key = { ...changes(place, record, isConsistent), attempt, onlyRegisters: isConsistent, prefersDocuments: keyspace.conflict === 'delete_wins' };
+    const found = (record) => ({ record, context: member(record, 'context') });
+    const absent = (error) => (error.code === 'not_found' ? { context: error.context } : Promise.reject(error));
+    const { record, context } = await send(`/v1/data/${place}`).then(parse).then(found, absent);
+    const key = { ...changes(place, record, context, isConsistent), attempt, onlyRegisters: isConsistent, prefersDocuments: keyspace.conflict === 'delete_wins' };
     value.replaceChildren(record ? present(record, key, short(parts.map(readable).join('/'), 200)) : card('This key does not exist', creation(key)));
     // The dots of a consistent key are ballots, which tell a person nothing.
     if (isConsistent) return;
@@ -74,8 +76,7 @@ function present(record, key, name) {
 }
 
 // Returns the functions that change a key, which was read as `record` or was absent. Operands are JSON as text.
-function changes(place, record, isConsistent) {
-  const context = record && member(record, 'context');
+function changes(place, record, context, isConsistent) {
   const version = record?.members.get('version')?.source;
   const condition = version ? { 'if-match': `"${version}"` } : { 'if-none-match': '*' };
   const seen = isConsistent ? condition : { 'shoal-context': context ?? 'none' };
