@@ -122,6 +122,16 @@ class Blocking(unittest.TestCase):
             lossy.patch(key, {"stats": Operation.counter_add(1).at("edits")})
             self.assertEqual(self.document(key), {"kept": 2, "stats": {"edits": 3, "last": "b"}, "tags": ["b"], "null": None})
 
+    def test_numbers_and_lists_of_a_document_take_operations_and_can_be_put_back(self) -> None:
+        key = "docs/bases/key"
+        self.shoal.put_document(key, {"stock": 10, "tags": ["a", "b"]})
+        self.shoal.patch(key, {"stock": Operation.counter_add(-1), "tags": Operation.set_add("c")})
+        self.shoal.apply(key, Operation.counter_add(-2).at("stock"))
+        self.shoal.apply(key, Operation.set_remove("a").at("tags").after(self.shoal.get(key)))
+        [read] = self.shoal.find("docs/bases")
+        self.shoal.put_document(key, {**read.value, "name": "lamp"}, after=read)
+        self.assertEqual(self.document(key), {"stock": 7, "tags": ["b", "c"], "name": "lamp"})
+
     def test_patches_after_the_same_read_conflict_until_a_later_one(self) -> None:
         self.shoal.put_document(self.key, {"city": "Paris"})
         read = self.shoal.get_document(self.key)

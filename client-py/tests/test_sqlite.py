@@ -9,10 +9,11 @@ from cluster import TIMEOUT, start
 from random_queries import Dataset, Json, Oracle, datasets, sql_of
 from shoal_client import Address, Client, Document
 
+IS_RELEASE = os.environ.get("TEST_TIER") == "release"
 #: Each seed draws other rows from the four datasets. The queries are counted for each seed and dataset.
-SEEDS_COUNT, QUERIES_COUNT = (2, 1250) if os.environ.get("TEST_TIER") == "release" else (1, 60)
+SEEDS_COUNT, QUERIES_COUNT = (2, 1250) if IS_RELEASE else (1, 60)
 #: The scopes take turns. A query of a whole keyspace asks all partitions, so those are few.
-SCOPES = ["documents", "values"] * 9 + ["across", "key"]
+SCOPES = ["documents", "values"] * (32 if IS_RELEASE else 9) + ["across", "key"]
 
 
 @dataclass(frozen=True)
@@ -28,7 +29,7 @@ class Case:
 
 class Comparison(unittest.TestCase):
     def test_random_queries_find_the_rows_of_sqlite(self) -> None:
-        _, token, urls = start()
+        self.servers, token, urls = start()
         self.tally = Counter[str]()
         with Client(urls, token=token, timeout=TIMEOUT) as self.shoal:
             for seed in range(SEEDS_COUNT):
@@ -60,6 +61,8 @@ class Comparison(unittest.TestCase):
         changed = list(dataset.rows)[::6]
         for key, other in zip(changed, reversed(changed)):
             write(key, dataset.rows[other])
+        # To weigh its data for a plan, each node flushes. So most entries are on disk, and those of the later writes in memory.
+        self.assertIsNotNone(self.servers.run("--timeout", TIMEOUT, "cluster", "plan"))
         for wait in (False, True):
             for path in dataset.indexed:
                 self.shoal.create_index(keyspace, path, wait=wait)

@@ -49,7 +49,8 @@ class Methods(Queries):
     ) -> Call[Written]:
         """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
 
-        Later patches can add to its integers and lists. In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+        Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if a counter may have changed since.
+        In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
         return self._change(address, Operation({"document": value}), after, w, fence)
 
