@@ -67,7 +67,7 @@ export class Collection extends Observable {
   }
 
   async find(query, options) {
-    const checked = new Query(query);
+    const checked = new Query(query, this.name);
     if (await this.#mustAsk(options)) {
       const page = await find(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
       return { ...page, rows: page.rows.map(({ collection, ...row }) => row) };
@@ -77,14 +77,14 @@ export class Collection extends Observable {
   }
 
   async count(query, options) {
-    const checked = new Query(query);
+    const checked = new Query(query, this.name);
     if (await this.#mustAsk(options)) return count(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
     return checked.matches(this.name, this.#rows.entries()).length;
   }
 
   // Returns the rows of a query that this browser has, and keeps them up to date.
   live(query) {
-    return new Live(this.name, this.#rows, new Query(query));
+    return new Live(this.name, this.#rows, new Query(query, this.name));
   }
 
   // Returns the current rows of such a query.

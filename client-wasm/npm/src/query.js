@@ -36,8 +36,8 @@ export class Query {
   #keys;
   #after;
 
-  // Throws `bad_query`.
-  constructor(query = {}) {
+  // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its `collection`.
+  constructor(query = {}, collection) {
     check(isObject(query), 'query', 'use an object, such as {"where": {"done": false}, "limit": 20}');
     for (const [name, value] of Object.entries(query)) {
       check(MEMBERS[name], name, 'unknown member; conditions belong in `where`, beside order, reverse, limit, cursor, from, to and prefix');
@@ -53,7 +53,8 @@ export class Query {
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
     this.#after = cursor && positionOf(cursor, this.#order ? 3 : 2);
-    check(cursor == null || this.#after, 'cursor', 'use the cursor of a page of this query');
+    const fits = this.#after && (this.#order || !collection || this.#after[0] === utf8(collection));
+    if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
     this.limit = limit;
   }
 

@@ -127,7 +127,8 @@ test('a keyspace is paged through by collection and key', async () => {
   for (const [name, key] of ['b1', 'a2', 'a3']) await shop.collection(name).document(key).put({}).acked;
   const { rows, cursor } = await shop.find({ limit: 2 });
   assert.deepEqual([keys(rows), (await shop.find({ cursor })).rows[0].collection, await shop.count()], [['2', '3'], 'b', 3]);
-  for (const wrong of [{ cursor, order: 'a' }, { cursor: '!' }, { where: { owner: undefined } }]) {
-    await assert.rejects(shop.find(wrong), { code: 'bad_query' });
+  for (const wrong of [{ cursor, order: 'a' }, { cursor: '!' }, { cursor }]) {
+    assert.throws(() => shop.collection('b').live(wrong), { code: 'bad_request' });
   }
+  await assert.rejects(shop.find({ where: { owner: undefined } }), { code: 'bad_query' });
 });
