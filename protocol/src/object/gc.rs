@@ -212,7 +212,14 @@ impl Object {
     pub(super) fn sum_resets_below_floor(&mut self) {
         let floor = self.context.floor();
         if self.has_ended_cells(floor) {
-            self.change_counters(&Body::default(), &|counter, _| counter.summed(floor).resets());
+            self.change_counters(&Body::default(), &|counter, _| {
+                let summed = counter.summed(floor);
+                let resets = summed.resets();
+                // A whole write can also add to a counter.
+                let cell =
+                    |actor: Actor| if actor.has_ended_by(floor) { resets.cell(actor) } else { summed.cell(actor) };
+                Counter::from_cells(summed.iter().map(|(actor, _)| (actor, cell(actor))))
+            });
         }
     }
 
@@ -314,7 +321,7 @@ fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
 mod tests {
     use super::*;
     use crate::causality::Dot;
-    use crate::object::{Mint, Operation, View, bind, bind_seen};
+    use crate::object::{Mint, Operation, Patch, View, bind, bind_seen};
     use crate::time::{Hlc, WallTime};
 
     fn mint(day: u16, total: Option<Totals>) -> Mint {
@@ -356,6 +363,20 @@ mod tests {
             let first = (1..30).map(Day).find(|day| object.clone().purged(*day) != Purged::Unchanged);
             assert_eq!([object.purge_day(), first], [day.map(Day); 2], "{object:?}");
         }
+    }
+
+    #[test]
+    fn a_whole_write_that_resets_a_sum_keeps_its_own_addition() {
+        let write = |day, by, observed: &Object| {
+            let whole = Patch::whole(vec![(vec!["n".to_owned()], Operation::CounterAdd { by })]).unwrap();
+            let mut mint = mint(day, None);
+            mint.dot.n = 2;
+            merge(observed, &bind(&Operation::Patch(whole), &mint, observed).unwrap())
+        };
+        let vacant = Object::default();
+        let mut summed = merge(&write(2, 5, &vacant), &write(3, 5, &vacant));
+        summed.purge(Day(3));
+        assert_eq!(view(&write(9, 1, &summed)), view(&write(9, 1, &vacant)));
     }
 
     #[test]
