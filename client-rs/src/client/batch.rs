@@ -3,10 +3,13 @@
 //! Shape: keys of operations that depend on the current state are read first, in one request. Then all
 //! operations are bound and sent. If a counter operation must wait for an earlier one of the same batch, it
 //! is sent with the next request. Operations that crowded keys refuse are sent again at once, without the session.
+//! A write that must see an earlier one of its document waits for the next *round*, which reads the key again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, BatchItem, ClientRequest, ClientResponse, Get, Operate, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
@@ -96,47 +99,86 @@ impl Batch {
     /// # Errors
     /// Fails only if the client cannot get a session. Otherwise each operation has its own result.
     pub async fn send(mut self) -> Result<Vec<Result<BatchResponse, Error>>, Error> {
-        let unread: Vec<usize> = (0..self.items.len()).filter(|at| self.items[*at].observed.is_none()).collect();
         let mut verdicts: Verdicts = self.items.iter().map(|_| None).collect();
+        let mut missing = Error::Protocol { reason: "an operation got no response".into() };
+        for (index, round) in self.rounds().into_iter().enumerate() {
+            if let Err(error) = self.send_round(&round, &mut verdicts).await {
+                if index == 0 {
+                    return Err(error);
+                }
+                missing = error;
+                break;
+            }
+        }
+        Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(|| Err(missing.clone()))).collect())
+    }
+
+    /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
+    /// that key, once there is a patch or a whole write among them.
+    fn rounds(&self) -> Vec<Vec<usize>> {
+        let mut rounds: Vec<Vec<usize>> = vec![Vec::new()];
+        // For each written key: its latest round, and whether it has a patch there.
+        let mut latest = BTreeMap::<&Place, (usize, bool)>::new();
+        for (at, Item { key, operation, observed }) in self.items.iter().enumerate() {
+            let Some(operation) = operation else {
+                rounds[0].push(at);
+                continue;
+            };
+            let is_patch = matches!(operation, Operation::Patch(_));
+            let (round, has_patch) = match latest.get(&key.place).copied() {
+                Some((round, has_patch)) if observed.is_none() && (has_patch || is_patch) => (round + 1, is_patch),
+                Some((round, has_patch)) => (round, has_patch || is_patch),
+                None => (0, is_patch),
+            };
+            latest.insert(&key.place, (round, has_patch));
+            if round == rounds.len() {
+                rounds.push(Vec::new());
+            }
+            rounds[round].push(at);
+        }
+        rounds
+    }
+
+    async fn send_round(&mut self, round: &[usize], verdicts: &mut Verdicts) -> Result<(), Error> {
+        let unread: Vec<usize> = round.iter().copied().filter(|at| self.items[*at].observed.is_none()).collect();
         let engine = &self.client.engine;
         let session = engine.session(engine.deadline(self.deadline)).await?;
-        self.send_open(&mut verdicts).await?;
+        self.send_open(round, verdicts).await?;
 
         // A session ends early when the calendar catches up after an outage. The refused operations have stored nothing.
         let has_ended =
             |verdict: &mut Result<_, _>| matches!(verdict, Err(Error::Request(RequestError::SessionExpired)));
-        if verdicts.iter_mut().filter_map(|verdict| verdict.take_if(has_ended)).count() > 0 {
+        if round.iter().filter_map(|at| verdicts[*at].take_if(has_ended)).count() > 0 {
             self.client.engine.renounce(&session);
-            if let Err(error) = self.send_open(&mut verdicts).await {
+            if let Err(error) = self.send_open(round, verdicts).await {
                 verdicts.iter_mut().for_each(|verdict| _ = verdict.get_or_insert_with(|| Err(error.clone())));
             }
         }
 
-        // All reads came first, so an earlier operation of this batch may have created the document or changed a type.
+        // Another client may have changed a type or a counter since the read.
         for at in unread {
             if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
                 (&self.items[at], &verdicts[at])
-                && (matches!(error, RequestError::NoDocument)
-                    || matches!(operation, Operation::Patch(_)) && is_outdated(operation, error))
+                && matches!(operation, Operation::Patch(_))
+                && is_outdated(operation, error)
             {
                 verdicts[at] = Some(Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written));
             }
         }
-        let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
-        Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
+        Ok(())
     }
 
-    /// Sends the operations that have no verdict.
-    async fn send_open(&mut self, verdicts: &mut Verdicts) -> Result<(), Error> {
+    /// Sends the operations of a round that have no verdict.
+    async fn send_open(&mut self, round: &[usize], verdicts: &mut Verdicts) -> Result<(), Error> {
         let is_unread = |at: &usize| verdicts[*at].is_none() && self.items[*at].observed.is_none();
-        let to_read: Vec<usize> = (0..self.items.len()).filter(is_unread).collect();
+        let to_read: Vec<usize> = round.iter().copied().filter(is_unread).collect();
         for some in to_read.chunks(BATCH_COUNT_MAX) {
             let mut left = some.to_vec();
             while !left.is_empty() {
                 left = self.read_some(&left, verdicts).await?;
             }
         }
-        let mut left: Vec<usize> = (0..self.items.len()).filter(|at| verdicts[*at].is_none()).collect();
+        let mut left: Vec<usize> = round.iter().copied().filter(|at| verdicts[*at].is_none()).collect();
         while !left.is_empty() {
             left = self.write_some(&left, verdicts).await?;
         }

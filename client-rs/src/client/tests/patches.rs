@@ -65,3 +65,14 @@ async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_nod
     cluster.script("a", &[Act::Say(WRONG_TYPE), Act::Respond, Act::Say(WRONG_TYPE)]);
     assert!(key.operate(vote()).await.unwrap().at_least_once);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_of_a_document_sees_the_earlier_ones_of_its_batch() {
+    let (_cluster, client, key) = start(1).await;
+    let mut batch = client.batch();
+    for operation in [vote(), Operation::Patch(Patch::whole(Vec::new()).unwrap()), vote()] {
+        batch.operate(&key, operation);
+    }
+    assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
+    assert_eq!(votes(&key).await, Some(View::Counter(1)));
+}
