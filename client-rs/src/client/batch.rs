@@ -281,7 +281,10 @@ impl Batch {
             let must_follow = response.is_ok()
                 && superseded.contains(&&key.place)
                 && operation.as_ref().is_some_and(|operation| !operation.binds_counters());
-            let is_superseded = matches!(response, Err(Error::Request(RequestError::Superseded { .. })));
+            // If another attempt is stored, a patch that is bound again adds twice. So its outcome stays unknown.
+            let may_have_added = has_rival && operation.as_ref().is_some_and(|patch| !patch.additions().is_empty());
+            let is_superseded =
+                !may_have_added && matches!(response, Err(Error::Request(RequestError::Superseded { .. })));
             superseded.extend(is_superseded.then_some(&key.place));
             if must_follow || is_superseded || matches!(response, Err(Error::Request(RequestError::Crowded))) {
                 crowded.push(at);

@@ -76,3 +76,13 @@ async fn a_write_of_a_document_sees_the_earlier_ones_of_its_batch() {
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
     assert_eq!(votes(&key).await, Some(View::Counter(1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_does_not_bind_a_superseded_patch_again_that_may_be_stored() {
+    let (cluster, client, key) = start(1).await;
+    cluster.script("a", &[Act::Respond, Act::ApplyThenDrop, Act::SayForItem(RequestError::Superseded { hlc: Hlc(1) })]);
+    let mut batch = client.batch();
+    batch.operate(&key, vote());
+    assert_eq!(batch.send().await.unwrap().remove(0).unwrap_err().code(), "unknown");
+    assert_eq!(votes(&key).await, Some(View::Counter(1)));
+}
