@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_client::nested;
-use shoal_protocol::object::{Conflict, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View};
+use shoal_protocol::object::{
+    Conflict, ContentType, Element, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View,
+};
 use shoal_protocol::time::WallTime;
 
 use super::documents::plain_fields_count;
@@ -163,6 +165,22 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
+    /// Plans a map field. Patches turn its number or array into a counter or a set, and whole writes turn it back.
+    fn field(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
+        if let ([record], [one]) = (records, there) {
+            if let Some((_, base)) = as_base_of(one, record) {
+                return self.plan(record, path, Some(&base));
+            }
+            if let Some((value, _)) = as_base_of(record, one).filter(|_| self.counters == Counters::Set) {
+                let path: Path = path.iter().map(|field| (*field).to_owned()).collect();
+                let patch = Patch::new(vec![(path, Operation::Put { value: value.clone() })]);
+                self.operate(&Rc::default(), Operation::Patch(patch.map_err(|error| error.to_string())?));
+                return Ok(());
+            }
+        }
+        self.place(records, path, there)
+    }
+
     fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, one: Option<&View>) -> Result<(), String> {
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
@@ -181,7 +199,7 @@ impl<'a> Planner<'a> {
                 for (field, views) in fields {
                     let path = path.iter().copied().chain([field.as_str()]).collect();
                     let there = if let Some(View::Map(known)) = one { known.get(field) } else { None };
-                    self.place(views, &path, there.map_or(&[], Vec::as_slice))?;
+                    self.field(views, &path, there.map_or(&[], Vec::as_slice))?;
                 }
             }
             (View::Absent | View::Conflict(_), _) => {}
@@ -236,6 +254,21 @@ impl<'a> Planner<'a> {
     }
 }
 
+/// Returns the only value of `register`, and how it shows as the base of a counter or a set like `other`.
+fn as_base_of<'v>(register: &'v View, other: &View) -> Option<(&'v Value, View)> {
+    let (View::Register { values }, View::Counter(_) | View::Set(_)) = (register, other) else { return None };
+    let value = values.first().filter(|value| values.len() == 1 && value.content_type == ContentType::Json)?;
+    if matches!(other, View::Counter(_)) {
+        return Some((value, View::Counter(serde_json::from_slice(&value.bytes).ok()?)));
+    }
+
+    let element = |json: &serde_json::Value| {
+        json.as_i64().map(Element::Int).or_else(|| json.as_str().map(|text| Element::Text(text.to_owned())))
+    };
+    let array: Vec<serde_json::Value> = serde_json::from_slice(&value.bytes).ok()?;
+    Some((value, View::Set(array.iter().map(element).collect::<Option<Vec<_>>>()?)))
+}
+
 /// Checks that the current content has no type that the record lacks.
 fn check_types(records: &[View], there: &[View]) -> Result<(), String> {
     let Some(wanted) = records.first().and_then(nested::tag) else { return Ok(()) };
@@ -269,7 +302,6 @@ const NEVER: WallTime = WallTime(u64::MAX);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::object::Element;
     use shoal_protocol::sorted::SortedMap;
 
     use super::*;
@@ -356,6 +388,19 @@ mod tests {
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
         assert_eq!(siblings(&View::Counter(0), &View::Counter(7)), []);
+    }
+
+    #[test]
+    fn a_field_is_restored_after_it_has_changed_between_a_base_and_a_counter_or_set() {
+        let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
+        let restored = |record: View, there: View| planned(&map(record), &map(there), Counters::Set);
+        let path: Path = vec!["f".into()];
+
+        let addition = nested::wrap(&path, Operation::CounterAdd { by: -2 });
+        assert_eq!(restored(View::Counter(8), register(&["10"])), [(Some(0), addition)]);
+        assert_eq!(restored(View::Set(vec![Element::Int(1)]), register(&["[2,1]"])), []);
+        let put = Patch::new(vec![(path, Operation::Put { value: Value::json("10") })]).unwrap();
+        assert_eq!(restored(register(&["10"]), View::Counter(8)), [(None, Operation::Patch(put))]);
     }
 
     #[test]
