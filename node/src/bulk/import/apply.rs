@@ -467,6 +467,7 @@ fn is_the_lines(error: &Error) -> bool {
         "crowded",
         "superseded",
         "counter_changed",
+        "not_found",
     ];
     of_the_record.contains(&error.code()) || of_the_key.contains(&error.code())
 }
