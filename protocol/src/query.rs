@@ -121,13 +121,6 @@ impl Query {
         self.locate(TermSource::Json(json)).is_some()
     }
 
-    /// Returns the field and the operand of each `eq` condition.
-    pub fn equalities(&self) -> impl Iterator<Item = (&FieldPath, TermKey)> {
-        let conditions = self.conditions.iter();
-        conditions
-            .filter_map(|each| if let Test::Eq(term) = &each.test { Some((&each.path, term.key())) } else { None })
-    }
-
     /// Returns how often `position` goes through an object at most: once for each path, and at least once.
     #[must_use]
     pub fn passes_count(&self) -> usize {
