@@ -52,6 +52,12 @@ impl Value {
         }
     }
 
+    /// Returns whether the value is a JSON object with members.
+    pub(super) fn has_members(&self) -> bool {
+        let mut start = self.bytes.iter().take(INDENT_BYTES_MAX).filter(|byte| !byte.is_ascii_whitespace());
+        self.content_type == ContentType::Json && start.next() == Some(&b'{') && start.next() != Some(&b'}')
+    }
+
     /// Returns whether the value can be the base of this type. Its size must fit into `bytes_left`, and is taken from it.
     pub(super) fn is_base_of(&self, tag: TypeTag, bytes_left: &mut usize) -> bool {
         let left = bytes_left.checked_sub(self.bytes.len()).filter(|_| self.resembled_type() == Some(tag));

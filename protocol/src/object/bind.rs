@@ -58,6 +58,11 @@ pub enum BindError {
     /// A patch removes an element from an array that cannot be the base of a set.
     #[error("only an array of texts and integers, of at most 64 KiB, can be changed as a set")]
     NotASet,
+    /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
+    #[error(
+        "a field on the path holds an object as one value; replace or remove that field, or put the whole document"
+    )]
+    InsideValue,
     /// The removals of a patch would be too large, because each of them names all writers of the key.
     #[error("the patch removes too many fields of a key with so many writers; split it")]
     TooManyRemovals,

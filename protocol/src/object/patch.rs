@@ -9,7 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
-use crate::object::{Conflict, DEPTH_MAX, Element, MARKER_FIELD, Operation, Path, TypeTag, Value};
+use crate::object::join::DotStore;
+use crate::object::{Conflict, DEPTH_MAX, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value};
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;
@@ -81,10 +82,28 @@ impl Patch {
         self.parts.iter().any(|(path, _)| is_marker(path))
     }
 
-    /// Returns whether the patch removes what its writer has seen, so that the key must be read first. Any other patch
-    /// needs a read only if it changes the type of a field.
+    /// Returns whether the key must be read first: the patch removes what its writer has seen, or writes a number or an array,
+    /// on top of which unseen additions would count. Any other patch needs a read only if it changes the type of a field.
     #[must_use]
     pub fn needs_read(&self, conflict: Conflict) -> bool {
+        self.removes_seen(conflict) || self.writes_base()
+    }
+
+    /// Returns whether a written value is a JSON number or array.
+    #[must_use]
+    pub fn writes_base(&self) -> bool {
+        self.parts().any(|(_, part)| is_base(part))
+    }
+
+    /// Returns whether the replica that binds the patch must know `found`, the result of its read.
+    #[must_use]
+    pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
+        let has_additions =
+            |path: &Path| found.body.at(path).is_some_and(|field| field.counter.is_live() || !field.set.is_empty());
+        self.removes_seen(conflict) || self.parts().any(|(path, part)| is_base(part) && has_additions(path))
+    }
+
+    fn removes_seen(&self, conflict: Conflict) -> bool {
         let replaces =
             |part: &Operation| matches!(part, Operation::Replace { .. }) || part.is_blind_put() && !conflict.is_lww();
         self.is_whole() || self.parts().any(|(_, part)| !part.brings_content() || replaces(part))
@@ -136,6 +155,10 @@ fn order(part: &(Path, Operation)) -> (&Path, Option<&Element>) {
     } else {
         (path, None)
     }
+}
+
+fn is_base(part: &Operation) -> bool {
+    part.value().and_then(Value::resembled_type).is_some()
 }
 
 fn is_marker(path: &Path) -> bool {

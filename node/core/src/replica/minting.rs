@@ -214,7 +214,9 @@ fn removes_part(operation: &Operation) -> bool {
         Operation::MapUpdate { operation, .. } => {
             matches!(**operation, Operation::Replace { .. } | Operation::Delete) || removes_part(operation)
         }
-        Operation::Patch(patch) => patch.is_whole() || patch.parts().any(|(_, part)| !part.brings_content()),
+        Operation::Patch(patch) => {
+            patch.is_whole() || patch.writes_base() || patch.parts().any(|(_, part)| !part.brings_content())
+        }
         Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear

@@ -55,6 +55,10 @@ impl Binding<'_> {
             self.path.push(path[depth].clone());
             let body = if path.len() == depth + 1 {
                 self.field(parts, here)?
+            } else if self.latest_seen(here).is_some_and(Value::has_members) {
+                return Err(BindError::InsideValue);
+            } else if removes_only_elements(parts) {
+                self.fields(parts, here)?
             } else {
                 joined(self.fields(parts, here)?, self.remove_types_except(&[TypeTag::Map], here))
             };
@@ -70,7 +74,7 @@ impl Binding<'_> {
         let keeps_value =
             matches!(first, Operation::CounterAdd { .. } | Operation::SetAdd { .. } | Operation::SetRemove { .. })
                 && self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
-        let mut body = match first.type_tag() {
+        let mut body = match first.type_tag().filter(|_| !removes_only_elements(parts)) {
             Some(tag) if keeps_value => self.remove_types_except(&[tag, TypeTag::Register], here),
             Some(tag) => self.remove_types_except(&[tag], here),
             None => Body::default(),
@@ -134,6 +138,11 @@ pub(super) fn joined(mut body: Body, other: Body) -> Body {
         body.merge(&other, &mut Join::new(&Context::default()), &[]);
     }
     body
+}
+
+/// Returns whether the parts only remove elements. That changes nothing in a field of another type.
+fn removes_only_elements(parts: &[(Path, Operation)]) -> bool {
+    parts.iter().all(|(_, operation)| removed_element(operation).is_some())
 }
 
 const fn removed_element(operation: &Operation) -> Option<&Element> {

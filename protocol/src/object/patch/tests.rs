@@ -144,6 +144,27 @@ fn a_part_replaces_the_other_types_at_and_above_its_path_once_its_writer_has_rea
 }
 
 #[test]
+fn a_part_loses_no_value_that_it_does_not_name() {
+    let base = state(&[whole(&[("m.a", put("1")), ("t", put("true")), ("u", put("true"))])]);
+    let removals = patch(&[("m", remove(1)), ("t", remove(1)), ("u.s", remove(1))]);
+    assert_eq!(shown(&concurrently(&base, &[removals]), Conflict::Lww), "{m:{a:1} t:true u:true}");
+
+    let refusal = |json| try_bind(2, &patch(&[("c.a", put("5"))]), &state(&[update("c", put(json))])).err();
+    assert_eq!([r#"{"a":1,"b":2}"#, "{ }"].map(refusal), [Some(BindError::InsideValue), None]);
+}
+
+#[test]
+fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_field() {
+    let found = state(&[patch(&[("n", add(-3)), ("s", insert(1))])]);
+    for (field, json, expected) in
+        [("n", "10", [true; 2]), ("s", "[]", [true; 2]), ("x", "10", [true, false]), ("x", "true", [false; 2])]
+    {
+        let write = Patch::new(parts(&[(field, put(json))])).unwrap();
+        assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
+    }
+}
+
+#[test]
 fn a_plain_value_takes_a_whole_write_but_no_patch() {
     let plain = state(&[put("1")]);
     assert!(applied(&plain, &delta(2, &patch(&[("a", Enable)]), &plain)).is_err());

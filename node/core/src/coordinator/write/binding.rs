@@ -105,7 +105,7 @@ impl Write {
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
-        let needs_context = observed.is_none() && removes_seen(operation, conflict);
+        let mut needs_context = observed.is_none() && removes_seen(operation, conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
         let needs_read = is_patch && (needs_context || operation.needs_document(conflict));
         let got = match read {
@@ -120,6 +120,10 @@ impl Write {
         {
             found.check_target(operation, conflict, wall)?;
             *dated_after = found.hlc_before(operation);
+            // At a busy key, each replica can lack a part of what was read.
+            if let Operation::Patch(patch) = &**operation {
+                needs_context &= patch.depends_on(&found, conflict);
+            }
         }
         if needs_context {
             *observed = Object::context_in(&got.object).ok();

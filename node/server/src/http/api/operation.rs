@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _};
 use serde_json::value::RawValue;
 use shoal_client::nested::wrap;
+use shoal_protocol::document::whole_write;
 use shoal_protocol::object::{
     DEPTH_MAX, Element, Operation, OperationKind, PATCH_PARTS_MAX, Patch, PatchError, Path, Value,
 };
@@ -84,12 +85,33 @@ pub(super) fn patch(list: &[u8]) -> Result<Operation, String> {
     for (at, item) in items.into_iter().enumerate() {
         let members = members(item.get().as_bytes()).map_err(|error| error.to_string());
         let (path, operation) = members.and_then(part).map_err(|error| format!("patch[{at}]: {error}"))?;
-        parts.push((
-            path,
-            if let Operation::Replace { value } = operation { Operation::Put { value } } else { operation },
-        ));
+        if let Operation::Replace { value } = operation {
+            parts.extend(puts(path, value).map_err(|error| format!("patch[{at}]: {error}"))?);
+        } else {
+            parts.push((path, operation));
+        }
+        if parts.len() > PATCH_PARTS_MAX {
+            break;
+        }
     }
     Patch::new(parts).map(Operation::Patch).map_err(|error| error.to_string())
+}
+
+/// Returns the parts that write a JSON value: one for each field of an object, so that later patches can change them singly.
+fn puts(path: Path, value: Value) -> Result<Vec<(Path, Operation)>, String> {
+    if path.is_empty() || !value.bytes.starts_with(b"{\"") {
+        return Ok(vec![(path, Operation::Put { value })]);
+    }
+
+    // Inside a document, the path is checked before each field copies it.
+    let mut json = String::from_utf8_lossy(&value.bytes).into_owned();
+    for field in path.into_iter().rev() {
+        json = format!("{{{}:{json}}}", serde_json::Value::String(field));
+    }
+    let Operation::Patch(fields) = whole_write(&json).map_err(|error| error.to_string())? else {
+        return Ok(Vec::new());
+    };
+    Ok(fields.parts().map(|(path, operation)| (path.clone(), operation.clone())).collect())
 }
 
 /// Reads a path, and the operation at its end.
@@ -179,6 +201,12 @@ mod tests {
 
     fn read(json: &str) -> Result<Operation, String> {
         super::read(members(json.as_bytes()).map_err(|error| error.to_string())?)
+    }
+
+    #[test]
+    fn a_part_that_puts_an_object_writes_each_of_its_fields() {
+        let fields = patch(br#"[{"path": ["c", "a"], "put": null}, {"path": ["c", "b"], "put": {}}]"#).unwrap();
+        assert_eq!(patch(br#"[{"path": ["c"], "put": { "a": null, "b": {} }}]"#), Ok(fields));
     }
 
     #[test]
