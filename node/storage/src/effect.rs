@@ -326,7 +326,7 @@ pub enum StoreEvent {
         /// The id that `persist` returned.
         persist_id: PersistId,
     },
-    /// The result of `look_up`: a page, `NotIndexed`, or `NotSynced` if rows may be missing.
+    /// The result of `look_up`: a page, or `NotIndexed` if entries may be missing.
     LookedUp { id: LookupId, page: Result<IndexPage, Refusal> },
     /// A watched key or collection changed.
     Changed(Changed),

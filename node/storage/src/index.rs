@@ -168,8 +168,7 @@ impl Store {
             self.sweeper.want_flush();
         }
         let page = page.map_err(|error| match error {
-            LookupError::Unbuilt => Refusal::NotIndexed,
-            LookupError::Quarantined => Refusal::NotSynced,
+            LookupError::Unbuilt | LookupError::Quarantined => Refusal::NotIndexed,
             LookupError::Stray(key) => {
                 self.rebuild_index(request.section.partition, key, out);
                 Refusal::NotIndexed

@@ -78,8 +78,11 @@ impl Call<()> {
 impl<T: Copy> Coordinator<T> {
     /// Gives the caller the response that a step has found, and drops the operation if it has ended.
     pub(super) fn respond_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+        let origin = self.ops.get(&id).and_then(|entry| entry.origin);
+        let page = if let Some(Origin::Batch { op, .. }) = origin { self.ops.get(&op) } else { None };
+        let is_for_page = page.is_some_and(|entry| matches!(entry.op, Op::Scan(_)));
         let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
-        let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step);
+        let (step, is_refused) = size::reserve(&mut entry.reservation, &entry.op, step, is_for_page);
         if matches!(step, Step::Respond(Ok(_))) {
             self.metrics.reached(&entry.op, now.since(entry.began));
         }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use shoal_protocol::access::Rights;
 use shoal_protocol::client::{ClientResponse, Find, Get, Page, Scan};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::index::WILD_COUNT_MAX;
 use shoal_protocol::peer::PeerResponse;
@@ -169,7 +170,12 @@ impl ScanPages {
     ) -> Step {
         match self.reads.end(number, result) {
             _ if self.is_finished() => return Step::Pending,
-            Ok(Some((candidate, got))) => {
+            Ok(Some((candidate, None))) => {
+                self.work.rows_count += 1;
+                self.work.read_bytes += PAGE_OBJECT_BYTES_MAX as usize;
+                self.results.leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
+            }
+            Ok(Some((candidate, Some(got)))) => {
                 let verdict = self.examiner(cx).read(&candidate.position, got);
                 self.record(cx, verdict);
             }

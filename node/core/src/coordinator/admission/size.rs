@@ -10,8 +10,8 @@ use crate::coordinator::overloaded;
 use crate::coordinator::step::Step;
 
 /// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
-/// second value tells whether this has happened.
-pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step) -> (Step, bool) {
+/// second value tells whether this has happened. A read that `is_for_page` may overdraw like its scan.
+pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for_page: bool) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
         Step::Respond(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
@@ -19,6 +19,10 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step) -> (St
         Step::Respond(_) if matches!(op, Op::Scan(_)) => 0,
         Step::Respond(_) => return (step, false),
     };
+    // The scan may have reserved nearly all of its client's share.
+    if is_for_page && !reservation.overdraw_to(needed) {
+        return (overloaded(), true);
+    }
     match op {
         // Never refused: there was capacity for each item, and the client must learn the results of its writes.
         Op::Batch(_) => reservation.set(needed),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use shoal_protocol::client::{ClientResponse, Got};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 
 use super::selection::Position;
 use crate::coordinator::confirming::{CONFIRMED_ROWS_MAX, check_not_older};
@@ -65,21 +66,26 @@ impl Reads {
     }
 
     /// Takes the result of a read. Returns `None` if the read is repeated, or belongs to an earlier plan. A read that has
-    /// failed stays open, so that the frontier does not pass it.
+    /// failed stays open, so that the frontier does not pass it. A row that is too large for a page has no `Got`.
     pub(super) fn end(
         &mut self,
         number: usize,
         result: Result<ClientResponse, RequestError>,
-    ) -> Result<Option<(Candidate, Got)>, RequestError> {
+    ) -> Result<Option<(Candidate, Option<Got>)>, RequestError> {
         let Some(candidate) = self.open.get(&number) else { return Ok(None) };
         if matches!(result, Err(RequestError::Overloaded { .. })) && self.refused.insert(number) {
             self.queued.insert(number);
             return Ok(None);
         }
+        let is_too_large =
+            matches!(&result, Ok(ClientResponse::Got(got)) if got.object.len() > PAGE_OBJECT_BYTES_MAX as usize);
+        if is_too_large || matches!(result, Err(RequestError::Limit { .. })) {
+            return Ok(self.open.remove(&number).map(|candidate| (candidate, None)));
+        }
         let ClientResponse::Got(got) = result? else { return Err(RequestError::Unsupported) };
         candidate.shown.iter().try_for_each(|shown| check_not_older(&got.object, shown))?;
         self.object_bytes_max = self.object_bytes_max.max(got.object.len());
-        Ok(self.open.remove(&number).map(|candidate| (candidate, got)))
+        Ok(self.open.remove(&number).map(|candidate| (candidate, Some(got))))
     }
 
     /// Returns how many reads may be in flight, so that their objects have about `bytes_max`.

@@ -48,10 +48,19 @@ impl Results {
     /// Notes a row that is too large. An ordered walk ends its page there, so that the page can name the row.
     pub(super) fn leave_out(&mut self, position: Position, is_ordered: bool) {
         if is_ordered {
-            self.end.get_or_insert_with(|| position.clone());
             self.has_more = true;
+            if self.end.as_ref().is_some_and(|end| position > *end) {
+                return;
+            }
+            // Reads end in any order, so later rows can be here already.
+            for (later, object) in self.objects.split_off(&position) {
+                self.bytes -= bytes_of(&later, &object);
+            }
+            self.end = Some(position.clone());
         }
-        self.left_out.get_or_insert((position, is_ordered));
+        if !matches!(self.left_out, Some((_, false))) {
+            self.left_out = Some((position, is_ordered));
+        }
     }
 
     pub(super) fn len(&self) -> usize {

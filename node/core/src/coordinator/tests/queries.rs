@@ -139,7 +139,15 @@ impl Cluster {
             };
         }
         let place = sent.request.place().unwrap();
-        let object = self.rows[&place.partition(CLASS).index][&(place.collection.clone(), place.key.clone())].clone();
+        let at = (place.collection.clone(), place.key.clone());
+        // An entry without a row stands for an object that fits into no frame.
+        let Some(object) = self.rows[&place.partition(CLASS).index].get(&at).cloned() else {
+            return PeerResponse::Refused(Refusal::Request(RequestError::Limit {
+                limit: "frame".into(),
+                actual: 2,
+                max: 1,
+            }));
+        };
         PeerResponse::State { digest: Digest::of_encoded(&self.scene.digest_key, place, &object), object }
     }
 
@@ -380,4 +388,26 @@ fn the_proposer_decides_whether_a_row_matches_that_a_minority_has_changed() {
             scene.trace
         );
     }
+}
+
+#[test]
+fn a_small_client_finds_a_large_row_while_another_one_holds_the_budget() {
+    let mut cluster = Cluster::small();
+    cluster.put("c", 0, format!(r#"{{"a":1,"text":"{:40000}"}}"#, ""));
+    cluster.index("a", false);
+    let _all = cluster.scene.coordinator.budget.account("hog").reserve(4 << 20).unwrap();
+    assert_eq!(keys(&cluster.pages(find(r#"{"where":{"a":1}}"#))), [0]);
+}
+
+#[test]
+fn a_page_by_index_names_and_passes_a_row_that_fits_into_no_frame() {
+    let mut cluster = Cluster::with_orders(3);
+    cluster.index("customer", false);
+    cluster.rows.values_mut().for_each(|rows| rows.retain(|(_, key), _| *key != "00001"));
+    let mut query = find(r#"{"where":{"customer":0},"limit":1}"#);
+    query.scan.cursor = cluster.page(&query).unwrap().cursor;
+    let page = cluster.page(&query).unwrap();
+    assert_eq!((page.complete, page.left_out), (false, Some(("c".into(), "00001".into()))));
+    query.scan.cursor = page.cursor;
+    assert_eq!(keys(&[cluster.page(&query).unwrap()]), [2]);
 }

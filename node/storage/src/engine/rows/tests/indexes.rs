@@ -415,7 +415,7 @@ fn an_index_names_no_keys_while_its_rows_are_in_quarantine() {
     let mut rig = IndexedStore::filled(1);
     rig.world.remove(ROWS, key("c/3").as_bytes());
     rig.scrub();
-    assert_eq!(rig.named(), Err(Refusal::NotSynced));
+    assert_eq!(rig.named(), Err(Refusal::NotIndexed));
 }
 
 #[test]
