@@ -148,6 +148,8 @@ class Blocking(unittest.TestCase):
         self.shoal.delete(key)
         with self.failing("not_found"):
             self.shoal.patch(key, {"votes": Operation.counter_add(1)})
+        [refused] = self.shoal.apply_many([(key, Operation.counter_add(1).at("votes"))])
+        self.assertEqual(getattr(refused, "code"), "not_found")
         self.assertEqual((self.document(key), self.shoal.count("docs/deleted")), (None, 0))
 
     def test_a_conditional_patch_succeeds_once(self) -> None:

@@ -303,7 +303,8 @@ class Methods(Queries):
     ) -> Call[list[T | ShoalError]]:
         def read_all(responses: list[Json]) -> list[T | ShoalError]:
             pairs = zip(items, responses, strict=True)
-            return [read(one) if one.get("code") in (None, "not_found") else error_of(one) for _, one in pairs]
+            successes = (None, "not_found") if repeat == "reads" else (None,)
+            return [read(one) if one.get("code") in successes else error_of(one) for _, one in pairs]
 
         request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
         return (yield from self._cluster.request(request, self._cluster.deadline(), read_all)) if items else []
