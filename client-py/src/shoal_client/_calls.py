@@ -29,7 +29,7 @@ RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
-UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced", "unmatched", "not_json"}
+UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced", "unmatched", "not_json", "too_large"}
 #: The errors of reading a document that does not have the expected shape.
 MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
