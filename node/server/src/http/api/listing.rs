@@ -103,11 +103,7 @@ pub(super) async fn respond(
     for rows in pieces(rows, row_bytes) {
         let bytes = rows.iter().map(row_bytes).sum();
         let now = caller.now();
-        let write = move || {
-            rows.iter()
-                .map(|row| record_of(conflict, representation, row, &view(conflict, now, row)?))
-                .collect::<Result<Vec<_>, _>>()
-        };
+        let write = move || records_of(conflict, representation, now, &rows);
         let records = caller.beside(bytes, write).await??;
         caller.held.count_text(text.len() + records.iter().map(String::len).sum::<usize>())?;
         // Copying a large record takes more than a client's quantum.
@@ -118,6 +114,23 @@ pub(super) async fn respond(
     }
     text.extend(["],", rest, "}"]);
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
+}
+
+/// Writes rows as JSON. Leaves out those whose values have expired since the coordinator has examined them.
+fn records_of(
+    conflict: Conflict,
+    representation: Representation,
+    now: WallTime,
+    rows: &[Row],
+) -> Result<Vec<String>, Problem> {
+    let mut records = Vec::with_capacity(rows.len());
+    for row in rows {
+        let content = view(conflict, now, row)?;
+        if content != View::Absent || row.object.is_empty() {
+            records.push(record_of(conflict, representation, row, &content)?);
+        }
+    }
+    Ok(records)
 }
 
 /// Returns the bytes of a row. Names count, because a listing of keys has no objects.
@@ -181,6 +194,15 @@ const PIECE_BYTES: usize = 32 << 10;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_row_without_content_is_left_out_unless_only_keys_were_requested() {
+        let row =
+            |key: &'static str, object: Bytes| Row { collection: Bytes::new(), key: key.into(), object, context: None };
+        let rows = [row("gone", Object::default().encode()), row("listed", Bytes::new())];
+        let records = records_of(Conflict::Lww, Representation::Document, WallTime(0), &rows);
+        assert!(records.is_ok_and(|records| records.len() == 1 && records[0].contains("listed")));
+    }
 
     #[test]
     fn a_page_is_written_in_pieces_that_keep_its_order() {
