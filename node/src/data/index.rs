@@ -112,8 +112,7 @@ fn print(indexes: &[IndexInfo], out: &mut Output) -> Result<(), Failure> {
         return indexes.iter().try_for_each(|info| out.document(&IndexDocument::from(info)));
     }
 
-    let mut table =
-        vec![["NAME", "COLLECTION", "PATH", "STATE", "ENTRIES ON DISK", "SIZE"].map(str::to_owned).to_vec()];
+    let mut table = vec![["NAME", "COLLECTION", "PATH", "STATE", "ENTRIES", "SIZE"].map(str::to_owned).to_vec()];
     for info in indexes {
         let IndexSpec { collection, path, across } = &info.index.spec;
         let collection = if collection.is_empty() { "*".to_owned() } else { encode_part(collection) };
