@@ -81,10 +81,10 @@ pub struct IndexInfo {
 }
 
 impl IndexInfo {
-    /// Returns whether all nodes that have responded have built the index.
+    /// Returns whether most nodes have responded, and all of these have built the index.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.percent() == 100
+        self.percent() == 100 && 2 * self.progress().count() > self.nodes.len()
     }
 
     /// Returns the progress of the slowest node that has responded, from 0 to 100.
