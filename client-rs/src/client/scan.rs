@@ -231,7 +231,9 @@ impl Scan {
     /// `bad_query`; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
         let client::Page { rows, cursor, complete, left_out, index, examined, .. } = self.fetch_page(false).await?;
-        let rows = rows.into_iter().map(|row| self.row(row)).collect::<Result<_, _>>()?;
+        let mut rows: Vec<Row> = rows.into_iter().map(|row| self.row(row)).collect::<Result<_, _>>()?;
+        // A row can expire on its way.
+        rows.retain(|row| row.view != Some(View::Absent));
         Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
     }
 
@@ -267,12 +269,17 @@ impl Scan {
     }
 
     /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
-    /// content that is written after that read stays. Conditions are not checked again by that read.
+    /// content that is written after that read stays.
     ///
     /// # Errors
-    /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
+    /// `config` for a query, because its rows can stop matching before they are deleted.
+    /// For others see docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
     /// cost, the keys after it are still deleted.
     pub async fn delete(self) -> Result<Count, Error> {
+        if self.order.is_some() || !self.filter.query(None, false)?.conditions.is_empty() {
+            return Err(Error::Config { reason: "`delete` takes a range of keys, and no conditions or order".into() });
+        }
+
         let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
         let mut scan = self.keys_only();
         let mut count = Count { rows: 0, complete: true };
