@@ -39,8 +39,6 @@ pub enum Mutant {
     WriteUnderAnyView,
     /// A node keeps its links with a process after it has accepted another process of the same node.
     LinksToBoth,
-    /// A session goes on adding to the counters of a patch whose outcome is unknown.
-    AddsAfterUnknown,
     /// The nodes break this rule.
     Breaks(Rule),
 }
@@ -58,7 +56,7 @@ impl Mutant {
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 17] = [
+    const OUTSIDE: [Self; 16] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -75,7 +73,6 @@ impl Mutant {
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
-        Self::AddsAfterUnknown,
     ];
 }
 

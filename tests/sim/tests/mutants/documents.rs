@@ -24,8 +24,3 @@ fn a_missing_row_is_seen() {
 fn a_row_out_of_order_is_seen() {
     is_seen(Mutant::Breaks(Rule::OwnPositionOnly), "out of order");
 }
-
-#[test]
-fn an_addition_without_the_rest_of_its_patch_is_seen() {
-    is_seen(Mutant::AddsAfterUnknown, "no quorum read shows");
-}

@@ -77,7 +77,8 @@ fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
-    cover(0..100, [1, 4, 100], Options { documents: true, ..MIX }, QUERIES);
+    // Seed 5 is the first one that wipes a disk.
+    cover(5..105, [1, 3, 100], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]

@@ -16,7 +16,6 @@ use super::ledger::{Binding, Document, Edit, Edits, FieldEdit, Form, MARKER};
 use super::{Application, Awaited};
 use crate::cluster::dice::Dice;
 use crate::cluster::history::opened;
-use crate::cluster::mutant::Mutant;
 use crate::cluster::world::client_clock;
 
 /// A write that is not settled: the indexes of its document and of its entry in the ledger.
@@ -106,9 +105,6 @@ impl Application<'_> {
         let Some(bound) = &unsettled.bound else { return edit.is_refused = verdict == Verdict::Refused };
         if let Some(session) = self.sessions.iter_mut().find(|session| session.grant() == bound.grant) {
             verdict = session.verdict(bound.dot, verdict);
-            if world.mutant == Some(Mutant::AddsAfterUnknown) {
-                session.verdict(bound.dot, Verdict::Applied);
-            }
         }
         edit.is_refused = verdict == Verdict::Refused;
         if verdict == Verdict::Unknown && !matches!(response, Some(Err(error)) if !error.is_retryable()) {

@@ -335,7 +335,6 @@ impl World {
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
-            | Mutant::AddsAfterUnknown
             | Mutant::Breaks(_) => None,
         }
     }
