@@ -417,20 +417,6 @@ proptest! {
         world.check();
     }
 
-    /// Here all writes go to the two documents, so that their patches meet more faults.
-    #[test]
-    fn a_patch_shows_whole_or_not_at_all(history in moves()) {
-        let mut world = World::new();
-        for (browser, mut step) in history {
-            if let Move::Write { key, .. } = &mut step {
-                *key = KEYS.len() - 1 - *key % 2;
-            }
-            world.step(browser, step);
-        }
-        world.settle();
-        world.check();
-    }
-
     /// Here the first session crowds a key. No counters are written, because additions may count twice.
     #[test]
     fn no_write_to_a_crowded_key_is_lost_and_all_views_agree(history in moves()) {
@@ -440,6 +426,24 @@ proptest! {
             if !matches!(step, Move::Write { key, .. } if matches!(KEYS[key].2, Kind::Counter | Kind::Map | Kind::Document)) {
                 world.step(browser, step);
             }
+        }
+        world.settle();
+        world.check();
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [100, 400, 20_000])))]
+
+    /// Here all writes go to the two documents, so that their patches meet more faults.
+    #[test]
+    fn a_patch_shows_whole_or_not_at_all(history in moves()) {
+        let mut world = World::new();
+        for (browser, mut step) in history {
+            if let Move::Write { key, .. } = &mut step {
+                *key = KEYS.len() - 1 - *key % 2;
+            }
+            world.step(browser, step);
         }
         world.settle();
         world.check();
