@@ -132,3 +132,10 @@ test('a keyspace is paged through by collection and key', async () => {
   }
   await assert.rejects(shop.find({ where: { owner: undefined } }), { code: 'bad_query' });
 });
+
+test('a document that was never read is deleted', async () => {
+  const theirs = (await collection(ben, 'unread')).document('1');
+  await theirs.put({ a: 1 }).acked;
+  await (await collection(ada, 'unread')).document('1').delete().acked;
+  assert.equal(await theirs.get(), null);
+});
