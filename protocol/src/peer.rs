@@ -120,7 +120,7 @@ pub enum ReplicaRequest {
     },
     /// Read rows of one partition in order. Response: `Rows` or `Summaries`. Only synced data is returned, including
     /// vacant objects.
-    Scan(PeerScan),
+    Scan(Box<PeerScan>),
     /// Check a session's delta (type and limits), then apply it. Response: `Validated` as soon as the check has
     /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
     Validate {

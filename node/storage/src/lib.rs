@@ -424,7 +424,15 @@ impl Store {
             StoreDone::Held { reads } => out.extend(reads.into_iter().map(ReadEffect::Tree).map(StoreEffect::Reads)),
             StoreDone::Persisted { persist_id } => events.push(StoreEvent::Persisted { persist_id }),
             StoreDone::Salvage { bytes } => self.salvage_bytes = bytes,
-            StoreDone::Space(free_space) => {
+            StoreDone::Space(free_space) => self.note_free_space(free_space, out, events),
+        }
+
+        self.release_flushed(out);
+        self.advance_cuts(out);
+        self.read_for_watches(out);
+    }
+
+    fn note_free_space(&mut self, free_space: DiskSpace, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
                 // Only a flush shows how much space the memtables need.
                 if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
                     self.flush_all(out);
@@ -432,12 +440,6 @@ impl Store {
                 self.free_space = free_space;
                 events.push(StoreEvent::FreeSpace);
             }
-        }
-
-        self.release_flushed(out);
-        self.advance_cuts(out);
-        self.read_for_watches(out);
-    }
 
     fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         let Some((request, freshness)) = self.scans.running(read) else { return };

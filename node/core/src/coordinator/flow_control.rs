@@ -394,7 +394,7 @@ mod tests {
 
     fn scan(number: u64, to: NodeId, deadline: Instant) -> OutgoingRequest<()> {
         let partition = Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 };
-        let request = ReplicaRequest::Scan(PeerScan {
+        let request = ReplicaRequest::Scan(Box::new(PeerScan {
             partition,
             keyspace: KeyspaceId(1),
             collection: None,
@@ -407,7 +407,7 @@ mod tests {
             from: None,
             to: None,
             summarize: None,
-        });
+        }));
         let horizon = Day::NONE;
         OutgoingRequest {
             to,

@@ -238,7 +238,7 @@ impl ScanPages {
 
             let wanted = self.wanted_count();
             match self.walk.next(cx, &self.selection, wanted) {
-                Next::Row(copies) => self.take(cx, copies),
+                Next::Row(copies) => self.take(cx, *copies),
                 Next::End if self.reads.len() == 0 => return Halt::End,
                 Next::TooLong if self.walk.is_probing() || !self.walk.plan.is_ordered => return Halt::NextPlan,
                 Next::TooLong if self.reads.len() == 0 => return Halt::Full,

@@ -128,7 +128,7 @@ mod tests {
             to: None,
             summarize: None,
         };
-        let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
+        let told = rig.node.naming_loss(PeerRequest::Replica(ReplicaRequest::Scan(Box::new(scan))));
         assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { .. })), "also when it lists a range");
     }
 }

@@ -84,7 +84,7 @@ impl Bench {
             to: None,
             summarize: None,
         };
-        self.request(principal, ReplicaRequest::Scan(scan));
+        self.request(principal, ReplicaRequest::Scan(Box::new(scan)));
     }
 
     fn reads(&mut self) -> Vec<ReadEffect> {

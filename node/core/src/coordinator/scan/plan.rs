@@ -126,7 +126,7 @@ impl QueryPlan {
     ) -> ReplicaRequest {
         let mut after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| after.entry.clone());
         let Some(IndexAccess { index, ranges }) = &self.index else {
-            return ReplicaRequest::Scan(scan_request(selection, list.partition, after, portion));
+            return ReplicaRequest::Scan(Box::new(scan_request(selection, list.partition, after, portion)));
         };
 
         let range = &ranges[list.range_index];

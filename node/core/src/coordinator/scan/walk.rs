@@ -71,7 +71,7 @@ struct Progress {
 
 /// The result of one step of the merge.
 pub(super) enum Next {
-    Row(RowCopies),
+    Row(Box<RowCopies>),
     /// Replicas were asked.
     Wait,
     End,
@@ -125,7 +125,7 @@ impl ListWalk {
                 self.agenda.heads.insert((head, at));
                 return Next::TooLong;
             }
-            return Next::Row(self.take(selection, head, at));
+            return Next::Row(Box::new(self.take(selection, head, at)));
         }
         self.progress.has_ended = true;
         Next::End
