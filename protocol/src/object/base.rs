@@ -52,6 +52,11 @@ impl Value {
         }
     }
 
+    /// Returns whether the value is `null` or `{}`.
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.content_type == ContentType::Json && matches!(self.bytes.first(), Some(b'n' | b'{')) && !self.has_members()
+    }
+
     /// Returns whether the value is a JSON object with members.
     pub(super) fn has_members(&self) -> bool {
         let mut start = self.bytes.iter().take(INDENT_BYTES_MAX).filter(|byte| !byte.is_ascii_whitespace());

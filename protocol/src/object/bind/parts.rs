@@ -57,10 +57,11 @@ impl Binding<'_> {
                 self.field(parts, here)?
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
-            } else if removes_only_elements(parts) {
-                self.fields(parts, here)?
+            } else if parts.iter().any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register))) {
+                joined(self.fields(parts, here)?, self.remove_types_except(TypeTag::Map, here))
             } else {
-                joined(self.fields(parts, here)?, self.remove_types_except(&[TypeTag::Map], here))
+                self.remove_placeholder(parts, here);
+                self.fields(parts, here)?
             };
             fields.insert(Arc::new(self.path.pop().unwrap_or_default()), body);
         }
@@ -70,19 +71,24 @@ impl Binding<'_> {
     /// Binds the parts whose path is the current place: one, or several on a set, of which `SetClear` is the first.
     fn field(&mut self, parts: &[(Path, Operation)], here: &Body) -> Result<Body, BindError> {
         let (_, first) = &parts[0];
-        // A number or an array stays even if it cannot be a base. Validation then refuses the patch, and nothing is lost.
-        let keeps_value =
-            matches!(first, Operation::CounterAdd { .. } | Operation::SetAdd { .. } | Operation::SetRemove { .. })
-                && self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
-        let mut body = match first.type_tag().filter(|_| !removes_only_elements(parts)) {
-            Some(tag) if keeps_value => self.remove_types_except(&[tag, TypeTag::Register], here),
-            Some(tag) => self.remove_types_except(&[tag], here),
+        let clears = matches!(first, Operation::SetClear | Operation::CounterReset);
+        let has_base = self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
+        let mut body = match first.type_tag() {
+            Some(tag @ (TypeTag::Register | TypeTag::Flag | TypeTag::Map)) => self.remove_types_except(tag, here),
+            // Other content stays. Validation then refuses an addition, and nothing is lost.
+            Some(TypeTag::Counter | TypeTag::Set) => {
+                if clears && has_base {
+                    self.remove(Part::Type(TypeTag::Register));
+                }
+                self.remove_placeholder(parts, here);
+                Body::default()
+            }
             None => Body::default(),
         };
 
         let removed: Vec<&Element> = parts.iter().filter_map(|(_, operation)| removed_element(operation)).collect();
         for (_, operation) in parts {
-            if keeps_value && removed_element(operation).is_some_and(|element| element == removed[0]) {
+            if has_base && !clears && removed_element(operation).is_some_and(|element| element == removed[0]) {
                 body = joined(body, self.remove_from_base(&removed, here).ok_or(BindError::NotASet)?);
             }
             body = joined(body, self.at(operation, here)?);
@@ -94,10 +100,19 @@ impl Binding<'_> {
         Ok(body)
     }
 
+    /// Removes `null` or `{}` from the current place, if the parts bring content.
+    fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
+        if self.latest_seen(here).is_some_and(Value::is_placeholder)
+            && parts.iter().any(|(_, part)| part.brings_content())
+        {
+            self.remove(Part::Type(TypeTag::Register));
+        }
+    }
+
     /// Removes the other types that were seen at the current place. Returns the floors that reset their counters.
-    fn remove_types_except(&mut self, kept: &[TypeTag], here: &Body) -> Body {
+    fn remove_types_except(&mut self, kept: TypeTag, here: &Body) -> Body {
         let mut floors = Body::default();
-        for tag in here.live_types().filter(|tag| !kept.contains(tag)) {
+        for tag in here.live_types().filter(|tag| *tag != kept) {
             let has_dots = !here.covered_of_type(tag, self.seen).is_empty();
             if has_dots {
                 self.remove(Part::Type(tag));
@@ -138,11 +153,6 @@ pub(super) fn joined(mut body: Body, other: Body) -> Body {
         body.merge(&other, &mut Join::new(&Context::default()), &[]);
     }
     body
-}
-
-/// Returns whether the parts only remove elements. That changes nothing in a field of another type.
-fn removes_only_elements(parts: &[(Path, Operation)]) -> bool {
-    parts.iter().all(|(_, operation)| removed_element(operation).is_some())
 }
 
 const fn removed_element(operation: &Operation) -> Option<&Element> {

@@ -132,15 +132,29 @@ fn of_two_patches_one_wins_all_fields_that_they_share() {
 }
 
 #[test]
-fn a_part_replaces_the_other_types_at_and_above_its_path_once_its_writer_has_read_them() {
-    let types =
-        [("f", put("true")), ("f", Enable), ("f", insert(1)), ("f", add(1)), ("f.g", add(1)), ("f.g.h", Enable)];
-    let types = types.map(|part| patch(&[part]));
+fn a_put_replaces_the_other_types_that_its_writer_has_read_and_an_addition_does_not() {
+    let writes = [("f", put("true")), ("f", Enable), ("f.g.h", put("true"))].map(|part| patch(&[part]));
+    let additions = [("f", insert(1)), ("f", add(1)), ("f.g", add(1)), ("f.g.h.i", Enable)].map(|part| patch(&[part]));
+    let types = [&writes[..], &additions[..]].concat();
     for (old, new) in types.iter().flat_map(|old| types.iter().map(move |new| (old, new))).filter(|(a, b)| a != b) {
         let (base, blind) = (delta(1, old, &Object::default()), delta(2, new, &Object::default()));
         assert!(matches!(applied(&base, &blind), Err(ValidationError::WrongType { .. })), "{old:?} {new:?}");
-        assert_eq!(shown(&applied(&base, &delta(2, new, &base)).unwrap(), Conflict::Lww), shown(&blind, Conflict::Lww));
+        let after = applied(&base, &delta(2, new, &base)).ok().map(|after| shown(&after, Conflict::Lww));
+        assert_eq!(after, writes.contains(new).then(|| shown(&blind, Conflict::Lww)), "{old:?} {new:?}");
     }
+}
+
+#[test]
+fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
+    let base = state(&[whole(&[("e", put("{}")), ("it", put(r#"[{"q":1}]"#)), ("n", put("null"))])]);
+    for part in [("it.q", add(1)), ("it.0.q", add(1)), ("it.t", insert(1)), ("it.f", Enable), ("it", add(1))] {
+        assert!(matches!(applied(&base, &delta(2, &patch(&[part]), &base)), Err(ValidationError::WrongType { .. })));
+    }
+    let after = |some: &[(&str, Operation)]| shown(&concurrently(&base, &[patch(some)]), Conflict::Lww);
+    for removal in [remove(1), SetClear, CounterReset, Operation::Disable] {
+        assert_eq!(after(&[("e.q", removal.clone()), ("it.q", removal)]), shown(&base, Conflict::Lww));
+    }
+    assert_eq!(after(&[("e.q", add(1)), ("it.q", put("2")), ("n", insert(1))]), "{e:{q:#1} it:{q:2} n:#[1]}");
 }
 
 #[test]
