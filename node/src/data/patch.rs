@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use serde_json::value::RawValue;
-use shoal_client::{Client, Element, Patch};
+use shoal_client::{Client, Element, Error, Patch};
 use shoal_protocol::address::Address;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::TypeTag;
 
 use super::conditional::{ConditionArgs, print_version};
 use super::filter::FilterArgs;
@@ -52,7 +54,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await? else {
             let key = args.acks.of(client.key(&args.address).await?);
             let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
-            return print_written(&args.address, &key.document().patch(args.patch(&merge)).await?, out);
+            let written = key.document().patch(args.patch(&merge)).await.map_err(explained)?;
+            return print_written(&args.address, &written, out);
         };
 
         let is_plain = args.add.is_empty() && args.set_add.is_empty() && args.set_remove.is_empty();
@@ -62,7 +65,8 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         print_version(&key, key.patch_when(&merge, &filter, args.conditions.condition(false)).await?, out)
     };
     connect.in_session(patch).await.map_err(|failure| match failure.code() {
-        "not_found" | "wrong_type" => failure.hint("`shoal put --document` creates or replaces a whole document"),
+        "wrong_type" => failure,
+        "not_found" => failure.hint("`shoal put --document` creates or replaces a whole document"),
         _ => to_write(failure),
     })
 }
@@ -75,6 +79,22 @@ impl Args {
     }
 }
 
+/// Describes `wrong_type` in the terms of JSON.
+fn explained(error: Error) -> Failure {
+    let Error::Request(RequestError::WrongType { wanted, .. }) = &error else { return error.into() };
+    let look = "`shoal get` shows the fields; a merge patch replaces one of any type";
+    let (message, hint) = match wanted {
+        TypeTag::Counter => ("a field of the patch is not a whole number", look),
+        TypeTag::Set => ("a field of the patch is not an array of texts and integers, of at most 64 KiB", look),
+        TypeTag::Register | TypeTag::Flag => ("a field of the patch holds another type", look),
+        TypeTag::Map => (
+            "the key is not a document, or a field on a path of the patch is not an object",
+            "a path cannot lead into an array; `shoal put --document` creates or replaces a whole document",
+        ),
+    };
+    Failure::from(error).reworded(message).hint(hint)
+}
+
 fn addition(text: &str) -> Result<(String, i64), &'static str> {
     let (path, by) = text.rsplit_once('=').ok_or("expected PATH=AMOUNT, such as votes=1")?;
     Ok((path.to_owned(), amount(by)?))
@@ -84,4 +104,16 @@ fn element(text: &str) -> Result<(String, Element), &'static str> {
     let (path, given) = text.split_once('=').ok_or("expected PATH=ELEMENT, such as tags=urgent")?;
     let text = |_| Element::Text(serde_json::from_str(given).unwrap_or_else(|_| given.to_owned()));
     Ok((path.to_owned(), serde_json::from_str(given).map_or_else(text, Element::Int)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_addition_blames_the_field() {
+        let error = RequestError::WrongType { found: TypeTag::Register, wanted: TypeTag::Counter };
+        let text = explained(error.into()).to_string();
+        assert!(text.starts_with("error[wrong_type]: a field of the patch is not a whole number"), "{text}");
+    }
 }

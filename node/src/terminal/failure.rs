@@ -74,6 +74,11 @@ impl Failure {
         Self { hint: Some(hint.to_string()), ..self }
     }
 
+    /// Replaces the message.
+    pub(crate) fn reworded(self, message: &str) -> Self {
+        Self { message: message.to_owned(), ..self }
+    }
+
     /// Sets the hint, unless there is one already.
     pub(crate) fn or_hint(self, hint: &str) -> Self {
         if self.hint.is_some() { self } else { self.hint(hint) }
