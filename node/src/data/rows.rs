@@ -86,7 +86,7 @@ pub(crate) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
         }
         out.line(format_args!("{}\t{}", args.name(row), plain_view(view).replace('\n', "\t")))
     };
-    let rows = args.print(scan, print, out).await?;
+    let (rows, _) = args.print(scan, print, out).await?;
     complete(rows.is_complete(), is_weak, out)
 }
 
@@ -101,10 +101,13 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
         let name = args.scan.name(row);
         out.line(format_args!("{name}\t{}", plain_document(&name, view)))
     };
-    let rows = args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
+    let (rows, is_empty) = args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
 
     let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
     note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));
+    if let Some(order) = args.order.as_ref().filter(|_| is_empty && rows.examined() > 0) {
+        note(format_args!("note: rows without the field `{order}` are left out; for descending order, use --reverse"));
+    }
     complete(rows.is_complete(), is_weak, out)
 }
 
@@ -121,20 +124,22 @@ pub(crate) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) 
 }
 
 impl ScanArgs {
-    /// Prints the rows, those with content by `print`, and the cursor after them. Returns the finished stream.
+    /// Prints the rows, those with content by `print`, and the cursor after them. Returns the finished stream, and
+    /// whether it was empty.
     async fn print(
         &self,
         mut scan: Scan,
         print: impl Fn(&Row, &View, &mut Output) -> Result<(), Failure>,
         out: &mut Output,
-    ) -> Result<Rows, Failure> {
+    ) -> Result<(Rows, bool), Failure> {
         scan = if self.reverse { scan.reverse() } else { scan };
         scan = if self.keys { scan.keys_only() } else { scan };
         scan = self.limit.into_iter().fold(scan, Scan::limit);
         scan = self.cursor.iter().cloned().fold(scan, Scan::cursor);
 
-        let mut rows = scan.rows();
+        let (mut rows, mut is_empty) = (scan.rows(), true);
         while let Some(row) = rows.next().await.transpose()? {
+            is_empty = false;
             match &row.view {
                 // The value has expired on its way from the node.
                 Some(view) => print(&row, view, out)?,
@@ -147,7 +152,7 @@ impl ScanArgs {
         if let Some(cursor) = rows.cursor() {
             note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
         }
-        Ok(rows)
+        Ok((rows, is_empty))
     }
 
     /// Returns the address of a row within the scope.

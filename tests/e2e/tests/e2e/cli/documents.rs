@@ -21,6 +21,9 @@ fn documents_are_patched_and_found_with_and_without_an_index() {
     run(&dev, "map set-field docs/todos/5 due 1").fails("not_found", 3);
     assert!(run(&dev, "put docs/todos/4 {}").err.contains("--document"));
 
+    let misspelled = run(&dev, "find docs/todos --order due:desc");
+    assert!(misspelled.err.contains("rows without the field `due:desc` are left out"), "{}", misspelled.err);
+
     // The cursor of a scan continues in an index.
     let open = "find docs/todos --where done=false --order due --keys";
     let first = run(&dev, &format!("{open} --limit 1"));
