@@ -55,7 +55,7 @@ pub use expiry::Expiring;
 pub(crate) use fields::FieldContent;
 pub use gc::Purged;
 pub use live::{Content, Live, Writer};
-pub use marker::MARKER_FIELD;
+pub use marker::{DocumentLifetime, MARKER_FIELD};
 pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};

@@ -23,7 +23,7 @@ use shoal_protocol::client::{
 use shoal_protocol::conditional::{Condition, Version};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::object::{Element, LeaseTerms, Operation, Value, View};
+use shoal_protocol::object::{DocumentLifetime, Element, LeaseTerms, Operation, Value, View};
 use shoal_protocol::query::{Term, Test};
 
 use super::engine::Call;
@@ -68,6 +68,8 @@ pub struct Row {
     pub version: Option<Version>,
     /// The lease, if the key is a lock that is held.
     pub lease: Option<LeaseTerms>,
+    /// The lifetime, if the content was written as a document.
+    pub lifetime: Option<DocumentLifetime>,
 }
 
 impl Row {
@@ -379,9 +381,11 @@ impl Scan {
 
     pub(super) fn row(&self, row: client::Row) -> Result<Row, Error> {
         let object = self.request.values.then(|| decode(&row.object)).transpose()?;
-        let view = object.as_ref().map(|object| object.view(self.info.spec.conflict, self.client.time()));
+        let (conflict, wall) = (self.info.spec.conflict, self.client.time());
+        let view = object.as_ref().map(|object| object.view(conflict, wall));
+        let lifetime = object.as_ref().and_then(|object| object.document_lifetime(conflict, wall));
         let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
-        Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease })
+        Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease, lifetime })
     }
 }
 

@@ -206,9 +206,11 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
                 let place = Place { keyspace: info.id, collection: collection.clone(), key: key.clone() };
                 session.observe(clock, &place, &object);
             }
-            let view = Some(object.view(info.spec.conflict, clock.now().wall));
+            let wall = clock.now().wall;
+            let view = Some(object.view(info.spec.conflict, wall));
+            let lifetime = object.document_lifetime(info.spec.conflict, wall);
             let (version, lease) = version_in(info, &object);
-            WatchEvent::Changed(Row { collection, key, view, context, version, lease })
+            WatchEvent::Changed(Row { collection, key, view, context, version, lease, lifetime })
         }
     })
 }

@@ -129,7 +129,7 @@ async fn copy(
             let view = row.view.unwrap_or(View::Absent);
             state.conflicts += u64::from(matches!(view, View::Conflict(_)));
             state.records += 1;
-            for line in record::lines(&row.collection, &row.key, &view)? {
+            for line in record::saved_lines(&row.collection, &row.key, &view, row.lifetime)? {
                 target.line(&line)?;
                 state.bytes += line.len() as u64 + 1;
             }

@@ -345,7 +345,7 @@ impl<'a> Import<'a> {
                 (Ok((Some(record), _)), Some(last))
                     if (&record.collection, &record.key) == (&last.record.collection, &last.record.key) =>
                 {
-                    last.add_type(line.number, record.view);
+                    last.add_type(line.number, record);
                 }
                 (Ok((Some(mut record), hash)), _) => {
                     if record.collection.is_none() {

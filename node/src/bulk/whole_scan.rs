@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     fn row(collection: &'static str, key: &'static str) -> Row {
-        Row { collection: collection.into(), key: key.into(), view: None, context: None, version: None, lease: None }
+        Row { collection: collection.into(), key: key.into(), view: None, context: None, version: None, lease: None, lifetime: None }
     }
 
     #[test]

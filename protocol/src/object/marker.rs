@@ -5,15 +5,25 @@
 //! Source: docs/design/data-model.md#delete-wins.
 //! Invariant: merges do not know the marker. So a patch that overtakes the creation of its document is kept.
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::RequestError;
 use crate::id::{Actor, KeyspaceId};
 use crate::object::body::Body;
-use crate::object::projection::is_absent;
+use crate::object::projection::{is_absent, values};
 use crate::object::{Conflict, Object, Operation, TypeTag};
 use crate::time::{Day, WallTime};
 
 /// The name of the marker's field at the top level. Only the empty name sorts before it.
 pub const MARKER_FIELD: &str = "\0";
+
+/// The lifetime of a document itself, apart from those of its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DocumentLifetime {
+    /// `None` if the document is permanent.
+    pub expires_at: Option<WallTime>,
+}
 
 impl Operation {
     /// Returns whether the operation changes fields that show only if their document exists.
@@ -41,6 +51,13 @@ impl Object {
         }
         let found = self.live_types().last().filter(|found| *found != TypeTag::Map && operation.changes_fields());
         found.map_or(Ok(()), |found| Err(RequestError::WrongType { found, wanted: TypeTag::Map }))
+    }
+
+    /// Returns the lifetime of the marker; `None` if no marker is live at `wall`.
+    #[must_use]
+    pub fn document_lifetime(&self, conflict: Conflict, wall: WallTime) -> Option<DocumentLifetime> {
+        let ends = values(self.marker()?, conflict, wall).into_iter().map(|value| value.expires_at);
+        ends.max_by_key(|end| (end.is_none(), *end)).map(|expires_at| DocumentLifetime { expires_at })
     }
 
     /// Returns whether the object is vacant, or a fragment.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
 use crate::object::join::DotStore;
-use crate::object::{Conflict, DEPTH_MAX, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value};
+use crate::object::{Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value};
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;
@@ -69,6 +69,13 @@ impl Patch {
         let mut patch = Self::new(parts)?;
         patch.insert((vec![MARKER_FIELD.into()], Operation::Put { value: Value::json("{}") }));
         Ok(patch)
+    }
+
+    /// Makes this a whole write of a document with this lifetime. The values keep their own expiry.
+    pub fn make_whole(&mut self, lifetime: DocumentLifetime) {
+        let value = Value { expires_at: lifetime.expires_at, ..Value::json("{}") };
+        self.parts.retain(|(path, _)| !is_marker(path));
+        self.insert((vec![MARKER_FIELD.into()], Operation::Put { value }));
     }
 
     /// Returns the parts in the order of their paths.

@@ -6,11 +6,13 @@
 //! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter, true or false for
 //! a flag. For a map it is an object with `{type, value(s)}` for each field, or a list of those if concurrent
 //! writes left several types.
+//! A map can have `document: {expires_at}`, the lifetime of the document itself.
 //! Names that are not UTF-8 are `{"base64": ...}`, and so are a set's bytes.
 //! Units: `expires_at` in milliseconds since 1970.
 //! Invariants: JSON values keep their bytes when they are read and written. Unknown members are refused. A record
 //! that is written and read again is the same.
 
+mod printing;
 pub mod skim;
 
 use std::collections::BTreeMap;
@@ -20,11 +22,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use shoal_protocol::object::{ContentType, DEPTH_MAX, Element, JSON_DEPTH_MAX, Value, View, json_depth};
+use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, JSON_DEPTH_MAX, Value, View, json_depth};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
 use crate::json::reports::Versioning;
+pub use printing::{deleted, lines, saved_lines};
 
 /// One key with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub struct JsonRecord {
     pub key: Bytes,
     /// Never `Absent` or `Conflict`.
     pub view: View,
+    /// Only for a map that was written as a document.
+    pub lifetime: Option<DocumentLifetime>,
 }
 
 impl JsonRecord {
@@ -46,28 +51,14 @@ impl JsonRecord {
             return Err("expected a JSON object, which begins with `{`".into());
         }
         let line: Line<'_> = serde_json::from_str(line).map_err(|error| said(&error))?;
+        if line.document.is_some() && line.kind != RecordType::Map {
+            return Err("only a map has `document`".into());
+        }
+        expiry(line.document.and_then(|lifetime| lifetime.expires_at).map(|at| at.0))?;
         let view = content(line.kind, line.values, line.value, 0)?;
         let collection = line.collection.map(Name::into_bytes).transpose()?;
-        Ok(Self { collection, key: line.key.into_bytes()?, view })
+        Ok(Self { collection, key: line.key.into_bytes()?, view, lifetime: line.document })
     }
-}
-
-/// Returns the lines for a row: normally one. If concurrent writes left several types, each has a line. An absent
-/// object has a line with its name only.
-pub fn lines(collection: &Bytes, key: &Bytes, view: &View) -> std::io::Result<Vec<String>> {
-    let collection = (!collection.is_empty()).then(|| Name::of(collection));
-    let line = |content| {
-        let printed = Printed { collection: collection.clone(), key: Name::of(key), content };
-        Ok(serde_json::to_string(&printed)?)
-    };
-    let contents = typed(view);
-    if contents.is_empty() { Ok(vec![line(None)?]) } else { contents.into_iter().map(Some).map(line).collect() }
-}
-
-/// Returns the line for a key that was deleted.
-pub fn deleted(collection: &Bytes, key: &Bytes) -> std::io::Result<String> {
-    let collection = (!collection.is_empty()).then(|| Name::of(collection));
-    Ok(serde_json::to_string(&Deleted { collection, key: Name::of(key), deleted: true })?)
 }
 
 /// Returns the content of a view as records contain it: one item for each type.
@@ -106,15 +97,6 @@ pub struct Typed<'a> {
     values: Option<Vec<PrintedValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Natural<'a>>,
-}
-
-#[derive(Serialize)]
-struct Printed<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    #[serde(flatten)]
-    content: Option<Typed<'a>>,
 }
 
 /// A row as a document of its own, with the context that the next write needs.
@@ -172,14 +154,6 @@ pub struct CollectionDocument {
     pub collection: Name,
     pub keys: u64,
     pub bytes: u64,
-}
-
-#[derive(Serialize)]
-struct Deleted {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    collection: Option<Name>,
-    key: Name,
-    deleted: bool,
 }
 
 #[derive(Serialize)]
@@ -303,6 +277,8 @@ struct Line<'a> {
     values: Option<Vec<GivenValue<'a>>>,
     #[serde(default, borrow, deserialize_with = "present")]
     value: Option<&'a RawValue>,
+    #[serde(default)]
+    document: Option<DocumentLifetime>,
     /// Documents of the JSON API have a context, and some a version. Both are ignored, so that they can be imported.
     #[serde(default, rename = "context")]
     _context: Option<String>,

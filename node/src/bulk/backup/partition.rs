@@ -248,7 +248,7 @@ impl PartitionBackup<'_, '_> {
     }
 
     fn add(&mut self, row: Row) -> Result<(), Failure> {
-        for line in record::lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent))? {
+        for line in record::saved_lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent), row.lifetime)? {
             self.progress.counts.records += 1;
             self.add_line(&line);
         }

@@ -162,9 +162,8 @@ impl<'a> Applier<'a> {
 
     fn leave_out_expired(&self, open: &mut Vec<PendingLine>, outcomes: &mut Vec<LineOutcome>) {
         let now = if self.without_expiry { self.saved_at } else { self.client.time() };
-        for expired in
-            open.extract_if(.., |open| !expiry::keep_live(&mut open.line.record.view, now, self.without_expiry))
-        {
+        let (conflict, without_expiry) = (self.keyspace.info().spec.conflict, self.without_expiry);
+        for expired in open.extract_if(.., |one| !expiry::prune(&mut one.line.record, conflict, now, without_expiry)) {
             outcomes.extend(expired.line.outcomes(Ok(LineEffect::Expired)));
         }
     }
@@ -227,7 +226,7 @@ impl<'a> Applier<'a> {
         let mut counts = Vec::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
-            match self.values.steps(&open.line.record.view, there, conflict, self.counters) {
+            match self.values.record_steps(&open.line.record, there, conflict, self.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
                     for step in steps {

@@ -31,7 +31,9 @@ pub(super) struct ValidLine {
 
 impl ValidLine {
     /// Takes in the next line, which has another type of the same key.
-    pub(super) fn add_type(&mut self, number: u64, view: View) {
+    pub(super) fn add_type(&mut self, number: u64, record: JsonRecord) {
+        let JsonRecord { view, lifetime, .. } = record;
+        self.record.lifetime = self.record.lifetime.or(lifetime);
         self.numbers = *self.numbers.start()..=number;
         if let View::Conflict(views) = &mut self.record.view {
             views.push(view);

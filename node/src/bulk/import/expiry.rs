@@ -2,11 +2,36 @@
 //!
 //! Invariant: a value that has expired is never written. It would replace the key's present value, and so delete it.
 
-use shoal_protocol::object::{Value, View};
+use shoal_protocol::object::{Conflict, Value, View};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
+use shoal_server::json::record::JsonRecord;
+
+/// Applies `keep_live` to a record. A live document outlasts its values, and under `delete_wins` they end with it.
+pub(super) fn prune(record: &mut JsonRecord, conflict: Conflict, now: WallTime, without_expiry: bool) -> bool {
+    if record.lifetime.is_none() {
+        return keep_live(&mut record.view, now, without_expiry);
+    }
+    let has_ended = record.lifetime.take_if(|lifetime| lifetime.expires_at.is_some_and(|at| at <= now)).is_some();
+    if let Some(lifetime) = &mut record.lifetime {
+        lifetime.expires_at.take_if(|_| without_expiry);
+    }
+
+    let view = std::mem::replace(&mut record.view, View::Absent);
+    let mut views = if let View::Conflict(views) = view { views } else { vec![view] };
+    views.retain_mut(|view| {
+        let needs_marker = matches!(&*view, View::Map(fields) if fields.is_empty() || conflict == Conflict::DeleteWins);
+        !(has_ended && needs_marker) && keep_live(view, now, without_expiry)
+    });
+    if !has_ended && !matches!(views.last(), Some(View::Map(_))) {
+        views.push(View::Map(SortedMap::new()));
+    }
+    record.view = if views.len() > 1 { View::Conflict(views) } else { views.pop().unwrap_or(View::Absent) };
+    record.view != View::Absent
+}
 
 /// Removes the values that have expired at `now`, and with `without_expiry` the expiry of the others. Returns whether content is left.
-pub(super) fn keep_live(view: &mut View, now: WallTime, without_expiry: bool) -> bool {
+fn keep_live(view: &mut View, now: WallTime, without_expiry: bool) -> bool {
     retain(view, &|value| {
         let is_live = value.expires_at.is_none_or(|at| at > now);
         value.expires_at.take_if(|_| without_expiry);
@@ -44,6 +69,8 @@ fn retain(view: &mut View, keep: &impl Fn(&mut Value) -> bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::object::DocumentLifetime;
+
     use super::*;
 
     #[test]
@@ -60,5 +87,22 @@ mod tests {
         let mut view = map(&[Some(4), Some(6), None]);
         shorten(&mut view, WallTime(5));
         assert_eq!(view, map(&[Some(4), Some(5), None]));
+    }
+
+    #[test]
+    fn a_document_ends_by_its_own_lifetime() {
+        let record = |end: Option<u64>, field_end: Option<u64>| {
+            let values = vec![Value { expires_at: field_end.map(WallTime), ..Value::json("1") }];
+            let view = View::Map([("f".to_owned(), vec![View::Register { values }])].into());
+            let lifetime = Some(DocumentLifetime { expires_at: end.map(WallTime) });
+            JsonRecord { collection: None, key: "k".into(), view, lifetime }
+        };
+        let live = |mut record: JsonRecord, conflict, without_expiry| {
+            prune(&mut record, conflict, WallTime(5), without_expiry).then_some(record)
+        };
+        assert_eq!(live(record(Some(5), None), Conflict::DeleteWins, false), None);
+        assert_eq!(live(record(Some(5), None), Conflict::Lww, false).unwrap().lifetime, None);
+        assert_eq!(live(record(None, Some(5)), Conflict::Lww, false).unwrap().view, View::Map(SortedMap::new()));
+        assert_eq!(live(record(Some(6), Some(6)), Conflict::DeleteWins, true), Some(record(None, None)));
     }
 }

@@ -12,6 +12,7 @@ use shoal_protocol::object::{
     Conflict, ContentType, Element, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View,
 };
 use shoal_protocol::time::WallTime;
+use shoal_server::json::record::JsonRecord;
 
 use super::documents::plain_fields_count;
 
@@ -66,9 +67,35 @@ pub(super) enum ValuesAs {
 }
 
 impl ValuesAs {
+    /// Returns the `steps` for a record. A document that they create or replace gets the record's lifetime.
+    pub(super) fn record_steps<'a>(
+        self,
+        record: &'a JsonRecord,
+        there: &View,
+        conflict: Conflict,
+        counters: Counters,
+    ) -> Result<Vec<ImportStep<'a>>, String> {
+        let mut steps = self.steps(&record.view, there, conflict, counters)?;
+        let Some(lifetime) = record.lifetime else { return Ok(steps) };
+
+        let is_new = matches!((&record.view, there), (View::Map(_), View::Absent));
+        if is_new && !matches!(steps.first(), Some(ImportStep { innermost: Operation::Patch(_), .. })) {
+            // A single field joins the marker, so that the document never shows as empty.
+            let rest = steps.split_off(usize::from(steps.len() == 1));
+            steps = as_one_patch(&record.view, &steps, true).map_err(|error| error.to_string())?;
+            steps.extend(rest);
+        }
+        if let Some(ImportStep { innermost: Operation::Patch(patch), .. }) = steps.first_mut()
+            && (is_new || patch.is_whole())
+        {
+            patch.make_whole(lifetime);
+        }
+        Ok(steps)
+    }
+
     /// Returns the steps from the current content `there` to the record's content. A new map is one patch if it fits, which
     /// is cheaper than a write for each field and never shows half.
-    pub(super) fn steps<'a>(
+    fn steps<'a>(
         self,
         record: &'a View,
         there: &View,
@@ -302,6 +329,7 @@ const NEVER: WallTime = WallTime(u64::MAX);
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::object::DocumentLifetime;
     use shoal_protocol::sorted::SortedMap;
 
     use super::*;
@@ -435,5 +463,22 @@ mod tests {
         assert!(refused(&View::Counter(1), &several).contains("[type_conflict]"));
         let record = View::Map(SortedMap::from([("f".to_owned(), vec![View::Flag(true), View::Counter(1)])]));
         assert_eq!(siblings(&record, &View::Absent).len(), 2, "the cluster refuses the second operation");
+    }
+
+    #[test]
+    fn a_new_document_and_its_values_each_keep_their_lifetime() {
+        for (expires_at, field_end) in [(Some(WallTime(7)), None), (None, Some(WallTime(7)))] {
+            let values = vec![Value { expires_at: field_end, ..Value::json("1") }];
+            let view = View::Map([("a".to_owned(), vec![View::Register { values }])].into());
+            let lifetime = Some(DocumentLifetime { expires_at });
+            let record = JsonRecord { collection: None, key: "k".into(), view, lifetime };
+            for conflict in [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins] {
+                let steps = ValuesAs::Replacements.record_steps(&record, &View::Absent, conflict, Counters::Add);
+                let first = steps.unwrap()[0].operation();
+                assert_eq!(first.value().unwrap().expires_at, expires_at);
+                let Operation::Patch(patch) = first else { panic!("not a patch") };
+                assert_eq!(patch.parts().next().unwrap().1.value().unwrap().expires_at, field_end);
+            }
+        }
     }
 }

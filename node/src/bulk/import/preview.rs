@@ -17,6 +17,7 @@ use crate::terminal::failure::{Failure, IMPORT, INPUT};
 use crate::terminal::output::{Output, note, plural};
 
 pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Output) -> Result<(), Failure> {
+    let conflict = keyspace.info().spec.conflict;
     let expired_by = if args.without_expiry { WallTime(0) } else { now };
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
@@ -28,7 +29,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
             left_out.obsolete += 1;
             continue;
         };
-        if record.as_mut().is_ok_and(|record| !expiry::keep_live(&mut record.view, expired_by, args.without_expiry)) {
+        if record.as_mut().is_ok_and(|record| !expiry::prune(record, conflict, expired_by, args.without_expiry)) {
             left_out.expired += 1;
             continue;
         }
@@ -38,7 +39,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, now: WallTime, out: &mut Out
                 survey.add(line.number, &record);
                 if valid <= SHOWN_COUNT {
                     let collection = record.collection.unwrap_or_default();
-                    record::lines(&collection, &record.key, &record.view)?
+                    record::saved_lines(&collection, &record.key, &record.view, record.lifetime)?
                         .iter()
                         .try_for_each(|line| out.line(line))?;
                 }

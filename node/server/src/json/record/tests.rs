@@ -52,7 +52,7 @@ fn the_natural_form_of_each_type_is_golden() {
 #[test]
 fn shorthands_are_understood() {
     let record = JsonRecord::parse(r#"{"key":"k","value":{"json":null}}"#).unwrap();
-    let expected = JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]) };
+    let expected = JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]), lifetime: None };
     assert_eq!(record, expected);
     for (line, view) in [
         (r#"{"key":"k","type":"counter","value":{"json":7}}"#, View::Counter(7)),
@@ -88,7 +88,7 @@ fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
     let deep = ["[".repeat(100_000), "]".repeat(100_000)].concat();
     for text in ["{\n}", "{\r}", " 1", "not json", &deep] {
         let value = Value::json(text.to_owned());
-        let record = JsonRecord { collection: None, key: "k".into(), view: register(vec![value]) };
+        let record = JsonRecord { collection: None, key: "k".into(), view: register(vec![value]), lifetime: None };
         assert_eq!(round_trip(&record), record, "{text}");
     }
 }
@@ -156,12 +156,21 @@ proptest! {
         collection in proptest::option::of(proptest::collection::vec(any::<u8>(), 1..6)),
         key in proptest::collection::vec(any::<u8>(), 1..6),
     ) {
-        let record = JsonRecord { collection: collection.map(Bytes::from), key: key.into(), view };
+        let record = JsonRecord { collection: collection.map(Bytes::from), key: key.into(), view, lifetime: None };
         prop_assert_eq!(round_trip(&record), record);
     }
 
     #[test]
     fn any_line_is_read_or_refused(line in ".{0,80}") {
         let _ = JsonRecord::parse(&line);
+    }
+}
+
+#[test]
+fn a_saved_document_keeps_its_lifetime() {
+    for end in ["null", "1700000000000"] {
+        let line = format!(r#"{{"key":"k","type":"map","value":{{}},"document":{{"expires_at":{end}}}}}"#);
+        let record = JsonRecord::parse(&line).unwrap();
+        assert_eq!(saved_lines(&Bytes::new(), &record.key, &record.view, record.lifetime).unwrap(), [line]);
     }
 }
