@@ -205,7 +205,23 @@ impl<'a> Planner<'a> {
                 return Ok(());
             }
         }
+        if self.counters == Counters::Set && records.len() == 1 && check_types(records, there).is_err() {
+            return self.retype(records, path);
+        }
         self.place(records, path, there)
+    }
+
+    /// Plans a field that now has another type. Only the parts of a patch remove that type.
+    fn retype(&mut self, records: &'a [View], path: &Rc<[&'a str]>) -> Result<(), String> {
+        let start = self.steps.len();
+        self.place(records, path, &[])?;
+        let mut steps = self.steps.split_off(start);
+        if steps.iter().all(|step| step.count_index.is_some()) {
+            steps.push(ImportStep { path: Rc::clone(path), innermost: Operation::Delete, count_index: None });
+        }
+        let refused = |error: PatchError| format!("error[wrong_type]: a field now has another type, and {error}");
+        self.steps.extend(as_one_patch(&View::Absent, &steps, false).map_err(refused)?);
+        Ok(())
     }
 
     fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, one: Option<&View>) -> Result<(), String> {
@@ -480,5 +496,18 @@ mod tests {
                 assert_eq!(patch.parts().next().unwrap().1.value().unwrap().expires_at, field_end);
             }
         }
+    }
+
+    #[test]
+    fn a_field_is_restored_after_it_has_changed_between_a_number_and_an_object() {
+        let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
+        let patch = |depth: usize, part: Operation| {
+            (None::<u32>, Operation::Patch(Patch::new(vec![(vec!["f".to_owned(); depth], part)]).unwrap()))
+        };
+        let (number, object) = (map(register(&["1"])), map(map(register(&["1"]))));
+        let write = || Operation::Replace { value: Value::json("1") };
+        assert_eq!(planned(&number, &object, Counters::Set), [patch(1, write())]);
+        assert_eq!(planned(&object, &number, Counters::Set), [patch(2, write())]);
+        assert_eq!(planned(&map(View::Counter(1)), &object, Counters::Set)[0], patch(1, Operation::Delete));
     }
 }
