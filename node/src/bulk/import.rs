@@ -56,7 +56,8 @@ use survey::InputSurvey;
 /// With --key, each row becomes the JSON value of one key. Without it, the input consists of records as `shoal export`
 /// prints them. The input can be compressed with gzip or zstd, and be UTF-8 or UTF-16. Run the same command again to
 /// continue an interrupted import. Importing a file a second time writes its registers again, but does not add to
-/// counters again.
+/// counters again. The first import does add to existing counters, also to fields that a patch has added to, so an export
+/// doubles them in its own keyspace. To set them instead, use --documents, or a backup and `shoal restore --as-new`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The keyspace to write to.
@@ -70,7 +71,7 @@ pub(crate) struct Args {
     collection: Option<String>,
     #[command(flatten)]
     input: FormatOptions,
-    /// Write each JSON object as a document, whose fields can be patched and merge one by one.
+    /// Write each JSON object as a document, whose fields can be patched and merge one by one. Counters in it are set, not added to.
     #[arg(long, conflicts_with = "as_siblings")]
     documents: bool,
     /// Write values without the expiry that their records name, also those that have expired. The keyspace's --ttl applies.
@@ -129,6 +130,7 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     import.bar = progress::bytes(input.length);
     import.collection = args.collection.clone().map(Bytes::from);
     import.applier.without_expiry = args.without_expiry;
+    import.applier.counters = if args.documents { Counters::Set } else { Counters::Add };
     import.is_strict = args.strict;
     import.applier.values = if args.documents {
         ValuesAs::Documents
