@@ -112,6 +112,7 @@ impl Args {
                     note(format_args!("note: `{}` was dropped during the backup, and is left out", info.name));
                     writer.lock().await.leave_out_keyspace();
                 }
+                Err(failure) if failure.code() == "forbidden" => return Err(failure),
                 Err(failure) => return Err(failure.or_hint(GOES_ON)),
             }
         }
