@@ -141,7 +141,6 @@ impl ScanArgs {
         while let Some(row) = rows.next().await.transpose()? {
             is_empty = false;
             match &row.view {
-                // The value has expired on its way from the node.
                 Some(view) => print(&row, view, out)?,
                 None if out.is_json() => print_records(&row, &View::Absent, out)?,
                 None => out.line(self.name(&row))?,
