@@ -48,7 +48,9 @@ pub use shoal_protocol::id::ReplicationClass;
 #[cfg(feature = "quic")]
 pub use shoal_protocol::index::{IndexInfo, IndexSpec};
 pub use shoal_protocol::member::Liveness;
-pub use shoal_protocol::object::{Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View};
+pub use shoal_protocol::object::{
+    Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View,
+};
 pub use shoal_protocol::query::{FieldPath, Term};
 
 #[cfg(feature = "quic")]

@@ -124,7 +124,15 @@ mod tests {
     use super::*;
 
     fn row(collection: &'static str, key: &'static str) -> Row {
-        Row { collection: collection.into(), key: key.into(), view: None, context: None, version: None, lease: None, lifetime: None }
+        Row {
+            collection: collection.into(),
+            key: key.into(),
+            view: None,
+            context: None,
+            version: None,
+            lease: None,
+            lifetime: None,
+        }
     }
 
     #[test]

@@ -101,7 +101,8 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
         let name = args.scan.name(row);
         out.line(format_args!("{name}\t{}", plain_document(&name, view)))
     };
-    let (rows, is_empty) = args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
+    let (rows, is_empty) =
+        args.scan.print(args.order.iter().fold(scan.filter(filter), Scan::order), print, out).await?;
 
     let how = rows.index().map_or_else(|| "without an index".to_owned(), |name| format!("with the index {name}"));
     note(format_args!("note: examined {} {how}", plural(rows.examined(), "row")));

@@ -433,13 +433,13 @@ impl Store {
     }
 
     fn note_free_space(&mut self, free_space: DiskSpace, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-                // Only a flush shows how much space the memtables need.
-                if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
-                    self.flush_all(out);
-                }
-                self.free_space = free_space;
-                events.push(StoreEvent::FreeSpace);
-            }
+        // Only a flush shows how much space the memtables need.
+        if (self.free_space, free_space) == (DiskSpace::Enough, DiskSpace::Scarce) {
+            self.flush_all(out);
+        }
+        self.free_space = free_space;
+        events.push(StoreEvent::FreeSpace);
+    }
 
     fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         let Some((request, freshness)) = self.scans.running(read) else { return };

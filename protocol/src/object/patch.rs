@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
 use crate::object::join::DotStore;
-use crate::object::{Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value};
+use crate::object::{
+    Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value,
+};
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;

@@ -22,7 +22,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, JSON_DEPTH_MAX, Value, View, json_depth};
+use shoal_protocol::object::{
+    ContentType, DEPTH_MAX, DocumentLifetime, Element, JSON_DEPTH_MAX, Value, View, json_depth,
+};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 

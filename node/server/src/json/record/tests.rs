@@ -52,7 +52,8 @@ fn the_natural_form_of_each_type_is_golden() {
 #[test]
 fn shorthands_are_understood() {
     let record = JsonRecord::parse(r#"{"key":"k","value":{"json":null}}"#).unwrap();
-    let expected = JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]), lifetime: None };
+    let expected =
+        JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]), lifetime: None };
     assert_eq!(record, expected);
     for (line, view) in [
         (r#"{"key":"k","type":"counter","value":{"json":7}}"#, View::Counter(7)),
