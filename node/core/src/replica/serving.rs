@@ -261,7 +261,7 @@ impl<T: Clone> Replica<T> {
                 Ok(())
             }
             ReplicaRequest::Scan(scan) => {
-                self.scan(cx, *scan);
+                self.scan(cx, scan);
                 Ok(())
             }
         }
