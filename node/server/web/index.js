@@ -1,1 +1,1 @@
-export{o as ShoalError,t as connect}from"./shared.js";
+export{p as ShoalError,i as add,a as addToSet,t as connect,o as removeFromSet}from"./shared.js";
