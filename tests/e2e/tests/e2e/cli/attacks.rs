@@ -60,7 +60,11 @@ fn is_complete(response: &[u8]) -> bool {
 
 fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Response {
     let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
-    let body = if (method, path) == ("PUT", "/v1/keyspaces/app") { r#"{"conflict":"lww"}"# } else { "{}" };
+    let body = match (method, path) {
+        ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
+        ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"path":"due"}"#,
+        _ => "{}",
+    };
     let length = body.len();
     let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{badge}");
     say(servers, format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes()).unwrap()
@@ -70,7 +74,7 @@ fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>
 fn endpoints(servers: &Servers) -> Vec<(String, String)> {
     let description = send_request(servers, "GET", "/v1/openapi.json", None);
     let description: Value = serde_json::from_str(&description.body).unwrap();
-    let names = [("{keyspace}", "app"), ("{name}", "app"), ("{collection}", "c"), ("{key}", "k")];
+    let names = [("{keyspace}", "app"), ("{name}", "app"), ("{collection}", "c"), ("{key}", "k"), ("{index}", "i")];
     let mut endpoints = vec![("GET".to_owned(), "/metrics".to_owned())];
     for (path, item) in description["paths"].as_object().unwrap() {
         let path = names.iter().fold(path.clone(), |path, (name, value)| path.replace(name, value));
