@@ -203,7 +203,8 @@ fn first_row(head: &[u8], path: &[String]) -> Option<String> {
 fn check_is_record(first: &str) -> io::Result<()> {
     let Ok(ObjectMembers(members)) = serde_json::from_str(first) else { return Ok(()) };
     let names = || members.iter().map(|(name, _)| name.as_str());
-    if names().all(|name| ["collection", "key", "type", "value", "values", "context", "version"].contains(&name)) {
+    let known = ["collection", "key", "type", "value", "values", "document", "context", "version"];
+    if names().all(|name| known.contains(&name)) {
         return Ok(());
     }
     Err(needs_key(names()))
