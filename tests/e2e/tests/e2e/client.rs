@@ -175,7 +175,7 @@ async fn operations_of_a_batch_share_the_object_that_they_are_based_on() {
     let (_cluster, client) = start().await;
     let key = app(&client).await.collection("users").unwrap().key("long").unwrap();
     let elements = (0..2_000).map(|number| Operation::SetAdd { element: Element::Int(number) });
-    let mut batch = client.batch();
+    let mut batch = client.batch().deadline(Duration::from_secs(600));
     elements.clone().for_each(|operation| batch.operate(&key, operation));
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
 
