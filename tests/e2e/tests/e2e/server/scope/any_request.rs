@@ -225,6 +225,8 @@ fn no_cursor_context_id_or_batch_shows_or_changes_a_row_of_another_collection() 
     outcome.unwrap();
 
     assert!(own_count.get() > 0, "requests for the granted collection are served");
+    // The operator's first connection was idle meanwhile, and may have timed out.
+    let mut operator = runtime.block_on(Caller::with_token(server.facts().local_address, secret(1).operator_token()));
     for (place, before) in inventory.foreign {
         assert_eq!(runtime.block_on(get(&mut operator, place.clone())).object, before.object, "{place:?}");
     }
