@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Patch, Value, View, bind};
+use shoal_protocol::object::{BindError, Conflict, Element, Mint, Object, Operation, Patch, Value, View, bind};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_testkit::tier;
 
@@ -84,10 +84,13 @@ pub(crate) fn run(steps: &[Step]) -> History {
                 let state = &mut history.states[*minter];
                 let dot = Dot { actor, n: last[*minter] + operation.dots_count() + skip };
                 let prev = if *forgot { dot.n - operation.dots_count() } else { last[*minter] };
-                last[*minter] = dot.n;
                 let hlc = Hlc((at as u64 * 7) % 40);
                 let observed = state.clone();
-                let delta = bind(operation, &Mint { dot, prev, hlc, total: None }, state).expect("it binds");
+                let delta = match bind(operation, &Mint { dot, prev, hlc, total: None }, state) {
+                    Err(BindError::InsideValue) => continue,
+                    bound => bound.expect("it binds"),
+                };
+                last[*minter] = dot.n;
                 state.merge_into(&delta);
                 history.deltas.push(Made { operation: operation.clone(), delta, observed, dot });
             }

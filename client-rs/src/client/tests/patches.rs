@@ -5,7 +5,7 @@ use shoal_protocol::object::{Patch, TypeTag, Value};
 use super::*;
 use crate::client::Key;
 
-const WRONG_TYPE: RequestError = RequestError::WrongType { found: TypeTag::Flag, wanted: TypeTag::Counter };
+const WRONG_TYPE: RequestError = RequestError::WrongType { found: TypeTag::Flag, wanted: TypeTag::Register };
 
 fn vote() -> Operation {
     let voter = (vec!["last".into()], Operation::Put { value: Value::json("true") });
@@ -52,9 +52,10 @@ async fn a_superseded_patch_counts_once_even_if_an_earlier_attempt_was_stored() 
 #[tokio::test(start_paused = true)]
 async fn a_patch_that_meets_another_type_is_bound_to_a_read_and_at_last_by_a_node() {
     let (cluster, client, key) = start(1).await;
-    key.operate(crate::nested::wrap(&["votes".into()], Operation::Enable)).await.unwrap();
+    key.operate(crate::nested::wrap(&["last".into()], Operation::Enable)).await.unwrap();
     cluster.script("a", &[Act::Say(WRONG_TYPE)]);
     assert!(!key.operate(vote()).await.unwrap().at_least_once);
+    key.read().await.unwrap().view_at(&vec!["last".into()], TypeTag::Register).expect("the flag is replaced");
 
     cluster.script("a", &[Act::Respond, Act::SayForItem(WRONG_TYPE)]);
     let mut batch = client.batch();
