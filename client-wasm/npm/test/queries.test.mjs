@@ -96,7 +96,7 @@ test('a consistent key is patched only if it meets the conditions', async () => 
 test('a tab that does not lead shows each write of a document at once, as it is stored later', async () => {
   const context = await device();
   await tab(context, nodes);
-  const shown = await (await tab(context, nodes)).evaluate(async () => {
+  const { shown, refused } = await (await tab(context, nodes)).evaluate(async () => {
     const { add, addToSet, removeFromSet } = await import('/shoal/index.js');
     const issue = (await (await shoal.keyspace('docs')).collection('tabs').sync()).document('1');
     const shown = [];
@@ -104,7 +104,7 @@ test('a tab that does not lead shows each write of a document at once, as it is 
       ['patch', { absent: true }],
       ['put', { n: 1, tags: ['c', 'b', 5], a: { b: 1 }, c: 'text' }],
       ['patch', { n: add(2), tags: removeFromSet('b'), a: 1, c: { d: 1 } }],
-      ['patch', { n: 'text', tags: addToSet('a', 1), c: add(1) }],
+      ['patch', { n: 'text', tags: addToSet('a', 1), c: { d: add(1) } }],
       ['patch', { n: null, tags: null, a: { b: null }, c: null }],
       ['delete'],
       ['put', {}],
@@ -115,10 +115,16 @@ test('a tab that does not lead shows each write of a document at once, as it is 
       await issue.until(() => !issue.pending);
       shown.push([atOnce, issue.value]);
     }
-    return shown;
+
+    // An addition does not replace a text, and takes the rest of its patch with it.
+    await issue.put({ c: 'text' }).acked;
+    const code = await issue.patch({ a: 1, c: add(1) }).acked.catch((error) => error.code);
+    await issue.until(() => !issue.pending);
+    return { shown, refused: [code, issue.value] };
   });
+  assert.deepEqual(refused, ['not_taken', { c: 'text' }]);
   for (const [atOnce, stored] of shown) assert.deepEqual(atOnce, stored);
-  assert.deepEqual(shown[3][1], { n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: 1 });
+  assert.deepEqual(shown[3][1], { n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: { d: 2 } });
   await context.close();
 });
 
