@@ -143,7 +143,7 @@ impl Document {
     /// Returns the alternatives for the content of one field.
     fn shown(&self, writes: Edits, field: &str, wall: WallTime) -> Vec<Reading> {
         let mut live = Reading::new();
-        let mut rivals = Vec::new();
+        let mut candidates = Vec::new();
         let (mut sum, mut additions) = (0, 0);
         for (bit, write) in self.each(writes) {
             let Some(part) = write.part(field) else { continue };
@@ -152,7 +152,7 @@ impl Document {
             match part {
                 FieldEdit::Put(json) if self.spec.conflict != Conflict::Siblings => {
                     let value = Reading::from_iter((!is_expired).then(|| ((field.into(), json.clone()), bit)));
-                    rivals.push((
+                    candidates.push((
                         write.binding.as_ref().map(|bound| (bound.date, bound.session)),
                         is_live.then_some(value),
                     ));
@@ -167,10 +167,10 @@ impl Document {
         live.extend((additions != 0).then(|| ((field.into(), sum.to_string()), additions)));
 
         // If the winner was removed, replicas may or may not have dropped each loser before (decision 1).
-        rivals.sort_by_key(|(rank, _)| *rank);
-        match rivals.pop() {
+        candidates.sort_by_key(|(rank, _)| *rank);
+        match candidates.pop() {
             Some((_, Some(winner))) => vec![winner],
-            _ => rivals.into_iter().filter_map(|(_, loser)| loser).chain([live]).collect(),
+            _ => candidates.into_iter().filter_map(|(_, loser)| loser).chain([live]).collect(),
         }
     }
 
