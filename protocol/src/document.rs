@@ -56,7 +56,7 @@ struct Rendering<'a> {
 }
 
 impl<'a> Rendering<'a> {
-    /// Returns the value to show at the current path, and notes its rivals.
+    /// Returns the value to show at the current path, and notes its siblings.
     fn shown(&mut self, views: &'a [View]) -> Option<String> {
         let mut values: Vec<String> = views.iter().flat_map(|view| self.values(view)).collect();
         if values.iter().any(|value| *value != values[0]) && self.conflicts.len() < CONFLICTS_MAX {

@@ -35,10 +35,10 @@ impl Object {
     pub fn superseding(&self, delta: &Self, must_win: bool, wall: WallTime) -> Option<Hlc> {
         let (mut removed, mut latest) = (None, None);
         each_written_register(&self.body, &delta.body, &mut |held, dot, hlc| {
-            let later = held.iter().map(|(rival, entry)| (entry.hlc, rival)).filter(|rival| *rival > (hlc, dot));
-            let kept = later.filter(|(_, rival)| !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*rival));
-            let Some((hlc, rival)) = kept.max() else { return };
-            let is_late = self.context.covers(dot) || rival.actor == dot.actor && rival.n > dot.n;
+            let later = held.iter().map(|(other, entry)| (entry.hlc, other)).filter(|other| *other > (hlc, dot));
+            let kept = later.filter(|(_, other)| !removed.get_or_insert_with(|| self.removed_by(delta)).covers(*other));
+            let Some((hlc, other)) = kept.max() else { return };
+            let is_late = self.context.covers(dot) || other.actor == dot.actor && other.n > dot.n;
             if must_win && !is_late || hlc.is_implausible(wall) {
                 latest = latest.max(Some(hlc));
             }
