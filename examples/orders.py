@@ -3,7 +3,7 @@
     pip install ./client-py
     python3 examples/orders.py
 
-Each customer has a collection, and each order is a document in it. So the orders spread over all nodes, and a question about one
+Each customer has a collection, and each order is a document in it. So the orders spread over all nodes, and a query about one
 customer goes to one set of replicas. A key begins with the time of its order, so a range of keys is a range of time.
 """
 
