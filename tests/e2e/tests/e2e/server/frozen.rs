@@ -116,7 +116,7 @@ fn gossip_of_earlier_versions_is_read() {
             gossip.handle(Instant(0), Input::Message { from: NodeId(8), bytes }, &mut Vec::new());
         }
         assert_eq!(gossip.dropped(), shoal_gossip::Dropped::default(), "{file}");
-        assert!(gossip.members().count() > 1, "{file} describes no member");
+        assert!(gossip.members().next().is_some(), "{file} describes no member");
     }
 }
 
