@@ -110,8 +110,12 @@ impl Keys {
         query.rows().try_collect::<Vec<_>>().await.map(drop)
     }
 
+    pub(super) fn name(&self, number: u64) -> String {
+        format!("{}-{number:08}", self.prefix)
+    }
+
     fn make(&self, number: u64) -> Result<Key, Error> {
-        let name = format!("{}-{number:08}", self.prefix);
+        let name = self.name(number);
         let key = match self.collection(number) {
             Some(collection) => collection.key(name)?,
             None => self.keyspace.key(name)?,

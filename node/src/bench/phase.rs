@@ -139,7 +139,7 @@ impl Phase {
 
         if let (BenchAction::Scan, Some(collection)) = (action, keys.collection(number)) {
             let limit = 1 + rng.next_u64() % SCAN_ROWS_MAX;
-            return collection.scan().limit(limit).page().await.map(drop);
+            return collection.scan().from(keys.name(number)).limit(limit).page().await.map(drop);
         }
 
         let key = keys.key(number)?;
