@@ -36,6 +36,18 @@ def build():
     return target() / "release" / "shoal"
 
 
+def table(head, lines):
+    lines = [head, *lines]
+    widths = [max(len(str(line[column])) for line in lines) for column in range(len(head))]
+    for line in lines:
+        print("  ".join(str(cell).ljust(width) for cell, width in zip(line, widths)).rstrip())
+
+
+def cpu_seconds(pid):
+    threads = pathlib.Path(f"/proc/{pid}/task").iterdir()
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+
+
 def free_ports(count, kind=socket.SOCK_DGRAM):
     """Returns ports that are free at this moment."""
     sockets = [socket.socket(socket.AF_INET, kind) for _ in range(count)]

@@ -38,10 +38,3 @@ def bench(servers, *arguments, index=0):
     pids = [part for pid in servers.pids() for part in ("--pid", pid)]
     phases = servers.run("bench", "--rounds", 1, *pids, *arguments, index=index)
     return {phase["op"]: phase for phase in phases or fail("shoal bench failed")}
-
-
-def table(head, lines):
-    lines = [head, *lines]
-    widths = [max(len(str(line[column])) for line in lines) for column in range(len(head))]
-    for line in lines:
-        print("  ".join(str(cell).ljust(width) for cell, width in zip(line, widths)).rstrip())

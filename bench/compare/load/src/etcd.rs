@@ -36,6 +36,8 @@ struct PutResponse {}
 struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    end: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -122,10 +124,9 @@ impl Member {
         self.call::<PutResponse>("Put", &PutRequest { key, value }).await.map(drop)
     }
 
-    /// Reads the value of a key, linearizable.
-    pub async fn value(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
-        let found = self.call::<RangeResponse>("Range", &RangeRequest { key }).await?;
-        Ok(found.pairs.into_iter().next().ok_or("no such key")?.value)
+    /// Reads the values from `key` until before `end`, or that of `key` if `end` is empty. Returns whether there is any.
+    pub async fn read(&mut self, key: Vec<u8>, end: Vec<u8>) -> Outcome<bool> {
+        Ok(!self.call::<RangeResponse>("Range", &RangeRequest { key, end }).await?.pairs.is_empty())
     }
 
     /// Writes a value if the key has `revision`. Returns whether it had, and the key's revision afterwards.
@@ -133,7 +134,7 @@ impl Member {
         let request = TxnRequest {
             compare: Some(Compare { target: TARGET_MOD_REVISION, key: key.clone(), mod_revision: Some(revision) }),
             success: Some(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value }) }),
-            failure: Some(RequestOp { range: Some(RangeRequest { key }), put: None }),
+            failure: Some(RequestOp { range: Some(RangeRequest { key, end: Vec::new() }), put: None }),
         };
         let response = self.call::<TxnResponse>("Txn", &request).await?;
         if response.succeeded {
@@ -145,7 +146,7 @@ impl Member {
 
     /// Returns the revision of a key's last write.
     pub async fn revision(&mut self, key: Vec<u8>) -> Outcome<i64> {
-        let found = self.call::<RangeResponse>("Range", &RangeRequest { key }).await?;
+        let found = self.call::<RangeResponse>("Range", &RangeRequest { key, end: Vec::new() }).await?;
         Ok(found.pairs.first().map_or(0, |pair| pair.mod_revision))
     }
 

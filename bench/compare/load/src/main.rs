@@ -1,4 +1,4 @@
-//! `compare-load`: puts and gets on etcd, Redis and PostgreSQL in a closed loop, as `shoal bench` does them on Shoal.
+//! `compare-load`: the workloads of `shoal bench` for other systems and for HTTP, in a closed loop.
 //!
 //! Shape: every key is written once, which is not measured. Then there is a phase for each operation.
 //! Each client is a task, and sends its next request when the last one was served. Each phase prints a line of
@@ -8,11 +8,15 @@
 //! Invariant: a request without success counts as an error, not as an operation.
 
 mod etcd;
+mod garage;
+mod mix;
 mod postgres;
 mod redis;
+mod rest;
 mod usage;
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -21,12 +25,14 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use tokio::task::{JoinSet, LocalSet};
 
+use mix::{Action, Mix};
+use rest::Api;
 use usage::Usage;
 
 /// An error outside of the loops, which ends the program.
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Measures puts and gets on etcd, Redis or PostgreSQL.
+/// Measures workloads on one system.
 #[derive(Clone, Debug, Parser)]
 struct Options {
     #[arg(long, value_enum)]
@@ -34,6 +40,12 @@ struct Options {
     /// Client addresses of the members, such as 127.0.0.1:2379. For Redis and PostgreSQL, only that of the primary.
     #[arg(long = "endpoint", required = true)]
     endpoints: Vec<String>,
+    /// Shoal's token, or `KEY,SECRET,TIME,NODE...` for Garage.
+    #[arg(long, default_value = "")]
+    credential: String,
+    /// Give each client of etcd a connection of its own.
+    #[arg(long)]
+    own_connections: bool,
     /// Process ids of the members.
     #[arg(long = "pid")]
     pids: Vec<u32>,
@@ -51,7 +63,7 @@ struct Options {
     filled: bool,
     /// The operations, each with a phase of its own.
     #[arg(long = "mix", value_enum, default_values = ["put", "get"])]
-    kinds: Vec<Kind>,
+    mixes: Vec<Mix>,
     /// Duration of a phase.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
@@ -69,6 +81,9 @@ enum System {
     Redis,
     /// Each client has its own connection; the server waits for a standby after each put.
     Postgres,
+    ShoalHttp,
+    EtcdHttp,
+    Garage,
 }
 
 /// A client's connection.
@@ -77,19 +92,7 @@ enum Connection {
     Etcd(etcd::Member),
     Redis(redis::Primary),
     Postgres(postgres::Backend),
-}
-
-/// The operations.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Kind {
-    Put,
-    Get,
-    /// A put by revision, each client to keys of its own. Only for etcd.
-    Replace,
-    /// A put by revision to any key, repeated until it succeeds. This is how a client of etcd adds to a number.
-    Add,
-    /// A read of any key, and then the same as `add`.
-    Update,
+    Rest(rest::Server),
 }
 
 /// One client of a phase.
@@ -98,6 +101,8 @@ struct Client {
     connection: Connection,
     /// The last revision of each key that it knows.
     revisions: Vec<i64>,
+    /// The number of keys, which the inserts of all clients raise.
+    keys_count: Rc<Cell<u32>>,
 }
 
 /// The results of one client.
@@ -115,20 +120,25 @@ async fn run(options: Options) -> Outcome<()> {
     let tasks_count = options.clients.max(CONCURRENCY) as usize;
     let mut connections: Vec<Connection> = Vec::new();
     for endpoint in options.endpoints.iter().cycle().take(tasks_count) {
+        let rest = async |api| rest::Server::connect(endpoint, api).await.map(Connection::Rest);
         connections.push(match options.system {
             System::Etcd => match connections.get(connections.len().wrapping_sub(options.endpoints.len())) {
-                Some(shared) => shared.clone(),
-                None => Connection::Etcd(etcd::Member::connect(endpoint).await?),
+                Some(shared) if !options.own_connections => shared.clone(),
+                _ => Connection::Etcd(etcd::Member::connect(endpoint).await?),
             },
             System::Redis => Connection::Redis(redis::Primary::connect(endpoint).await?),
             System::Postgres => Connection::Postgres(postgres::Backend::connect(endpoint).await?),
+            System::ShoalHttp => rest(Api::Shoal { token: options.credential.clone() }).await?,
+            System::EtcdHttp => rest(Api::Etcd).await?,
+            System::Garage => rest(Api::Garage(garage::Access::parse(&options.credential)?)).await?,
         });
     }
     if !options.filled {
         write_all(&connections, &options).await?;
     }
-    for &kind in &options.kinds {
-        phase(kind, &connections, &options).await?;
+    let keys_count = Rc::new(Cell::new(options.keys));
+    for &mix in &options.mixes {
+        phase(mix, &connections, &keys_count, &options).await?;
     }
     Ok(())
 }
@@ -151,9 +161,9 @@ async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()>
     Ok(())
 }
 
-async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Outcome<()> {
+async fn phase(mix: Mix, connections: &[Connection], keys_count: &Rc<Cell<u32>>, options: &Options) -> Outcome<()> {
     let mut revisions = vec![0; options.keys as usize];
-    if let (Kind::Replace, Connection::Etcd(member)) = (kind, &mut connections[0].clone()) {
+    if let (Mix::Replace, Connection::Etcd(member)) = (mix, &mut connections[0].clone()) {
         for (n, revision) in (0..).zip(&mut revisions) {
             *revision = member.revision(key(n)).await?;
         }
@@ -164,10 +174,14 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     let start = Instant::now();
     let end = start + Duration::from_secs_f64(options.seconds);
     for client in 0..options.clients {
-        let client =
-            Client { number: client, connection: connections[client as usize].clone(), revisions: revisions.clone() };
+        let client = Client {
+            number: client,
+            connection: connections[client as usize].clone(),
+            revisions: revisions.clone(),
+            keys_count: Rc::clone(keys_count),
+        };
         let options = options.clone();
-        clients.spawn_local(async move { closed_loop(kind, client, &options, end).await });
+        clients.spawn_local(async move { closed_loop(mix, client, &options, end).await });
     }
     let mut latency = Histogram::<u64>::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
     let errors = Cell::new(0);
@@ -182,7 +196,7 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     let per_operation = |amount: u64| amount as f64 / count.max(1) as f64;
     println!(
         r#"{{"op":"{}","clients":{},"count":{count},"errors":{},"ops_per_s":{:.1},"latency_us":{{"p50":{},"p99":{},"max":{}}},"client_cpu_us_per_op":{:.2},"nodes_cpu_us_per_op":{:.2},"nodes_written_bytes_per_op":{:.1}}}"#,
-        kind.name(),
+        format!("{mix:?}").to_lowercase(),
         options.clients,
         errors.get(),
         count as f64 / time.as_secs_f64(),
@@ -196,31 +210,38 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     Ok(())
 }
 
-async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant) -> Done {
-    let Client { number: client, mut connection, mut revisions } = client;
+async fn closed_loop(mix: Mix, client: Client, options: &Options, end: Instant) -> Done {
+    let Client { number: client, mut connection, mut revisions, keys_count } = client;
     let mut dice = ChaCha8Rng::seed_from_u64(options.seed << 32 | u64::from(client));
     let mut value = vec![0; options.value_bytes];
     dice.fill_bytes(&mut value);
     let mut done = Done { latencies: Vec::new(), errors: 0 };
     while Instant::now() < end {
-        let n = match kind {
-            Kind::Replace => {
+        let action = mix.draw_action(&mut dice);
+        let n = match (mix, action) {
+            (Mix::Replace, _) => {
                 (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys
             }
-            Kind::Put | Kind::Get | Kind::Add | Kind::Update => dice.next_u32() % options.keys,
+            (_, Action::Insert) => keys_count.replace(keys_count.get() + 1),
+            _ => mix.draw_key(keys_count.get(), &mut dice),
         };
+        if let Some(front) = value.first_chunk_mut() {
+            *front = dice.next_u64().to_be_bytes();
+        }
+        // The insert of a new key may still be in flight.
+        let found = |is_found| if is_found || n >= options.keys { Ok(()) } else { Err("no such key".into()) };
+
         let key = key(n);
         let start = Instant::now();
-        let response = match kind {
-            Kind::Put => {
-                if let Some(front) = value.first_chunk_mut() {
-                    *front = dice.next_u64().to_be_bytes();
-                }
-                connection.put(key, value.clone()).await
+        let response = match action {
+            Action::Put | Action::Insert => connection.put(key, value.clone()).await,
+            Action::Get => connection.get(key).await.and_then(found),
+            Action::Scan => connection.scan(n, 1 + dice.next_u32() % SCAN_ROWS_MAX).await.and_then(found),
+            Action::Modify => {
+                connection.get(key.clone()).await.and_then(found).and(connection.put(key, value.clone()).await)
             }
-            Kind::Replace | Kind::Add => connection.replace(&key, &mut revisions[n as usize], &value).await,
-            Kind::Update => connection.update(&key, &value).await,
-            Kind::Get => connection.get(key).await.map(drop),
+            Action::Replace => connection.replace(&key, &mut revisions[n as usize], &value).await,
+            Action::Update => connection.update(&key, &value).await,
         };
         match response {
             Ok(()) => done.latencies.push(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)),
@@ -236,6 +257,7 @@ impl Connection {
             Self::Etcd(member) => member.put(key, value).await,
             Self::Redis(primary) => primary.put(key, value).await,
             Self::Postgres(backend) => backend.put(key, value).await,
+            Self::Rest(server) => server.put(str::from_utf8(&key)?, &value).await,
         }
     }
 
@@ -256,23 +278,25 @@ impl Connection {
         self.replace(key, &mut revision, value).await
     }
 
-    async fn get(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
+    /// Reads a value. Returns whether there is one.
+    async fn get(&mut self, key: Vec<u8>) -> Outcome<bool> {
         match self {
-            Self::Etcd(member) => member.value(key).await,
+            Self::Etcd(member) => member.read(key, Vec::new()).await,
             Self::Redis(primary) => primary.get(key).await,
             Self::Postgres(backend) => backend.get(key).await,
+            Self::Rest(server) => server.get(str::from_utf8(&key)?).await,
         }
     }
-}
 
-impl Kind {
-    const fn name(self) -> &'static str {
+    /// Reads `limit` values from the key `first` on. Returns whether there is any.
+    async fn scan(&mut self, first: u32, limit: u32) -> Outcome<bool> {
+        // etcd gets the end of the range, because with a limit it would count all later keys.
+        let (from, to) = (key(first), key(first + limit));
         match self {
-            Self::Put => "put",
-            Self::Get => "get",
-            Self::Replace => "replace",
-            Self::Add => "add",
-            Self::Update => "update",
+            Self::Etcd(member) => member.read(from, to).await,
+            Self::Redis(_) => Err("the keys of Redis have no order".into()),
+            Self::Postgres(backend) => backend.scan(from, limit).await,
+            Self::Rest(server) => server.scan(str::from_utf8(&from)?, str::from_utf8(&to)?, limit).await,
         }
     }
 }
@@ -285,4 +309,5 @@ fn key(n: u32) -> Vec<u8> {
 const LATENCY_MICROS_MAX: u64 = 60_000_000;
 /// Number of concurrent requests while the keys are first written.
 const CONCURRENCY: u32 = 64;
+const SCAN_ROWS_MAX: u32 = 100;
 const NO_REVISIONS: &str = "only etcd has revisions";

@@ -1,4 +1,4 @@
-//! A client for PostgreSQL: one table of keys and values, and two prepared statements.
+//! A client for PostgreSQL: one table of keys and values, and three prepared statements.
 //!
 //! Each statement is a transaction of its own, and takes one round trip.
 
@@ -14,6 +14,7 @@ pub struct Backend {
     client: Rc<Client>,
     put: Statement,
     get: Statement,
+    scan: Statement,
 }
 
 impl Backend {
@@ -28,7 +29,8 @@ impl Backend {
         let put =
             client.prepare("INSERT INTO bench VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = $2").await?;
         let get = client.prepare("SELECT value FROM bench WHERE key = $1").await?;
-        Ok(Self { client: Rc::new(client), put, get })
+        let scan = client.prepare("SELECT * FROM bench WHERE key >= $1 ORDER BY key LIMIT $2").await?;
+        Ok(Self { client: Rc::new(client), put, get, scan })
     }
 
     /// Writes a value. Returns when it is on the disks of the primary and of one standby.
@@ -37,8 +39,13 @@ impl Backend {
         Ok(())
     }
 
-    /// Returns the value of a key.
-    pub async fn get(&self, key: Vec<u8>) -> Outcome<Vec<u8>> {
-        Ok(self.client.query_one(&self.get, &[&key]).await?.try_get(0)?)
+    /// Reads a value. Returns whether there is one.
+    pub async fn get(&self, key: Vec<u8>) -> Outcome<bool> {
+        Ok(self.client.query_opt(&self.get, &[&key]).await?.is_some())
+    }
+
+    /// Reads `limit` values from a key on. Returns whether there is any.
+    pub async fn scan(&self, from: Vec<u8>, limit: u32) -> Outcome<bool> {
+        Ok(!self.client.query(&self.scan, &[&from, &i64::from(limit)]).await?.is_empty())
     }
 }

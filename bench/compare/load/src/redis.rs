@@ -24,9 +24,9 @@ impl Primary {
         if replicas_count == 0 { Err("no replica has it".into()) } else { Ok(()) }
     }
 
-    /// Returns the value of a key.
-    pub async fn get(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
+    /// Reads a value. Returns whether there is one.
+    pub async fn get(&mut self, key: Vec<u8>) -> Outcome<bool> {
         let value: Option<Vec<u8>> = self.0.get(key).await?;
-        Ok(value.ok_or("no such key")?)
+        Ok(value.is_some())
     }
 }

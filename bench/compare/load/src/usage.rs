@@ -21,7 +21,7 @@ impl Usage {
     pub fn now(servers: &[u32]) -> Outcome<Self> {
         let mut usage = Self { client_ns: cpu_ns("self")?, servers_ns: 0, written: 0 };
         for pid in servers.iter().map(u32::to_string) {
-            usage.servers_ns += cpu_ns(&pid)? + ended_children_ns(&pid)?;
+            usage.servers_ns += cpu_ns(&pid)? + stat_ns(&pid, 16)?;
             usage.written += written(&pid)?;
 
             // A child may end at any moment.
@@ -45,16 +45,18 @@ impl Usage {
 fn cpu_ns(process: &str) -> Outcome<u64> {
     let mut sum = 0;
     for thread in fs::read_dir(format!("/proc/{process}/task"))? {
-        let schedstat = fs::read_to_string(thread?.path().join("schedstat"))?;
+        // A thread may end at any moment.
+        let Ok(schedstat) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
         sum += number(schedstat.split_ascii_whitespace().next())?;
     }
-    Ok(sum)
+    // The total of the process is coarser, but includes the threads that have ended, of which Garage has many.
+    Ok(sum.max(stat_ns(process, 14)?))
 }
 
-/// Returns `cutime` plus `cstime`, which are the fields 16 and 17 in proc_pid_stat(5).
-fn ended_children_ns(process: &str) -> Outcome<u64> {
+/// Adds two fields of proc_pid_stat(5): from 14 the times of the process, from 16 those of its ended children.
+fn stat_ns(process: &str, first_field: usize) -> Outcome<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(13);
+    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(first_field - 3);
     Ok((number(fields.next())? + number(fields.next())?) * TICK_NS)
 }
 
