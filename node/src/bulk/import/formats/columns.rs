@@ -19,7 +19,8 @@ use crate::terminal::output::excerpt;
 /// The options that describe a user's rows.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Columns {
-    /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several are joined by `:`.
+    /// The column or JSON member that is the key of each row, or a path such as `user.id`. Several are joined by `:`,
+    /// and a backslash escapes each colon and backslash in all but the last.
     /// Without this option, the input consists of records as `shoal export` prints them.
     #[arg(long = "key", value_name = "COLUMN")]
     pub(crate) keys: Vec<String>,
@@ -60,8 +61,10 @@ impl Columns {
 
     /// Returns the record for a row, as one line of JSON.
     pub(super) fn record(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
-        let parts = self.keys.iter().map(|name| key_part(name, cells));
-        let key = Value::from(parts.collect::<Result<Vec<_>, _>>()?.join(":"));
+        // All rows have equally many parts, so the last one is unambiguous as it is.
+        let mut parts = self.keys.iter().map(|name| key_part(name, cells)).collect::<Result<Vec<_>, _>>()?;
+        parts.iter_mut().rev().skip(1).for_each(|part| *part = part.replace('\\', r"\\").replace(':', r"\:"));
+        let key = Value::from(parts.join(":"));
         let is_map = self.types.iter().any(|(_, kind)| kind.merges());
 
         let mut members = Vec::new();

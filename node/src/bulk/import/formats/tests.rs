@@ -213,3 +213,11 @@ fn a_refusal_names_the_option_that_reads_the_file() {
         assert!(said.contains(remedy), "{text}: {said}");
     }
 }
+
+#[test]
+fn different_parts_give_different_keys() {
+    let lines = converted("x,y\na:b,c\na,b:c\na\\,b:c\n", "--key x --key y").unwrap();
+    let keys = lines.iter().filter_map(|line| member(line, "key"));
+    let keys: Vec<String> = keys.map(|key| serde_json::from_str(key).unwrap()).collect();
+    assert_eq!(keys, [r"a\:b:c", "a:b:c", r"a\\:b:c"]);
+}
