@@ -211,16 +211,19 @@ impl<'a> Planner<'a> {
         self.place(records, path, there)
     }
 
-    /// Plans a field that now has another type. Only the parts of a patch remove that type.
+    /// Plans a field that now has another type. A value in a patch replaces that type; other content needs a removal first.
     fn retype(&mut self, records: &'a [View], path: &Rc<[&'a str]>) -> Result<(), String> {
         let start = self.steps.len();
         self.place(records, path, &[])?;
-        let mut steps = self.steps.split_off(start);
-        if steps.iter().all(|step| step.count_index.is_some()) {
-            steps.push(ImportStep { path: Rc::clone(path), innermost: Operation::Delete, count_index: None });
-        }
+        let (counts, steps): (Vec<_>, Vec<_>) = self.steps.drain(start..).partition(|step| step.count_index.is_some());
+        let replaces = steps.iter().take(PATCH_PARTS_MAX).any(|step| step.innermost.value().is_some());
+        let removal = [ImportStep { path: Rc::clone(path), innermost: Operation::Delete, count_index: None }];
+
         let refused = |error: PatchError| format!("error[wrong_type]: a field now has another type, and {error}");
-        self.steps.extend(as_one_patch(&View::Absent, &steps, false).map_err(refused)?);
+        for some in (!replaces).then_some(&removal[..]).into_iter().chain(steps.chunks(PATCH_PARTS_MAX)) {
+            self.steps.extend(as_one_patch(&View::Absent, some, false).map_err(refused)?);
+        }
+        self.steps.extend(counts);
         Ok(())
     }
 
@@ -509,5 +512,16 @@ mod tests {
         assert_eq!(planned(&number, &object, Counters::Set), [patch(1, write())]);
         assert_eq!(planned(&object, &number, Counters::Set), [patch(2, write())]);
         assert_eq!(planned(&map(View::Counter(1)), &object, Counters::Set)[0], patch(1, Operation::Delete));
+    }
+
+    #[test]
+    fn a_set_of_any_size_is_restored_after_the_removal_of_the_value_in_its_field() {
+        let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
+        let removal = Operation::Patch(Patch::new(vec![(vec!["f".into()], Operation::Delete)]).unwrap());
+        for (elements_count, steps_count) in [(1, 2), (300, 3)] {
+            let set = View::Set((0..elements_count).map(Element::Int).collect());
+            let steps = planned(&map(set), &map(register(&["true"])), Counters::Set);
+            assert_eq!((&steps[0].1, steps.len()), (&removal, steps_count));
+        }
     }
 }
