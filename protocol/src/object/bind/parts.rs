@@ -100,9 +100,10 @@ impl Binding<'_> {
         Ok(body)
     }
 
-    /// Removes `null` or `{}` from the current place, if the parts bring content.
+    /// Removes `null` or `{}` from the current place, if it has no other sibling and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
-        if self.latest_seen(here).is_some_and(Value::is_placeholder)
+        if self.latest_seen(here).is_some()
+            && here.register.iter().all(|(_, entry)| entry.value.is_placeholder())
             && parts.iter().any(|(_, part)| part.brings_content())
         {
             self.remove(Part::Type(TypeTag::Register));

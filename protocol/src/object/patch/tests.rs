@@ -158,6 +158,13 @@ fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
 }
 
 #[test]
+fn an_addition_does_not_remove_the_sibling_of_a_placeholder() {
+    let base = concurrently(&Object::default(), &["10", "null"].map(|json| patch(&[("n", put(json))])));
+    let addition = delta(4, &patch(&[("n", add(1))]), &base);
+    assert!(matches!(applied(&base, &addition), Err(ValidationError::WrongType { .. })));
+}
+
+#[test]
 fn a_part_loses_no_value_that_it_does_not_name() {
     let base = state(&[whole(&[("m.a", put("1")), ("t", put("true")), ("u", put("true"))])]);
     let removals = patch(&[("m", remove(1)), ("t", remove(1)), ("u.s", remove(1))]);
