@@ -5,7 +5,7 @@
 //! is sent with the next request. Operations that crowded keys refuse are sent again at once, without the session.
 //! A write that must see an earlier one of its document waits for the next *round*, which reads the key again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -231,14 +231,16 @@ impl Batch {
             return self.let_nodes_mint(left, operate, &session, verdicts).await;
         }
 
-        // Bind as many operations as fit into one request.
+        // Bind as many operations as fit into one request. None overtakes a postponed one of its key.
         let mut sent = Vec::new();
         let mut open = Vec::<OpenGuard>::new();
-        let mut later = Vec::new();
+        let (mut later, mut postponed) = (Vec::<usize>::new(), BTreeSet::new());
         let mut bytes = 0;
         for at in left {
+            postponed.extend(later.last().map(|last| &self.items[*last].key.place));
             let its_bytes = self.items[*at].bytes_count();
-            if sent.len() == BATCH_COUNT_MAX || !sent.is_empty() && bytes + its_bytes > BYTES_MAX {
+            let is_full = sent.len() == BATCH_COUNT_MAX || !sent.is_empty() && bytes + its_bytes > BYTES_MAX;
+            if is_full || postponed.contains(&&self.items[*at].key.place) {
                 later.push(*at);
                 continue;
             }

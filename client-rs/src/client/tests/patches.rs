@@ -87,3 +87,16 @@ async fn a_batch_does_not_bind_a_superseded_patch_again_that_may_be_stored() {
     assert_eq!(batch.send().await.unwrap().remove(0).unwrap_err().code(), "unknown");
     assert_eq!(votes(&key).await, Some(View::Counter(1)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_put_does_not_overtake_a_patch_that_waits_for_the_next_request_of_its_batch() {
+    let (_cluster, client, key) = start(1).await;
+    let (read, last, value) = (key.read().await.unwrap(), vec!["last".to_owned()], Value::json("false"));
+    let mut batch = client.batch();
+    for operation in [vote(), vote(), crate::nested::wrap(&last, Operation::Put { value: value.clone() })] {
+        batch.operate_on(&key, &read, operation);
+    }
+    assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
+    let shown = key.read().await.unwrap().view_at(&last, TypeTag::Register).unwrap();
+    assert_eq!(shown, Some(View::Register { values: vec![value] }));
+}
