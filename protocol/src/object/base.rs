@@ -8,14 +8,27 @@
 
 use std::collections::BinaryHeap;
 
+use crate::causality::Dot;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::projection::values;
-use crate::object::{Conflict, ContentType, Element, TypeTag, Value};
+use crate::object::register::winner;
+use crate::object::{Conflict, ContentType, Element, Object, TypeTag, Value};
 use crate::time::WallTime;
 
 /// Most bytes of the bases that one operation may use. Guess: reading them takes half a millisecond.
 pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
+
+impl Object {
+    /// Returns whether `delta` starts a counter on a base other than 0 that expires after `wall`. The counter would then
+    /// show its additions alone.
+    #[must_use]
+    pub fn counts_on_expiring_base(&self, delta: &Self, wall: WallTime) -> bool {
+        let mut bases = Vec::new();
+        self.body.collect_expiring_bases(&delta.body, wall, &mut bases);
+        !bases.is_empty() && !self.removed_by(delta).covers_all(&bases.into_iter().collect())
+    }
+}
 
 impl Body {
     /// Returns the value of the counter in this field, if it has a base.
@@ -33,6 +46,21 @@ impl Body {
         let mut all = all.into_sorted_vec();
         all.dedup();
         Some(all)
+    }
+
+    fn collect_expiring_bases(&self, delta: &Self, wall: WallTime, bases: &mut Vec<Dot>) {
+        for (field, inner) in delta.map.iter() {
+            let Some(here) = self.map.get(field) else { continue };
+            if !here.counter.is_live()
+                && inner.counter.adds_to(&here.counter)
+                && let Some((dot, base)) = winner(&here.register)
+                && base.value.expires_at.is_some_and(|at| at > wall)
+                && base.value.integer().is_some_and(|number| number != 0)
+            {
+                bases.push(dot);
+            }
+            here.collect_expiring_bases(inner, wall, bases);
+        }
     }
 
     fn only_shown(&self, conflict: Conflict, wall: WallTime) -> Option<Value> {

@@ -125,6 +125,14 @@ impl Counter {
         })
     }
 
+    /// Returns whether this delta has an addition that `current` has neither counted nor reset.
+    pub(super) fn adds_to(&self, current: &Self) -> bool {
+        self.iter().any(|(actor, cell)| {
+            let known = current.cell(actor);
+            cell.is_live() && (cell.p > known.p.max(known.pr) || cell.n > known.n.max(known.nr))
+        })
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Actor, &Cell)> {
         self.cells.iter().map(|(actor, cell)| (*actor, cell))
     }

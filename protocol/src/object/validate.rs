@@ -356,10 +356,7 @@ impl<'a> Validation<'a> {
             TypeTag::Register => self.has_unseen(&delta.register),
             TypeTag::Flag => self.has_unseen(&delta.flag),
             TypeTag::Set => self.has_unseen(&delta.set),
-            TypeTag::Counter => delta.counter.iter().any(|(actor, cell)| {
-                let known = current.counter.cell(actor);
-                cell.is_live() && (cell.p > known.p.max(known.pr) || cell.n > known.n.max(known.nr))
-            }),
+            TypeTag::Counter => delta.counter.adds_to(&current.counter),
             TypeTag::Map => {
                 let absent = Body::default();
                 delta.map.iter().any(|(field, inner)| {

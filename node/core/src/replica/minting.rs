@@ -21,7 +21,7 @@ use shoal_storage::rules::Rule;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::validating::{check, check_date, is_near_limit};
+use super::validating::{check, check_bases, check_date, is_near_limit};
 use super::{Replica, ReplicaEffect};
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
@@ -115,6 +115,7 @@ impl<T: Clone> Replica<T> {
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
             check_date(visible, &delta, true, cx.now.wall)?;
         }
@@ -167,6 +168,7 @@ impl<T: Clone> Replica<T> {
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
         self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
             check_date(visible, &delta, true, cx.now.wall)?;
         }

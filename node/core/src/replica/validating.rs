@@ -56,6 +56,7 @@ impl<T: Clone> Replica<T> {
         if object.is_sum_split_by(&delta, self.calendar.horizon) {
             return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
+        check_bases(key, object, &delta, cx.now.wall)?;
         if is_lww {
             check_date(object, &delta, must_win, cx.now.wall)?;
         }
@@ -83,6 +84,16 @@ pub(super) fn check(
         return Err(Refusal::Behind);
     }
     validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+}
+
+/// Checks that no counter of `delta` would outlive its base. Under `delete_wins`, both end with their document.
+pub(super) fn check_bases(key: &RowKey, current: &Object, delta: &Object, wall: WallTime) -> Result<(), Refusal> {
+    if current.counts_on_expiring_base(delta, wall) && !key.keyspace().is_delete_wins() {
+        let reason = "the number in this field expires, but additions never do; write the sum instead, or use a keyspace \
+                      with the conflict `delete_wins`, whose documents expire whole";
+        return Err(Refusal::Request(RequestError::BadRequest { reason: reason.into() }));
+    }
+    Ok(())
 }
 
 /// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.

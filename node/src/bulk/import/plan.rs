@@ -195,7 +195,11 @@ impl<'a> Planner<'a> {
     /// Plans a map field. Patches turn its number or array into a counter or a set, and whole writes turn it back.
     fn field(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
         if let ([record], [one]) = (records, there) {
-            if let Some((_, base)) = as_base_of(one, record) {
+            // A counter that is set must not change when its base expires.
+            let must_last = self.counters == Counters::Set && matches!(record, View::Counter(_));
+            if let Some((value, base)) = as_base_of(one, record)
+                && !(must_last && value.expires_at.is_some())
+            {
                 return self.plan(record, path, Some(&base));
             }
             if let Some((value, _)) = as_base_of(record, one).filter(|_| self.counters == Counters::Set) {

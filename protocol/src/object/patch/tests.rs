@@ -287,6 +287,18 @@ fn the_marker_expires_with_the_values_of_its_write() {
 }
 
 #[test]
+fn a_counter_depends_on_no_base_that_is_zero_or_replaced_or_expired() {
+    let mut creation = whole(&[("m.n", put("10")), ("zero", put("0"))]);
+    creation.expire_by_default(Some(WallTime(9)));
+    let base = state(&[creation]);
+    let depends = |operation, wall| base.counts_on_expiring_base(&delta(2, &operation, &base), wall);
+    assert!(depends(patch(&[("m.n", add(1))]), NOW));
+    assert!(!depends(patch(&[("zero", add(1))]), NOW));
+    assert!(!depends(whole(&[("m.n", add(1))]), NOW));
+    assert!(!depends(patch(&[("m.n", add(1))]), WallTime(9)));
+}
+
+#[test]
 fn a_malformed_patch_is_neither_built_nor_bound() {
     let many = (0..=PATCH_PARTS_MAX).map(|field| (vec![format!("{field:03}")], Enable)).collect();
     for (parts, error) in [

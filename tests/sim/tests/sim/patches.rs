@@ -61,3 +61,17 @@ fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_w
     stage.purge(Actor::BIND_DAYS + Actor::REPEAT_DAYS);
     assert_eq!(["tombstones", "live_rows", "gc_purged_rows"].map(|metric| stage.sum(metric)), [0, 3, 3]);
 }
+
+#[test]
+fn a_number_that_would_expire_without_its_counter_takes_no_addition() {
+    let mut stage = Stage::new(4);
+    for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
+        let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ttl_s: Some(3_600), ..USUAL });
+        stage.operate(0, keyspace, 0, creation()).unwrap();
+        stage.pause(1);
+        for writer in 0..4 {
+            let code = stage.operate(writer, keyspace, 0, vote(writer)).err().map(|error| error.code());
+            assert_eq!(code, (conflict != Conflict::DeleteWins).then_some("bad_request"), "{name}");
+        }
+    }
+}
