@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
-pub use path::FieldPath;
+pub use path::{FIELD_PATH_BYTES_MAX, FieldPath};
 pub use range::TermRange;
 pub use term::{Number, TERM_KEY_BYTES_MAX, Term, TermKey};
 
@@ -226,4 +226,4 @@ pub const CHOICES_MAX: usize = 100;
 /// Longest text in a condition, in bytes. Guess: longer than the names and URLs that people look up.
 pub const OPERAND_BYTES_MAX: usize = 4 << 10;
 /// Most bytes that an error quotes as its place: a path, and what surrounds it.
-const PLACE_BYTES_MAX: usize = path::TEXT_BYTES_MAX + 32;
+const PLACE_BYTES_MAX: usize = FIELD_PATH_BYTES_MAX + 32;

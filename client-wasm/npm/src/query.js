@@ -29,7 +29,7 @@ const OPERANDS = { __proto__: null, eq: SCALAR, ne: SCALAR, lt: SCALAR, le: SCAL
 const RANGES = { lt: (a, b) => a < b, le: (a, b) => a <= b, gt: (a, b) => a > b, ge: (a, b) => a >= b, prefix: (a, b) => a.startsWith(b) };
 
 export class Query {
-  // By the text of a path: its fields, its comparisons, and the operands of `ne` and `exists`.
+  // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of `ne` and `exists`.
   #fields = new Map();
   #order;
   #reverse;
@@ -52,8 +52,8 @@ export class Query {
     this.#reverse = reverse;
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
-    this.#after = cursor && positionOf(cursor, this.#order ? 3 : 2);
-    const fits = this.#after && (this.#order || !collection || this.#after[0] === utf8(collection));
+    this.#after = cursor && positionOf(cursor, this.#order ? 4 : 2);
+    const fits = this.#after && (this.#order ? this.#after[3] === this.#order.text : !collection || this.#after[0] === utf8(collection));
     if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
     this.limit = limit;
   }
@@ -74,7 +74,7 @@ export class Query {
       const matching = terms.filter((term) => comparisons.every((admits) => admits(term)));
       const needsTerm = comparisons.length > 0 || field === this.#order;
       if (exists === (values.length === 0) || terms.includes(ne) || (needsTerm && matching.length === 0)) return;
-      if (field === this.#order) position.push(sortKey(matching.sort().at(this.#reverse ? -1 : 0)));
+      if (field === this.#order) position.push(sortKey(matching.sort().at(this.#reverse ? -1 : 0)), field.text);
     }
     const match = { position, key, reading };
     if (!this.#after || this.compare(match, { position: this.#after }) > 0) return match;
@@ -123,7 +123,7 @@ export class Query {
     const names = text.match(/([^.\\]|\\.)+/g);
     check(names?.join('.') === text, place, 'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`');
     check(names.length <= 16, place, 'the path is too deep; use at most 16 fields');
-    if (!this.#fields.has(text)) this.#fields.set(text, { path: names.map((name) => name.replace(/\\(.)/g, '$1')), comparisons: [] });
+    if (!this.#fields.has(text)) this.#fields.set(text, { text: utf8(text), path: names.map((name) => name.replace(/\\(.)/g, '$1')), comparisons: [] });
     return this.#fields.get(text);
   }
 }

@@ -44,7 +44,7 @@ export function valuesAt(view, path) {
 
 const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
 
-// A *position* is [collection, key], or [collection, key, sort key] in the order of a field, as binary strings.
+// A *position* is [collection, key], or [collection, key, sort key, path] in the order of a field, as binary strings.
 export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);
 export const order = (a, b) => (a === b ? 0 : a < b ? -1 : 1);
 

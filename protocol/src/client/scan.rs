@@ -1,7 +1,7 @@
 //! Scans and queries: their requests, their pages, and the text form of a cursor.
 //!
 //! Shape: a cursor is the MessagePack array `[collection, key]` of the last row that a page has passed. In the order of
-//! a field, the row's term is a third element. Source: docs/design/queries.md.
+//! a field, the row's term and the field's path follow. Source: docs/design/queries.md.
 
 use std::fmt;
 use std::str::FromStr;

@@ -22,8 +22,8 @@ impl FieldPath {
     /// A field is empty, an escape is unknown, or the path is too long. The error's place is the text.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         let bad = |reason: &str| Err(QueryError::new(text, reason));
-        if text.len() > TEXT_BYTES_MAX {
-            return bad(&format!("the path is too long; use at most {TEXT_BYTES_MAX} bytes"));
+        if text.len() > FIELD_PATH_BYTES_MAX {
+            return bad(&format!("the path is too long; use at most {FIELD_PATH_BYTES_MAX} bytes"));
         }
 
         let (mut fields, mut field, mut characters) = (Vec::new(), String::new(), text.chars());
@@ -92,4 +92,4 @@ impl From<FieldPath> for String {
 /// Most fields of a path. It bounds the recursion of a search.
 const FIELDS_MAX: usize = 16;
 /// Longest text of a path, in bytes. Guess.
-pub(super) const TEXT_BYTES_MAX: usize = 256;
+pub const FIELD_PATH_BYTES_MAX: usize = 256;

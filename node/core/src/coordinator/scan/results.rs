@@ -88,7 +88,7 @@ impl Results {
             count: u32::try_from(rows.len()).unwrap_or(u32::MAX),
             rows: if selection.is_count { Vec::new() } else { rows },
             left_out: left_out.map(|(position, _)| (position.entry.collection, position.entry.key)),
-            cursor: end.map(Position::into_cursor),
+            cursor: end.map(|end| end.into_cursor(selection)),
             ..Page::default()
         }
     }

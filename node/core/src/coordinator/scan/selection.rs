@@ -13,7 +13,7 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::IndexEntry;
-use shoal_protocol::query::{Query, TERM_KEY_BYTES_MAX};
+use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, Query, TERM_KEY_BYTES_MAX};
 use shoal_storage::rules::Rule;
 
 use crate::coordinator::confirming::CONFIRMED_ROWS_MAX;
@@ -108,14 +108,14 @@ impl Selection {
             return Err(bad("the cursor is too long"));
         }
         let mut parts = codec::decode::<Vec<Bytes>>(cursor).unwrap_or_default().into_iter();
-        let (Some(collection), Some(key), term, None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
+        let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next()) else {
             return Err(bad("the cursor is damaged"));
         };
         validate::names(&collection, &key).map_err(|_| bad("the cursor is damaged"))?;
 
         let term = term.unwrap_or_default();
-        let has_order = self.query.order_path().is_some();
-        let fits = if term.is_empty() { !has_order || self.is_count } else { has_order };
+        let own = self.order_text();
+        let fits = if term.is_empty() { own.is_none() || self.is_count } else { own.is_some() && order == own };
         if !fits {
             return Err(bad("the cursor belongs to a query with another order"));
         }
@@ -124,6 +124,11 @@ impl Selection {
             return Err(bad("the cursor belongs to another collection"));
         }
         Ok(self.position(term, collection, key))
+    }
+
+    /// Returns the path of the order field, as a cursor names it.
+    fn order_text(&self) -> Option<Bytes> {
+        self.query.order_path().map(|path| path.to_string().into())
     }
 
     pub(super) const fn position(&self, term: Bytes, collection: Bytes, key: Bytes) -> Position {
@@ -172,7 +177,7 @@ impl Selection {
 
 impl Position {
     /// Returns the cursor of the page that begins after this position.
-    pub(super) fn into_cursor(self) -> Bytes {
+    pub(super) fn into_cursor(self, selection: &Selection) -> Bytes {
         let IndexEntry { term, collection, mut key } = self.entry;
         if term.is_empty() {
             return codec::encode(&(collection, key)).freeze();
@@ -180,7 +185,7 @@ impl Position {
         if Rule::CursorHasKey.is_broken() {
             key = if self.is_reverse { Bytes::new() } else { Bytes::from_static(&[u8::MAX]) };
         }
-        codec::encode(&(collection, key, term)).freeze()
+        codec::encode(&(collection, key, term, selection.order_text().unwrap_or_default())).freeze()
     }
 }
 
@@ -206,5 +211,5 @@ fn quoted(word: String) -> String {
     if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Largest cursor that is decoded: the longest names and term, and space for their lengths.
-const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + TERM_KEY_BYTES_MAX + 16;
+/// Largest cursor that is decoded: the longest names, term and path, and space for their lengths.
+const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + TERM_KEY_BYTES_MAX + FIELD_PATH_BYTES_MAX + 16;

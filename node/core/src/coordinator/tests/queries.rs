@@ -411,3 +411,14 @@ fn a_page_by_index_names_and_passes_a_row_that_fits_into_no_frame() {
     query.scan.cursor = page.cursor;
     assert_eq!(keys(&[cluster.page(&query).unwrap()]), [2]);
 }
+
+#[test]
+fn the_cursor_of_another_order_is_refused() {
+    let mut cluster = Cluster::with_orders(3);
+    let cursor = cluster.page(&find(r#"{"order":"date","limit":1}"#)).unwrap().cursor;
+    for (json, fits) in [(r#"{"where":{"date":{"gt":0}}}"#, true), (r#"{"order":"customer"}"#, false), ("{}", false)] {
+        let mut query = find(json);
+        query.scan.cursor.clone_from(&cursor);
+        assert_eq!(cluster.page(&query).is_ok(), fits, "{json}");
+    }
+}
