@@ -162,10 +162,10 @@ class Queries:
 
 
 def _default_name(collection: str, path: str, across: bool) -> str:
-    """Returns a name such as `todos-due`. A checksum replaces what does not fit into the 64 plain characters of a name."""
+    """Returns a name such as `todos-due`, as `shoal index create` does. A checksum replaces what does not fit into a name."""
     name = "-".join(filter(None, [collection, path, "across" if across else ""]))
     valid = re.sub(r"[^A-Za-z0-9_.-]", "", name)[:55]
-    return name if valid == name else f"{valid}_{zlib.crc32(encode_json(name)):08x}"
+    return name if valid == name else f"{valid}_{zlib.crc32((collection + name).encode(errors='replace')):08x}"
 
 
 def _indexes(keyspace: str, *name: str) -> str:

@@ -72,16 +72,19 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     }
 }
 
-/// Returns a valid name that differs between definitions, so that the command in `needs_index` works as it is.
+/// Returns a valid name that differs between definitions, so that the command in `needs_index` works as it is. The Python
+/// client makes the same names.
 fn default_name(spec: &IndexSpec) -> String {
     let across = if spec.across { "-across" } else { "" };
-    let name = match encode_part(&spec.collection) {
+    let name = match String::from_utf8_lossy(&spec.collection) {
         collection if collection.is_empty() => format!("{}{across}", spec.path),
         collection => format!("{collection}-{}{across}", spec.path),
     };
     let valid: String =
         name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-.".contains(*c)).take(NAME_CHARS).collect();
-    if valid == name { name } else { format!("{valid}_{:08x}", spec.id().0 >> 32) }
+    let mut checksum = flate2::Crc::new();
+    checksum.update(&[&spec.collection[..], name.as_bytes()].concat());
+    if valid == name { name } else { format!("{valid}_{:08x}", checksum.sum()) }
 }
 
 /// Waits until an index is ready, and shows its progress.
@@ -145,5 +148,11 @@ mod tests {
         assert_eq!(name("a.b"), "c-a.b");
         assert!(name("名").is_ascii() && name("名") != name("姓"));
         assert_eq!(name(&"x".repeat(200)).len(), 64);
+    }
+
+    #[test]
+    fn a_default_name_is_that_of_the_python_client() {
+        let spec = IndexSpec { collection: "a/b".into(), path: "名".parse().unwrap(), across: false };
+        assert_eq!(default_name(&spec), "ab-_35d9293c");
     }
 }
