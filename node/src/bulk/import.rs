@@ -151,6 +151,10 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
     let counts = import.run(input.lines).await?;
     import.finish()?;
+    if args.documents {
+        // These counters are set, which the next import must do again.
+        import.applier.ledger().clear()?;
+    }
     if counts.failed > 0 && import.applier.ledger().has_counted() {
         note("note: import only the corrected rows; a changed file would add all its counters again");
     }

@@ -62,12 +62,17 @@ pub(super) enum Counted {
 
 #[derive(Serialize, Deserialize)]
 enum LedgerEntry {
-    Head { version: u16, scope: String },
+    Head {
+        version: u16,
+        scope: String,
+    },
     Bound(CountId, Box<BoundOperation>),
     Done(CountId),
     Settled(ImportProgress),
     Finished,
     Refused(CountId),
+    /// The acknowledged operations are forgotten.
+    Cleared,
 }
 
 /// The file with an import's progress.
@@ -165,6 +170,12 @@ impl Ledger {
         self.write(&[LedgerEntry::Finished])
     }
 
+    /// Forgets the acknowledged operations, so that the next import binds new ones.
+    pub(super) fn clear(&mut self) -> Result<(), Failure> {
+        self.learn(LedgerEntry::Cleared, None);
+        self.write(&[LedgerEntry::Cleared])
+    }
+
     /// Applies an entry to the state in memory; `None` if the file belongs to another import.
     fn learn(&mut self, entry: LedgerEntry, as_first_of: Option<&str>) -> Option<()> {
         match (entry, as_first_of) {
@@ -181,6 +192,7 @@ impl Ledger {
             (LedgerEntry::Refused(id), None) => _ = self.counted.remove(&id),
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
+            (LedgerEntry::Cleared, None) => self.counted.retain(|_, counted| *counted != Counted::Done),
         }
         Some(())
     }
@@ -237,9 +249,14 @@ mod tests {
         ledger.finish().unwrap();
         drop(ledger);
 
-        let ledger = Ledger::open(&path, "here").unwrap();
+        let mut ledger = Ledger::open(&path, "here").unwrap();
         assert_eq!(ledger.progress(), None);
         assert_eq!(ledger.counted(&id(1)), Some(&Counted::Done));
+        ledger.clear().unwrap();
+        drop(ledger);
+
+        let ledger = Ledger::open(&path, "here").unwrap();
+        assert!(ledger.counted(&id(1)).is_none() && ledger.counted(&id(2)).is_some());
     }
 
     #[test]
