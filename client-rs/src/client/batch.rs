@@ -114,11 +114,12 @@ impl Batch {
     }
 
     /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
-    /// that key, once there is a patch or a whole write among them.
+    /// that key, once there is a patch or a whole write among them. A patch that reads its key may be repeated at the end of
+    /// its round, so no later write of the key joins it.
     fn rounds(&self) -> Vec<Vec<usize>> {
         let mut rounds: Vec<Vec<usize>> = vec![Vec::new()];
-        // For each written key: its latest round, and whether it has a patch there.
-        let mut latest = BTreeMap::<&Place, (usize, bool)>::new();
+        // For each written key: its latest round, whether it has a patch there, and whether that round is closed.
+        let mut latest = BTreeMap::<&Place, (usize, bool, bool)>::new();
         for (at, Item { key, operation, observed }) in self.items.iter().enumerate() {
             let Some(operation) = operation else {
                 rounds[0].push(at);
@@ -126,11 +127,13 @@ impl Batch {
             };
             let is_patch = matches!(operation, Operation::Patch(_));
             let (round, has_patch) = match latest.get(&key.place).copied() {
-                Some((round, has_patch)) if observed.is_none() && (has_patch || is_patch) => (round + 1, is_patch),
-                Some((round, has_patch)) => (round, has_patch || is_patch),
+                Some((round, has_patch, is_closed)) if is_closed || observed.is_none() && (has_patch || is_patch) => {
+                    (round + 1, is_patch)
+                }
+                Some((round, has_patch, _)) => (round, has_patch || is_patch),
                 None => (0, is_patch),
             };
-            latest.insert(&key.place, (round, has_patch));
+            latest.insert(&key.place, (round, has_patch, is_patch && observed.is_none()));
             if round == rounds.len() {
                 rounds.push(Vec::new());
             }
