@@ -14,6 +14,7 @@ use std::thread;
 
 use clap::Parser;
 use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::overload::{Figures, WORKLOADS, Workload};
 use shoal_sim::cluster::stories::STORIES;
 use shoal_sim::cluster::story::Story;
 use shoal_sim::cluster::{Options, Report, run};
@@ -22,7 +23,12 @@ use shoal_sim::cluster::{Options, Report, run};
 #[derive(Parser)]
 struct Arguments {
     /// The seed.
-    seed: u64,
+    #[arg(required_unless_present = "overload")]
+    seed: Option<u64>,
+    /// Measure what honest tenants get beside each hostile workload, instead of a history. For workloads that are named,
+    /// print details, too.
+    #[arg(long, exclusive = true, num_args = 0.., value_name = "NAME", value_parser = workload)]
+    overload: Option<Vec<&'static Workload>>,
     /// Number of histories, with this seed and those after it. If there are several, only those that break a
     /// rule are printed, and a sum of all.
     #[arg(long, default_value_t = 1)]
@@ -68,9 +74,19 @@ fn story(name: &str) -> Result<&'static Story, String> {
     found.ok_or_else(|| format!("the stories are{}", names()))
 }
 
+fn workload(name: &str) -> Result<&'static Workload, String> {
+    let names = || WORKLOADS.iter().map(|known| format!("\n  {}", known.name)).collect::<String>();
+    Workload::named(name).ok_or_else(|| format!("the workloads are{}", names()))
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    match play(&arguments, &mut io::stdout().lock()) {
+    let out = &mut io::stdout().lock();
+    let broken_count = match &arguments.overload {
+        Some(named) => measure(named, out),
+        None => play(&arguments, out),
+    };
+    match broken_count {
         Ok(0) => ExitCode::SUCCESS,
         // The reader of the output has closed it. That is not an error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
@@ -78,10 +94,26 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the named workloads, or all. Returns how many of them broke a rule.
+fn measure(named: &[&Workload], out: &mut impl Write) -> io::Result<u64> {
+    writeln!(out, "{}", Figures::HEAD)?;
+    let mut broken_count = 0;
+    for workload in if named.is_empty() { WORKLOADS.iter().collect() } else { named.to_vec() } {
+        let figures = workload.measure();
+        writeln!(out, "{figures}")?;
+        if !named.is_empty() {
+            writeln!(out, "  {:.2?}\n  {:.2?}\n  {:.2?}", figures.alone, figures.beside_light, figures.beside_busy)?;
+        }
+        broken_count += u64::from(!figures.findings.is_empty());
+    }
+    Ok(broken_count)
+}
+
 /// Runs the histories. Returns how many of them broke a rule.
 fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     let Arguments {
         seed,
+        overload: _,
         count,
         jobs,
         steps,
@@ -95,6 +127,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         workers,
         story,
     } = *arguments;
+    let seed = seed.unwrap_or_default();
     let options = Options { steps, trace, mutant, mix, days, consistent, documents, watches, workers, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 

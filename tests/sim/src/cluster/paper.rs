@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_core::gc::GcConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
@@ -213,12 +212,12 @@ pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
 
 /// Creates a cluster without clients and faults, in which all messages and all disks take equally long.
 pub(super) fn quiet(nodes: usize, newcomers: usize) -> Sim {
-    quiet_with(nodes, newcomers, GcConfig::default())
+    quiet_with(nodes, newcomers, |_| ())
 }
 
-pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig) -> Sim {
+pub(super) fn quiet_with(nodes: usize, newcomers: usize, adjust: impl FnOnce(&mut Scenario)) -> Sim {
     let drawn = Scenario::draw(SEED, &mut Dice::new(SEED), None);
-    let scenario = Scenario {
+    let mut scenario = Scenario {
         nodes,
         newcomers,
         stores: 1,
@@ -235,9 +234,9 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, tombstone_gc: GcConfig)
         faults: FaultProfile { kinds: Vec::new(), ..drawn.faults },
         limits: Limits::default(),
         skew_ms: 0,
-        tombstone_gc,
         ..drawn
     };
+    adjust(&mut scenario);
 
     let mut world = World::new(&scenario, Dice::new(SEED), Trace::new(false));
     world.calm = true;

@@ -69,6 +69,8 @@ pub struct Scenario {
     /// Limits on the pages and cuts of walks.
     pub repair: RepairConfig,
     pub tombstone_gc: GcConfig,
+    /// Whether the nodes get thousands of requests. Then they have large WAL segments, and the usual period of anti-entropy.
+    pub is_loaded: bool,
 }
 
 /// How links behave when they are not cut.
@@ -213,6 +215,7 @@ impl Scenario {
             tombstone_gc: GcConfig::default(),
             stores: dice.pick(&[1, 1, 1, 2, 3]),
             workers: 1,
+            is_loaded: false,
             file_bytes_max: if seed % 5 == 2 { 4 << 10 } else { u64::MAX },
             faults,
         }

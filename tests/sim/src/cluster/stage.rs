@@ -45,7 +45,7 @@ impl Stage {
     /// Does the same as `new`, with these settings of tombstone GC.
     #[must_use]
     pub fn with_days(nodes_count: usize, tombstone_gc: GcConfig) -> Self {
-        let mut stage = Self(quiet_with(nodes_count, 0, tombstone_gc));
+        let mut stage = Self(quiet_with(nodes_count, 0, |scenario| scenario.tombstone_gc = tombstone_gc));
         stage.rest();
         stage
     }

@@ -6,8 +6,11 @@
 //! response by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
 
 mod agenda;
+mod bandwidth;
 mod clients;
+mod event_loop;
 mod exchanges;
+mod hardware;
 mod host;
 mod invariants;
 mod machines;
@@ -21,13 +24,13 @@ mod wires;
 mod work;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_core::node::{Effect, Input, Parcel as GossipParcel};
+use shoal_core::node::{Effect, Input, Parcel as GossipParcel, Principal};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientCall, ClientResponse, MemberStatus, SessionGrant, Status, Welcome};
-use shoal_protocol::cluster::{LayoutNode, Layouts};
+use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant, Status, Welcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{LayoutId, NodeId, RequestId};
 use shoal_protocol::object::Object;
@@ -69,6 +72,11 @@ pub struct World {
     pub mutant: Option<Mutant>,
     /// The messages between nodes, if a test wants to see them.
     pub overheard: Option<Overheard>,
+    /// The principal of each client that is no operator.
+    pub principals: BTreeMap<usize, Arc<Principal>>,
+    /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set, it must stay so.
+    pub is_timed: bool,
+    devices: bandwidth::Devices,
     profile: Scenario,
     agenda: Agenda<Event>,
     hosts: Vec<Host>,
@@ -91,6 +99,8 @@ pub struct World {
 #[derive(Debug)]
 enum Event {
     Tick { node: usize, boot: u32 },
+    Iterate { node: usize, boot: u32 },
+    BurstSent { pair: Pair },
     Pulse { pair: Pair },
     Peer(Box<Parcel>),
     Gossip { from: usize, to: usize, parcel: GossipParcel },
@@ -186,6 +196,9 @@ impl World {
             metrics: BTreeMap::new(),
             mutant: None,
             overheard: None,
+            principals: BTreeMap::new(),
+            is_timed: false,
+            devices: Default::default(),
             profile: scenario.clone(),
             agenda: Agenda::new(),
             hosts: Vec::new(),
@@ -315,27 +328,6 @@ impl World {
         self.profile.loser.is_some()
     }
 
-    /// Describes what a node reports about itself, the members and the layouts.
-    #[must_use]
-    pub fn standing(&self, node: usize) -> String {
-        let Some(process) = &self.hosts[node].process else { return "does not run".into() };
-        let status = process.node.status(self.now);
-        let layouts = process.node.layouts_report();
-        let member = |member: &MemberStatus| {
-            let MemberStatus { endpoint, liveness, linked, in_layout, catching_up, .. } = member;
-            format!("{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ", endpoint.name)
-        };
-        let members: String = status.members.iter().map(member).collect();
-        let Layouts { active, nodes, waits, pulls, .. } = layouts;
-        let role =
-            |node: &LayoutNode| format!("{}: {:?}", node.name, node.role.as_ref().map(|r| (r.state, r.revision)));
-        let roles: Vec<String> = nodes.iter().map(role).collect();
-        format!(
-            "serves {:?}; {members}roles {roles:?}, layouts {active:?} wait for {waits:?}, pulls {pulls:?}",
-            status.serving
-        )
-    }
-
     /// Returns the number of siblings that nodes accept.
     #[must_use]
     pub fn siblings_max(&self) -> usize {
@@ -344,6 +336,8 @@ impl World {
 
     /// Adds an event of a node or client to the trace, at the present time.
     pub(super) fn trace_event(&mut self, endpoint: usize, kind: &str, bytes: &[u8], text: impl FnOnce() -> String) {
+        // Under load, hashing all messages would take a third of the time.
+        let bytes = if self.profile.is_loaded { &[] } else { bytes };
         self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
     }
 
@@ -376,11 +370,11 @@ impl World {
     fn waits_for(&self, event: &Event) -> Option<Instant> {
         let node = match event {
             Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => *node,
-            Event::Mail { node, .. } => *node,
+            Event::Mail { node, .. } | Event::Iterate { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
             Event::Client(letter) => letter.node,
-            Event::Boot { .. } | Event::Outside(_) => return None,
+            Event::Boot { .. } | Event::BurstSent { .. } | Event::Outside(_) => return None,
         };
         Some(self.hosts[node].still_until).filter(|until| *until > self.now)
     }
@@ -396,6 +390,8 @@ impl World {
                     self.watch_ticks(node);
                 }
             }
+            Event::Iterate { node, boot } => self.iterate(node, boot),
+            Event::BurstSent { pair } => self.end_burst(pair),
             Event::Pulse { pair } => self.pulse(pair),
             Event::Peer(parcel) => self.deliver(*parcel),
             Event::Gossip { from, to, parcel } => {
@@ -420,6 +416,9 @@ impl World {
 
     /// Gives an input to a running node, and performs the effects.
     fn feed(&mut self, node: usize, input: Input) {
+        if self.is_timed {
+            return self.enqueue(node, input);
+        }
         let now = self.clock(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         let now = process.node.on_time(now);
@@ -433,6 +432,10 @@ impl World {
     }
 
     fn perform(&mut self, node: usize, effects: Vec<Effect>) {
+        if let Some(earlier) = self.hosts[node].process.as_mut().and_then(|process| process.event_loop.effects.as_mut())
+        {
+            return earlier.extend(effects);
+        }
         for effect in effects {
             let Some(effect) = self.mail_if_own(node, effect) else { continue };
             match effect {

@@ -1,5 +1,6 @@
 //! The messages between clients and nodes. They travel as the bytes of the real codec.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::node::{Caller, ConnectionId, Input, Principal};
@@ -37,6 +38,29 @@ impl World {
         true
     }
 
+    /// Lets a node grant a session to a client, without a message.
+    pub(in crate::cluster) fn grant_session(&mut self, client: usize, node: usize) -> Option<SessionGrant> {
+        let (now, principal) = (self.clock(node), self.principal(client));
+        let node = &mut self.hosts[node].process.as_mut()?.node;
+        let now = node.on_time(now);
+        node.grant_session(now, &principal).ok()
+    }
+
+    /// Plans that a client closes its connection.
+    pub(in crate::cluster) fn plan_hang_up(
+        &mut self,
+        after: Duration,
+        node: usize,
+        client: usize,
+        session: SessionGrant,
+    ) {
+        self.agenda.plan(self.now + after, Event::Gone { node, boot: self.hosts[node].boot, client, session });
+    }
+
+    fn principal(&self, client: usize) -> Arc<Principal> {
+        self.principals.get(&client).cloned().unwrap_or_else(|| Arc::new(Principal::operator()))
+    }
+
     /// Plans the end of an attempt.
     fn tell(&mut self, after: Duration, client: usize, attempt: u64, outcome: Outcome) {
         let outcome = Box::new(outcome);
@@ -51,7 +75,7 @@ impl World {
 
     pub(super) fn deliver_letter(&mut self, letter: Letter) {
         let Letter { client, node, attempt, message } = letter;
-        let now = self.clock(node);
+        let (now, principal) = (self.clock(node), self.principal(client));
         let Some(process) = &mut self.hosts[node].process else {
             self.lose(client, attempt);
             return;
@@ -73,7 +97,7 @@ impl World {
                 software: "sim".into(),
                 features: Features::OWN,
             };
-            match process.node.welcome(now, &hello, &Principal::operator()) {
+            match process.node.welcome(now, &hello, &principal) {
                 Ok(welcome) if grant.is_none() => {
                     return self.post(node, client, attempt, Outcome::Welcome(welcome));
                 }
@@ -93,19 +117,20 @@ impl World {
         self.trace_event(node, "request", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
         let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
         let request = RequestId(attempt);
-        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + RESPONSE_SLACK;
-        let boot = self.hosts[node].boot;
+        let slack = if self.is_timed { TIMED_RESPONSE_SLACK } else { RESPONSE_SLACK };
+        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + slack;
         if let Some(process) = &mut self.hosts[node].process {
             process.clients.note_request(connection, request, due);
         }
         if !self.calm && self.dice.permille(5) {
-            let at = self.now + self.dice.millis((0, 100));
-            self.agenda.plan(at, Event::Gone { node, boot, client, session });
+            let after = self.dice.millis((0, 100));
+            self.plan_hang_up(after, node, client, session);
         }
         if self.mutant == Some(Mutant::NeverRespond) && self.dice.permille(20) {
             return;
         }
-        self.feed(node, Input::ClientCall { connection, request, caller: Caller::operator(session.actor), call });
+        let caller = Caller { session: session.actor, principal: self.principal(client), features: Features::OWN };
+        self.feed(node, Input::ClientCall { connection, request, caller, call });
     }
 
     /// Ends a client's connection. The client learns of it later.
@@ -152,3 +177,5 @@ impl World {
 
 /// Longest delay of a response after its deadline, because ticks can be late.
 const RESPONSE_SLACK: Duration = Duration::from_millis(5);
+/// The same if work takes time: the request and its response each wait for an iteration of the event loop.
+const TIMED_RESPONSE_SLACK: Duration = Duration::from_secs(1);

@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_core::cluster::metadata::JoinMode;
 use shoal_core::node::{ConnectionId, Node, NodeConfig, NodeLimits};
 use shoal_core::repair::RepairConfig;
+use shoal_protocol::client::MemberStatus;
+use shoal_protocol::cluster::{LayoutNode, Layouts};
 use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_storage::StoreBudget;
 use shoal_storage::engine::Doubt;
 
 use super::ANTI_ENTROPY_PERIOD;
+use super::event_loop::EventLoop;
 use super::open_calls::OpenCalls;
 use super::storage::Storage;
 use crate::cluster::disk::SimDisk;
@@ -56,6 +59,7 @@ pub(super) struct Process {
     pub(super) vain_ticks_count: u32,
     pub(super) clients: ClientConnections,
     pub(super) open_calls: OpenCalls,
+    pub(super) event_loop: EventLoop,
 }
 
 /// The client connections of one process.
@@ -88,6 +92,27 @@ impl Host {
 }
 
 impl super::World {
+    /// Describes what a node reports about itself, the members and the layouts.
+    #[must_use]
+    pub fn standing(&self, node: usize) -> String {
+        let Some(process) = &self.hosts[node].process else { return "does not run".into() };
+        let status = process.node.status(self.now);
+        let layouts = process.node.layouts_report();
+        let member = |member: &MemberStatus| {
+            let MemberStatus { endpoint, liveness, linked, in_layout, catching_up, .. } = member;
+            format!("{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ", endpoint.name)
+        };
+        let members: String = status.members.iter().map(member).collect();
+        let Layouts { active, nodes, waits, pulls, .. } = layouts;
+        let role =
+            |node: &LayoutNode| format!("{}: {:?}", node.name, node.role.as_ref().map(|r| (r.state, r.revision)));
+        let roles: Vec<String> = nodes.iter().map(role).collect();
+        format!(
+            "serves {:?}; {members}roles {roles:?}, layouts {active:?} wait for {waits:?}, pulls {pulls:?}",
+            status.serving
+        )
+    }
+
     /// Returns the warnings of a running node, at the time of its own clock.
     pub(in crate::cluster) fn warnings(&self, node: usize) -> Option<Vec<String>> {
         let host = &self.hosts[node];
@@ -181,9 +206,16 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             objects: scenario.limits,
             handoff: scenario.handoff,
             tombstone_gc: scenario.tombstone_gc,
-            storage: StoreBudget { bytes: scenario.storage.budget_bytes, wal_bytes: 8 << 20 },
+            storage: StoreBudget {
+                bytes: scenario.storage.budget_bytes,
+                wal_bytes: if scenario.is_loaded { 32 << 20 } else { 8 << 20 },
+            },
             repair: RepairConfig {
-                anti_entropy_period_ms: ANTI_ENTROPY_PERIOD.as_millis() as usize,
+                anti_entropy_period_ms: if scenario.is_loaded {
+                    scenario.repair.anti_entropy_period_ms
+                } else {
+                    ANTI_ENTROPY_PERIOD.as_millis() as usize
+                },
                 scrub_period_s: scenario.scrub_period_s,
                 ..scenario.repair
             },

@@ -9,8 +9,21 @@ use super::World;
 impl World {
     /// Checks the nodes if that is due. `before` is the length of the trace before the last event.
     pub(super) fn sample_invariants(&mut self, before: u64) {
-        if before / EVENTS_PER_CHECK != self.trace.events() / EVENTS_PER_CHECK {
+        // A check takes as long as the queues are.
+        let interval = if self.profile.is_loaded { 256 * EVENTS_PER_CHECK } else { EVENTS_PER_CHECK };
+        if before / interval != self.trace.events() / interval {
             self.check_invariants();
+        }
+    }
+
+    /// Checks that the nodes hold nothing for clients, long after the last request.
+    pub(in crate::cluster) fn check_rest(&mut self) {
+        for node in 0..self.hosts.len() {
+            let Some(process) = &self.hosts[node].process else { continue };
+            let (bytes, is_behind) = (process.node.budget().held(), process.node.is_behind());
+            if bytes > 0 || is_behind {
+                self.find("zero balances at rest", format!("node {node} holds {bytes} bytes; work waits: {is_behind}"));
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use shoal_storage::engine::wal::WalOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells};
 use shoal_storage::{CellId, CellPlace, Recovered, StoreDone, StoreEffect, StoreFailure, WalEffect};
 
+use super::hardware::{Device, disk_time};
 use super::host::{ClientConnections, Process};
 use super::storage::{IoThread, Storage, StorageStep, describe};
 use super::{Event, World};
@@ -144,6 +145,7 @@ impl World {
                     vain_ticks_count: 0,
                     clients,
                     open_calls: Default::default(),
+                    event_loop: Default::default(),
                 });
                 let text = format!("boot {}", host.boot);
                 self.trace_event(node, "boot", text.as_bytes(), || text.clone());
@@ -195,10 +197,13 @@ impl World {
             place,
             incarnation: Actor::incarnation(self.dice.number()),
             cache_bytes: CACHE_BYTES,
-            wal: WalOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
+            wal: WalOptions {
+                segment_bytes: if self.profile.is_loaded { 16 * SEGMENT_BYTES } else { SEGMENT_BYTES },
+                secret: 0,
+            },
             reserve_bytes: 0,
             fanout: shoal_storage::Fanout::PAIRS,
-            compaction_bytes_min: COMPACTION_BYTES_MIN,
+            compaction_bytes_min: if self.profile.is_loaded { 4 << 20 } else { COMPACTION_BYTES_MIN },
             // Histories with small memtables have short feeds, too.
             feed_bytes_min: (host.config.limits.storage.bytes / 4) as u64,
             doubt: host.doubt[usize::from(place.cell.0)],
@@ -336,7 +341,11 @@ impl World {
 
     fn plan_storage(&mut self, node: usize, cell: CellId, after_us: (u64, u64), step: StorageStep) {
         let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
-        let at = self.now + time.min(STORAGE_MAX);
+        let at = match step {
+            StorageStep::Work(io_thread) if self.is_timed => self.occupy(Device::Disk(node, io_thread), Duration::ZERO),
+            _ => self.now,
+        };
+        let at = at + time.min(STORAGE_MAX);
         let boot = self.hosts[node].boot;
         self.agenda.plan(at, Event::Storage { node, boot, cell, step });
     }
@@ -365,6 +374,7 @@ impl World {
 
     fn work(&mut self, node: usize, cell: CellId, io_thread: IoThread) {
         let all = self.dice.percent(80);
+        let disk = self.disk(node);
         let Some(process) = &mut self.hosts[node].process else { return };
         let storage = &mut process.storage[usize::from(cell.0)];
         let queue = storage.io_thread(io_thread);
@@ -375,15 +385,21 @@ impl World {
         let batch: Vec<StoreEffect> = queue.effects.drain(..count.min(queue.effects.len())).collect();
         let again = !queue.effects.is_empty();
         queue.is_working = again;
+
+        // The WAL counts by its records: a node that has run for a while recycles segments, and fills none with zeros.
+        let moved_bytes = || if io_thread == IoThread::Reads { disk.read_bytes() } else { disk.usage().bytes };
+        let (before, appended) = (moved_bytes(), batch.iter().map(appended_bytes).sum());
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
+        let time = disk_time(io_thread, if io_thread == IoThread::Wal { appended } else { moved_bytes() - before });
+        let end = if self.is_timed { self.occupy(Device::Disk(node, io_thread), time) } else { self.now };
         if again {
             self.plan_storage(node, cell, self.io_us(io_thread), StorageStep::Work(io_thread));
         }
-        self.done(node, cell, done);
+        self.done(node, cell, done, end);
     }
 
-    /// Plans when the node hears of finished work. If the disk lost power meanwhile, the machine ends.
-    fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>) {
+    /// Plans when the node hears of work that lasts until `end`. If the disk lost power meanwhile, the machine ends.
+    fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>, end: Instant) {
         if self.hosts[node].disk.is_dead() {
             return self.lose_power(node);
         }
@@ -391,7 +407,7 @@ impl World {
             if let StoreDone::Failed(failure) = &done {
                 self.doubt(node, cell, failure);
             }
-            let earliest = self.now + self.dice.micros(self.profile.storage.done_us);
+            let earliest = end + self.dice.micros(self.profile.storage.done_us);
             let boot = self.hosts[node].boot;
             let Some(process) = &mut self.hosts[node].process else { return };
             let storage = &mut process.storage[usize::from(cell.0)];
@@ -427,6 +443,11 @@ impl World {
             }
         }
     }
+}
+
+fn appended_bytes(effect: &StoreEffect) -> u64 {
+    let StoreEffect::Wal(WalEffect::Append(record)) = effect else { return 0 };
+    (record.key.as_bytes().len() + record.delta.len()) as u64
 }
 
 /// Size of the WAL's segments, in bytes. Small enough for every history to recycle some.

@@ -22,8 +22,8 @@ pub(super) struct Storage {
 }
 
 /// An I/O thread of the engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum IoThread {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::cluster) enum IoThread {
     Wal,
     Rows,
     Reads,

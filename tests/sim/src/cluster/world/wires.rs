@@ -236,8 +236,13 @@ impl World {
 
     fn send(&mut self, parcel: Parcel, once: bool) {
         self.work.message(&parcel.bytes);
-        let pair = (parcel.from, parcel.to);
         let copies = if !once && self.network.duplicates(&mut self.dice) { 2 } else { 1 };
+        if self.is_timed { self.transmit(parcel, copies) } else { self.propagate(&parcel, copies) }
+    }
+
+    /// Plans the arrival of a message that has left its sender.
+    pub(super) fn propagate(&mut self, parcel: &Parcel, copies: usize) {
+        let pair = (parcel.from, parcel.to);
         for _ in 0..copies {
             if let Some(after) = self.network.delay(&mut self.dice, pair) {
                 self.agenda.plan(self.now + after, Event::Peer(Box::new(parcel.clone())));

@@ -1,0 +1,92 @@
+//! Devices that are busy for a time, and links of finite bandwidth; see `World::is_timed`.
+//!
+//! Shape: the streams from one node to another share a link round robin, a few packets at a time. A message waits for
+//! the earlier ones of its stream. When its last byte has left, the network delays or loses it as usual.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use shoal_protocol::time::Instant;
+
+use super::hardware::{Device, link_time};
+use super::{Event, Pair, Parcel, World};
+
+#[derive(Debug, Default)]
+pub(super) struct Devices {
+    /// For each device, when its work ends, and the time of all its work up to then.
+    busy: BTreeMap<Device, (Instant, Duration)>,
+    /// The streams that have something to send. The first one of each link is sending.
+    links: BTreeMap<Pair, VecDeque<Stream>>,
+}
+
+#[derive(Debug)]
+struct Stream {
+    /// Never empty. Each message has the number of its copies.
+    parcels: VecDeque<(Parcel, usize)>,
+    /// The bytes of the first message that have left.
+    sent_bytes: usize,
+}
+
+impl World {
+    /// Returns for how long each device has worked so far.
+    pub(in crate::cluster) fn busy_times(&self) -> BTreeMap<Device, Duration> {
+        let so_far = |(until, total): (Instant, Duration)| total.saturating_sub(until.since(self.now));
+        self.devices.busy.iter().map(|(device, busy)| (*device, so_far(*busy))).collect()
+    }
+
+    /// Gives work to a device. Returns when it ends.
+    pub(super) fn occupy(&mut self, device: Device, time: Duration) -> Instant {
+        let (until, total) = self.devices.busy.entry(device).or_default();
+        let start = (*until).max(self.now);
+        *until = start + time;
+        *total += until.since(start);
+        *until
+    }
+
+    /// Adds a message to its stream.
+    pub(super) fn transmit(&mut self, parcel: Parcel, copies_count: usize) {
+        let pair = (parcel.from, parcel.to);
+        let streams = self.devices.links.entry(pair).or_default();
+        match streams.iter_mut().find(|stream| stream.parcels[0].0.epoch == parcel.epoch) {
+            Some(stream) => stream.parcels.push_back((parcel, copies_count)),
+            None => {
+                streams.push_back(Stream { parcels: [(parcel, copies_count)].into(), sent_bytes: 0 });
+                if streams.len() == 1 {
+                    self.begin_burst(pair);
+                }
+            }
+        }
+    }
+
+    fn begin_burst(&mut self, pair: Pair) {
+        let Some(stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::front_mut) else { return };
+        let (mut end, end_max) = (0, stream.sent_bytes + BURST_BYTES);
+        for (parcel, _) in &stream.parcels {
+            end = end_max.min(end + parcel.bytes.len());
+            if end == end_max {
+                break;
+            }
+        }
+        let bytes = end - std::mem::replace(&mut stream.sent_bytes, end);
+        let at = self.occupy(Device::Link(pair), link_time(bytes));
+        self.agenda.plan(at, Event::BurstSent { pair });
+    }
+
+    /// Hands the complete messages of a burst to the network, and lets the next stream send.
+    pub(super) fn end_burst(&mut self, pair: Pair) {
+        let Some(mut stream) = self.devices.links.get_mut(&pair).and_then(VecDeque::pop_front) else { return };
+        while let Some((parcel, copies_count)) =
+            stream.parcels.pop_front_if(|(parcel, _)| parcel.bytes.len() <= stream.sent_bytes)
+        {
+            stream.sent_bytes -= parcel.bytes.len();
+            self.propagate(&parcel, copies_count);
+        }
+        if !stream.parcels.is_empty() {
+            self.devices.links.entry(pair).or_default().push_back(stream);
+        }
+        self.begin_burst(pair);
+    }
+}
+
+/// What a stream sends before the next one.
+const BURST_BYTES: usize = 16 << 10;
