@@ -197,6 +197,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("unavailable", 4),
     ("overloaded", 4),
     ("rate_limited", 4),
+    ("quota_exceeded", 4),
     ("not_serving", 4),
     ("disk_full", 4),
     ("hints_full", 4),

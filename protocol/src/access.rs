@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::error::RequestError;
-use crate::id::CredentialId;
+use crate::id::{CredentialId, Tenant};
 use crate::time::WallTime;
 
 /// What a client may do. Each right includes the ones before it.
@@ -206,6 +206,25 @@ pub struct Credential {
     pub grants: Vec<Grant>,
     /// Time from which the credential is invalid.
     pub expires_at: Option<WallTime>,
+}
+
+/// The weight and the quotas of all credentials with one name (docs/tenants.md). Each node applies them by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantLimits {
+    /// The share of a busy node, relative to other credentials; 1 to 10,000.
+    pub weight: u16,
+    /// Most operations per second. Each item of a batch is one.
+    pub rate: Option<u32>,
+    /// Most watches. A watch of a whole keyspace counts as 256.
+    pub watches: Option<u32>,
+    /// Most connections.
+    pub connections: Option<u32>,
+}
+
+impl Default for TenantLimits {
+    fn default() -> Self {
+        Self { weight: Tenant::WEIGHT, rate: None, watches: None, connections: None }
+    }
 }
 
 /// How clients prove that they have a credential.

@@ -3,10 +3,13 @@
 //! They are grouped by cause: the request is wrong, the caller's context is wrong, the cluster cannot serve
 //! now, the outcome is unknown. Each variant says what is true now and what the caller can do.
 
+mod resource;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::resource::{Quota, Resource};
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::conditional::IdempotencyKey;
@@ -146,8 +149,10 @@ pub enum RequestError {
         needed: u8,
     },
     /// The node has reached a limit and did no work. Try again after the given time, or at another node.
-    #[error("overloaded; try again in {retry_after_ms} ms")]
+    #[error("overloaded ({}); try again in {retry_after_ms} ms", .resource.name())]
     Overloaded {
+        /// What the node is short of.
+        resource: Resource,
         /// Time to wait in ms.
         retry_after_ms: u32,
     },
@@ -157,6 +162,16 @@ pub enum RequestError {
     RateLimited {
         /// Time to wait in ms.
         retry_after_ms: u32,
+    },
+    /// The request would exceed a quota that an operator has set (docs/tenants.md). Nothing changed.
+    #[error("quota `{}` of `{scope}` exceeded: the limit is {limit}", .quota.name())]
+    QuotaExceeded {
+        /// The kind of quota.
+        quota: Quota,
+        /// The keyspace, collection or credential that has the quota.
+        scope: String,
+        /// The limit, in the unit of the quota.
+        limit: u64,
     },
     /// The node does not serve requests yet, for example while the cluster is being formed. Nothing changed.
     /// Try again.
@@ -276,6 +291,12 @@ impl From<ValidationError> for RequestError {
 }
 
 impl RequestError {
+    /// Returns `Overloaded` with the usual delay of the resource.
+    #[must_use]
+    pub const fn overloaded(resource: Resource) -> Self {
+        Self::Overloaded { resource, retry_after_ms: resource.retry_after_ms() }
+    }
+
     /// Returns whether a request or its response did not fit into a frame.
     #[must_use]
     pub fn is_frame_limit(&self) -> bool {
@@ -323,6 +344,7 @@ impl RequestError {
             Self::Unavailable { .. } => "unavailable",
             Self::Overloaded { .. } => "overloaded",
             Self::RateLimited { .. } => "rate_limited",
+            Self::QuotaExceeded { .. } => "quota_exceeded",
             Self::NotServing { .. } => "not_serving",
             Self::DiskFull => "disk_full",
             Self::HintsFull => "hints_full",
@@ -341,7 +363,10 @@ impl RequestError {
     /// Returns how long the client should wait before it asks this node again, if the node said so.
     #[must_use]
     pub const fn retry_after_ms(&self) -> Option<u32> {
-        if let Self::Overloaded { retry_after_ms } | Self::RateLimited { retry_after_ms } = self {
+        if let Self::Overloaded { retry_after_ms, .. }
+        | Self::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }
+        | Self::RateLimited { retry_after_ms } = self
+        {
             Some(*retry_after_ms)
         } else {
             None
@@ -363,6 +388,7 @@ impl RequestError {
                 | Self::Unavailable { .. }
                 | Self::Overloaded { .. }
                 | Self::RateLimited { .. }
+                | Self::QuotaExceeded { quota: Quota::Rate { .. } | Quota::Connections, .. }
                 | Self::NotServing { .. }
                 | Self::HintsFull
                 | Self::Stale { .. }

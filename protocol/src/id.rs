@@ -49,10 +49,6 @@ hex_u64! {
     CredentialId
 }
 hex_u64! {
-    /// Id of a principal: the first 64 bits of blake3 over its name. Replicas share their time and space by it.
-    PrincipalId
-}
-hex_u64! {
     /// Id of a cluster: the first 64 bits of blake3(cluster secret, cluster name).
     ClusterId
 }
@@ -68,6 +64,93 @@ hex_u64! {
 hex_u64! {
     /// Fingerprint of a node's whole cluster metadata, including keyspaces. Equal states have equal ids.
     MetadataId
+}
+
+/// The party that work is charged to: a credential, and one of its subjects (docs/tenants.md).
+///
+/// Tenants are compared by credential and then by subject. The weight is not compared.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Tenant {
+    /// The first 64 bits of blake3 over the credential's name.
+    pub credential: u64,
+    /// The same for the user that a signed token names; otherwise 0.
+    pub subject: u64,
+    /// The credential's weight. It travels with the work, so that no queue has to look it up.
+    pub weight: u16,
+}
+
+impl Tenant {
+    /// A node's own work, such as repair.
+    pub const BACKGROUND: Self = Self::of(0);
+    /// Holders of the cluster secret, and all clients while access control is off.
+    pub const OPERATOR: Self = Self::of(u64::MAX);
+    /// The default weight.
+    pub const WEIGHT: u16 = 100;
+
+    /// Returns the tenant of a credential without subjects, with the default weight.
+    #[must_use]
+    pub const fn of(credential: u64) -> Self {
+        Self { credential, subject: 0, weight: Self::WEIGHT }
+    }
+
+    /// Returns the tenant with these names, with the default weight.
+    #[must_use]
+    pub fn named(credential: &str, subject: Option<&str>) -> Self {
+        let hash = |name: &str| {
+            u64::from_be_bytes(*blake3::hash(name.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+        };
+        Self { subject: subject.map_or(0, hash), ..Self::of(hash(credential)) }
+    }
+
+    /// Returns the range of all tenants with the same credential.
+    #[must_use]
+    pub const fn credential_range(self) -> std::ops::RangeInclusive<Self> {
+        Self { subject: 0, ..self }..=Self { subject: u64::MAX, ..self }
+    }
+}
+
+/// Returns the tenant of the token with this name.
+impl From<&str> for Tenant {
+    fn from(name: &str) -> Self {
+        Self::named(name, None)
+    }
+}
+
+/// Work without a client is the node's own.
+impl From<Option<Self>> for Tenant {
+    #[inline]
+    fn from(tenant: Option<Self>) -> Self {
+        tenant.unwrap_or(Self::BACKGROUND)
+    }
+}
+
+impl PartialEq for Tenant {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        (self.credential, self.subject) == (other.credential, other.subject)
+    }
+}
+
+impl Eq for Tenant {}
+
+impl Ord for Tenant {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.credential, self.subject).cmp(&(other.credential, other.subject))
+    }
+}
+
+impl PartialOrd for Tenant {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl std::hash::Hash for Tenant {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write_u64(self.credential.wrapping_add(self.subject));
+    }
 }
 
 /// A source of events: a store (bit 63 clear) or a client session (bit 63 set). Every actor ends on a day.

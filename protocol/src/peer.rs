@@ -6,6 +6,7 @@
 //! Invariant: a response never shows or confirms anything that is not synced at the responding replica
 //! (docs/design/storage.md#the-visible-object).
 
+mod refusal;
 mod scan;
 
 use std::time::Duration;
@@ -18,11 +19,10 @@ use crate::backup::{FeedKeys, PeerChanges};
 use crate::causality::Context;
 use crate::client::{MemberStatus, brings_content};
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
-use crate::error::RequestError;
 use crate::healing::RepairReport;
 use crate::id::{
-    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, PrincipalId, RefillCount,
-    ReplicationClass, ViewId,
+    Actor, ClusterId, KeyspaceId, LayoutId, Lsn, MetadataId, NodeId, Partition, RefillCount, ReplicationClass, Tenant,
+    ViewId,
 };
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
@@ -32,6 +32,7 @@ use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
 
+pub use refusal::Refusal;
 pub use scan::{PeerScan, RowSummary, Summarize};
 
 /// The first frame in each direction between two nodes.
@@ -69,7 +70,7 @@ pub struct PeerCall {
     pub request: PeerRequest,
     /// The client that the request is made for; `None` for a node's own work (docs/design/requests.md#overload).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub principal: Option<PrincipalId>,
+    pub tenant: Option<Tenant>,
 }
 
 impl PeerCall {
@@ -77,7 +78,7 @@ impl PeerCall {
     #[must_use]
     pub fn new(left: Duration, view: Option<ViewId>, request: PeerRequest) -> Self {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Self { deadline_ms, view, horizon: Day::NONE, request, principal: None }
+        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None }
     }
 }
 
@@ -588,49 +589,4 @@ impl StoreGeneration {
     pub const fn mark(&self) -> StoreMark {
         StoreMark { generation: self.generation, incarnation: self.incarnation }
     }
-}
-
-/// Why a replica refused a request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// The replica knows a layout that the sender does not. The sender should exchange cluster metadata and try
-    /// again.
-    #[error("the sender's view is outdated")]
-    UnknownView,
-    /// No layout known to this node makes it a holder of the partition.
-    #[error("not a replica of this partition")]
-    NotReplica,
-    /// The replica has lost data of this partition and is catching up.
-    #[error("the replica has not caught up yet")]
-    NotSynced,
-    /// The request failed a check. The client gets the same error.
-    #[error("{0}")]
-    Request(RequestError),
-    /// The replica lacks events that the delta's counters are based on. Another replica may have them.
-    #[error("the replica lacks events that the operation is based on")]
-    Behind,
-    /// The replica's storage has failed.
-    #[error("storage unavailable")]
-    Storage,
-    /// The replica's disk is almost full, and the write would need space.
-    #[error("the disk is full")]
-    Full,
-    /// Too many requests are in progress at the replica.
-    #[error("overloaded")]
-    Overloaded,
-    /// The bytes do not decode.
-    #[error("malformed request")]
-    Malformed,
-    /// The request has a variant that only a newer version knows.
-    #[error("the node does not support this request")]
-    Unsupported,
-    /// The node that sent the request already has another process connected here.
-    #[error("another process already runs as this node")]
-    Taken,
-    /// The request has another horizon than the receiver (see `PeerCall`).
-    #[error("another horizon")]
-    OtherEpoch,
-    /// The replica does not know the index, or has not built it for this partition.
-    #[error("the index is not built")]
-    NotIndexed,
 }

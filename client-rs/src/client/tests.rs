@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use shoal_protocol::address::Address;
 use shoal_protocol::client::ClientRequest::Data;
 use shoal_protocol::client::{DataRequest, Write};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::{Element, Object, Operation, View};
 use shoal_protocol::time::{Hlc, WallTime};
 use tokio::time::Instant;
@@ -133,7 +133,7 @@ async fn a_caller_that_stops_waiting_does_not_block_the_counter() {
 async fn the_client_leaves_an_overloaded_node_at_once_and_waits_for_an_overloaded_cluster() {
     let cluster = FakeCluster::start(3);
     let counter = counter(&connect(&cluster).await).await;
-    let overloaded = |retry_after_ms| Act::Say(RequestError::Overloaded { retry_after_ms });
+    let overloaded = |retry_after_ms| Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms });
     let start = Instant::now();
     cluster.script("a", &[overloaded(900)]);
     counter.add(1).await.unwrap();
@@ -164,7 +164,10 @@ async fn retries_end_when_the_budget_is_spent() {
     let client = connect_with(&cluster, Client::builder().deadline(Duration::from_secs(3_600))).await;
     let counter = counter(&client).await;
     for node in ["a", "b", "c"] {
-        cluster.script(node, &vec![Act::Say(RequestError::Overloaded { retry_after_ms: 1 }); 1_000]);
+        cluster.script(
+            node,
+            &vec![Act::Say(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 }); 1_000],
+        );
     }
     assert_eq!(counter.add(1).await.unwrap_err().code(), "overloaded");
     assert_eq!(cluster.log().len(), 1 + 20, "the first attempt, and the reserve of the budget");

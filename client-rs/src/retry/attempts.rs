@@ -295,6 +295,8 @@ const LEFT_MAX: u32 = 3;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::error::Resource;
+
     use proptest::prelude::*;
     use rand_chacha::ChaCha8Rng;
     use rand_core::SeedableRng;
@@ -327,7 +329,11 @@ mod tests {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::Reads);
         for _ in 0..3 {
             assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-            attempts.ended(at(1), End::Responded(RequestError::Overloaded { retry_after_ms: 3_000 }), &mut rng);
+            attempts.ended(
+                at(1),
+                End::Responded(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 3_000 }),
+                &mut rng,
+            );
         }
         assert!(matches!(attempts.step(at(1), &mut budget), Step::Wait(until) if until >= at(3_001)));
     }

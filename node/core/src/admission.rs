@@ -1,27 +1,32 @@
 //! Admission control: limits the memory that a node uses for its clients, and the share of each client.
 //!
 //! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and responses that
-//! clients have not read yet. Each principal has an `Account` in it. A `Reservation` counts the bytes of one request
+//! clients have not read yet. Each tenant has an `Account` in it. A `Reservation` counts the bytes of one request
 //! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
-//! All pools that clients share use the rule `admits`: a single client can use the whole pool, and a further
-//! quarter is reserved for clients that hold little, so that no client is locked out. Units: bytes.
+//! `shares` has the rule by which tenants divide a pool, and `usage` counts what each credential uses. Units: bytes.
 //! `throttle` shares the time of the event loop, and `watches` limits its watches.
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
 mod invariants;
+mod shares;
 mod throttle;
+mod usage;
 pub(crate) mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 
 pub(crate) use self::buckets::LeakyBuckets;
 pub(crate) use self::invariants::Audit;
+pub use self::shares::{Held, Shares, admits, is_small};
+use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
 pub(crate) use self::throttle::{InputTime, LONG_INPUT, Throttles};
+use self::usage::CredentialAccount;
+pub use self::usage::{Meter, Totals, Used};
 pub use self::watches::WatchDemand;
 
 /// The memory limit for all clients. Clones share their counters.
@@ -32,22 +37,23 @@ pub struct Budget(Arc<BudgetCounters>);
 struct BudgetCounters {
     bytes_max: usize,
     held: AtomicUsize,
-    /// The bytes by which accounts are above the whole limit. Responses to writes are never refused, so that can
+    /// The bytes by which tenants and credentials are above their limits. Responses to writes are never refused, so that can
     /// happen.
     excess: AtomicUsize,
     /// The accounts in which one reservation has an overdraft.
-    overdrawn: Mutex<BTreeSet<PrincipalId>>,
-    accounts: Mutex<BTreeMap<Arc<str>, Weak<Balance>>>,
+    overdrawn: Mutex<BTreeSet<Tenant>>,
+    accounts: Mutex<BTreeMap<Tenant, Weak<Balance>>>,
+    credentials: Mutex<BTreeMap<u64, Arc<CredentialAccount>>>,
 }
 
-/// The memory and requests of one principal. Clones share their counters.
+/// The memory and requests of one tenant. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct Account(Arc<Balance>);
 
 #[derive(Debug)]
 struct Balance {
-    name: Arc<str>,
-    id: PrincipalId,
+    tenant: Tenant,
+    credential: Arc<CredentialAccount>,
     budget: Arc<BudgetCounters>,
     held: AtomicUsize,
     requests_count: AtomicUsize,
@@ -79,51 +85,33 @@ impl Drop for CountedRequest {
     }
 }
 
-/// Whether a holder with `own` bytes of a pool may take `more`, when `taken` bytes are in use in total.
-///
-/// An empty pool admits any size, so that a limit below the size of one request delays the request but never
-/// blocks it.
-#[must_use]
-pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> bool {
-    let reserve = pool_max / RESERVE_PART;
-    let is_small = is_small(pool_max, own.saturating_add(more));
-    let after = taken.saturating_add(more);
-    after <= pool_max || (is_small && after <= pool_max.saturating_add(reserve)) || taken == 0
-}
-
-/// Whether a holder with `own` bytes of a pool may use its reserve.
-#[must_use]
-pub const fn is_small(pool_max: usize, own: usize) -> bool {
-    own <= pool_max / RESERVE_PART / SMALL_PART
-}
-
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let (held, excess, overdrawn, accounts) = Default::default();
-        Self(Arc::new(BudgetCounters { bytes_max, held, excess, overdrawn, accounts }))
+        let (held, excess, overdrawn, accounts, credentials) = Default::default();
+        Self(Arc::new(BudgetCounters { bytes_max, held, excess, overdrawn, accounts, credentials }))
     }
 
-    /// Returns the account of a principal by name.
+    /// Returns the account of a tenant.
     #[must_use]
-    pub fn account(&self, name: &str) -> Account {
-        let mut accounts = self.0.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(balance) = accounts.get(name).and_then(Weak::upgrade) {
+    pub fn account(&self, tenant: impl Into<Tenant>) -> Account {
+        let tenant = tenant.into();
+        let mut accounts = lock(&self.0.accounts);
+        if let Some(balance) = accounts.get(&tenant).and_then(Weak::upgrade) {
             return Account(balance);
         }
         if accounts.len() >= ACCOUNTS_COUNT_MIN && accounts.len().is_power_of_two() {
             accounts.retain(|_, balance| balance.strong_count() > 0);
+            lock(&self.0.credentials).retain(|_, credential| credential.is_needed());
         }
-        let hash = blake3::hash(name.as_bytes());
-        let name: Arc<str> = name.into();
         let balance = Arc::new(Balance {
-            name: Arc::clone(&name),
-            id: PrincipalId(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))),
+            tenant,
+            credential: self.credential(tenant),
             budget: Arc::clone(&self.0),
             held: AtomicUsize::new(0),
             requests_count: AtomicUsize::new(0),
         });
-        accounts.insert(name, Arc::downgrade(&balance));
+        accounts.insert(tenant, Arc::downgrade(&balance));
         Account(balance)
     }
 
@@ -149,19 +137,23 @@ impl Budget {
 }
 
 impl Account {
-    /// Returns the principal's name.
+    /// Returns the tenant, with the weight that its credential has now.
     #[must_use]
-    pub fn name(&self) -> &Arc<str> {
-        &self.0.name
+    pub fn tenant(&self) -> Tenant {
+        Tenant { weight: self.0.credential.weight.load(Relaxed), ..self.0.tenant }
     }
 
-    /// Returns the id by which other nodes know the principal.
-    #[must_use]
-    pub fn id(&self) -> PrincipalId {
-        self.0.id
+    /// Returns the bytes held for this tenant and for its credential.
+    pub(crate) fn memory(&self) -> Held {
+        Held { subject: self.held(), credential: self.0.credential.held.load(Relaxed) }
     }
 
-    /// Returns the number of bytes held for this principal.
+    /// Returns the pending requests of this tenant and of its credential.
+    pub(crate) fn requests(&self) -> Held {
+        Held { subject: self.requests_count(), credential: self.0.credential.requests_count.load(Relaxed) }
+    }
+
+    /// Returns the number of bytes held for this tenant.
     #[must_use]
     pub fn held(&self) -> usize {
         self.0.held.load(Relaxed)
@@ -173,27 +165,28 @@ impl Account {
         self.0.requests_count.load(Relaxed)
     }
 
-    /// Returns whether this principal may hold `more` bytes.
+    /// Returns whether this tenant may hold `more` bytes.
     #[must_use]
     pub fn has_capacity(&self, more: usize) -> bool {
         let BudgetCounters { bytes_max, held, excess, .. } = &*self.0.budget;
-        // The excess of one principal must not take the reserve of the others.
-        let own = self.held();
-        let taken = held.load(Relaxed).saturating_sub(excess.load(Relaxed)).max(own);
-        admits(*bytes_max, taken, own, more)
+        // The excess of one tenant must not take the reserve of the others.
+        let own = self.memory();
+        let taken = held.load(Relaxed).saturating_sub(excess.load(Relaxed)).max(own.subject).max(own.credential);
+        own.admits(*bytes_max, taken, more)
     }
 
-    /// Returns whether this principal may reserve `merged_response_bytes`.
+    /// Returns whether this tenant may reserve `merged_response_bytes`.
     #[must_use]
     pub fn has_capacity_for_response(&self) -> bool {
         self.has_capacity(Budget(Arc::clone(&self.0.budget)).merged_response_bytes())
     }
 
-    /// Returns whether this principal holds so much more than the limit that its unread responses must be dropped.
+    /// Returns whether this tenant holds so much more than the limit that its unread responses must be dropped.
     #[must_use]
     pub fn is_far_above_limit(&self) -> bool {
-        let bytes_max = self.0.budget.bytes_max;
-        self.held().saturating_sub(bytes_max) > EXCESS_BYTES_MIN.max(bytes_max / 2)
+        let (bytes_max, own) = (self.0.budget.bytes_max, self.memory());
+        let far_above = bytes_max.saturating_add(EXCESS_BYTES_MIN.max(bytes_max / 2));
+        own.subject > far_above || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
     }
 
     /// Creates an empty reservation.
@@ -212,22 +205,29 @@ impl Account {
     /// Counts a new request.
     pub(crate) fn began(&self) {
         self.0.requests_count.fetch_add(1, Relaxed);
+        self.0.credential.requests_count.fetch_add(1, Relaxed);
     }
 
     /// Ends the count of a request.
     pub(crate) fn ended(&self) {
         self.0.requests_count.fetch_sub(1, Relaxed);
+        self.0.credential.requests_count.fetch_sub(1, Relaxed);
     }
 
     /// Notes an overdraft of this account, unless it has one already or too many others have one.
     fn begin_overdraft(&self) -> bool {
         let mut overdrawn = self.overdrawn();
         let count_max = (self.0.budget.bytes_max / 2 / OVERDRAFT_BYTES).max(OVERDRAFTS_COUNT_MIN);
-        overdrawn.len() < count_max && overdrawn.insert(self.id())
+        // One more is allowed if another credential has taken all.
+        let has_all = |first: &Tenant| {
+            first.credential != self.0.tenant.credential
+                && overdrawn.iter().all(|one| one.credential == first.credential)
+        };
+        (overdrawn.len() < count_max || overdrawn.first().is_some_and(has_all)) && overdrawn.insert(self.0.tenant)
     }
 
-    fn overdrawn(&self) -> MutexGuard<'_, BTreeSet<PrincipalId>> {
-        self.0.budget.overdrawn.lock().unwrap_or_else(PoisonError::into_inner)
+    fn overdrawn(&self) -> MutexGuard<'_, BTreeSet<Tenant>> {
+        lock(&self.0.budget.overdrawn)
     }
 }
 
@@ -275,14 +275,22 @@ impl Reservation {
 
     /// Sets the reservation to exactly `bytes`, even if there is no capacity.
     pub fn set(&mut self, bytes: usize) {
-        let Balance { held: own, budget, .. } = &*self.account.0;
+        let Balance { held: own, credential, budget, .. } = &*self.account.0;
         // The additions wrap around, so they also subtract.
         let more = bytes.wrapping_sub(self.bytes);
-        let before = own.fetch_add(more, Relaxed);
+        if more == 0 {
+            return;
+        }
+
+        // Each level passes on the part of the change that is within its limit.
+        let add = |counter: &AtomicUsize, more: usize, max: usize| {
+            let before = counter.fetch_add(more, Relaxed);
+            before.wrapping_add(more).min(max).wrapping_sub(before.min(max))
+        };
+        let within = add(&credential.held, add(own, more, budget.bytes_max), credential_max(budget.bytes_max));
         budget.held.fetch_add(more, Relaxed);
-        let [was_above, is_above] = [before, before.wrapping_add(more)].map(|own| own.saturating_sub(budget.bytes_max));
-        if was_above != is_above {
-            budget.excess.fetch_add(is_above.wrapping_sub(was_above), Relaxed);
+        if within != more {
+            budget.excess.fetch_add(more.wrapping_sub(within), Relaxed);
         }
         self.bytes = bytes;
     }
@@ -292,15 +300,15 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.set(0);
         if self.overdraft_bytes > 0 {
-            self.account.overdrawn().remove(&self.account.id());
+            self.account.overdrawn().remove(&self.account.tenant());
         }
     }
 }
 
-/// The reserve for small holders is the pool divided by this.
-const RESERVE_PART: usize = 4;
-/// A holder counts as small up to the reserve divided by this, so that eight small holders always fit.
-const SMALL_PART: usize = 8;
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
 /// The JSON of the largest response: a control character takes six bytes there.
@@ -375,9 +383,26 @@ mod tests {
         let budget = Budget::new(1);
         let kept = budget.account("kept");
         for number in 0..10 * ACCOUNTS_COUNT_MIN {
-            let _ = budget.account(&number.to_string());
+            let _ = budget.account(Tenant::of(number as u64));
         }
         assert!(budget.0.accounts.lock().unwrap().len() <= 2 * ACCOUNTS_COUNT_MIN);
+        assert!(lock(&budget.0.credentials).len() <= 2 * ACCOUNTS_COUNT_MIN);
         assert!(Arc::ptr_eq(&kept.0, &budget.account("kept").0));
+    }
+
+    #[test]
+    fn a_thousand_subjects_of_one_credential_leave_the_reserve_and_an_overdraft_to_another() {
+        let budget = Budget::new(3_200);
+        let user = |subject| budget.account(Tenant { subject, ..Tenant::of(1) });
+        let mut crowd: Vec<Reservation> = (0..1_000).filter_map(|subject| user(subject).reserve(100)).collect();
+        assert_eq!(budget.held(), 3_600);
+        assert_eq!(crowd.iter_mut().filter_map(|one| one.overdraw_to(200).then_some(())).count(), OVERDRAFTS_COUNT_MIN);
+
+        // Responses to writes are counted even without capacity.
+        for reservation in &mut crowd {
+            reservation.set(1_000);
+        }
+        assert!(!user(1_000).has_capacity(1));
+        assert!(budget.account("other").reserve(100).unwrap().overdraw_to(2_000));
     }
 }

@@ -37,7 +37,7 @@ mod write;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
@@ -342,7 +342,8 @@ impl<T: Copy> Coordinator<T> {
         self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
         let account = reservation.account();
         if op.is_watch() {
-            self.watches.add(account.id())
+            account.watch_began();
+            self.watches.add(account.tenant())
         } else {
             account.began()
         }
@@ -372,7 +373,7 @@ impl<T: Copy> Coordinator<T> {
         take: impl FnOnce(&mut Op, &mut OpContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
-        self.heaviest.note(entry.reservation.account().id(), 0);
+        self.heaviest.note(entry.reservation.account().tenant(), 0);
         let mut cx = OpContext {
             around,
             deadline: entry.deadline,
@@ -398,7 +399,7 @@ impl<T: Copy> Coordinator<T> {
         self.metrics.noted.add(&noted);
 
         // Send what the operation has asked for.
-        let (now, principal) = (around.now.instant, Some(entry.reservation.account().id()));
+        let (now, tenant) = (around.now.instant, Some(entry.reservation.account().tenant()));
         for (OutgoingRequest { to, request_id, deadline, request, horizon, .. }, is_awaited) in requests.drain(..) {
             if is_awaited {
                 let waits_for_changes = matches!(&request, ReplicaRequest::Watch(watch) if watch.waits_for_changes());
@@ -411,7 +412,7 @@ impl<T: Copy> Coordinator<T> {
             }
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
             let caller = entry.caller;
-            let outgoing = OutgoingRequest { to, request_id, deadline, request, partition, principal, horizon, caller };
+            let outgoing = OutgoingRequest { to, request_id, deadline, request, partition, tenant, horizon, caller };
             if let ReplicaRequest::Watch(WatchRequest::Show { place, .. }) = &outgoing.request
                 && !self.shows.is_first(now, &outgoing, place, |first| self.flow.is_waiting(first))
             {
@@ -468,7 +469,8 @@ impl<T: Copy> Coordinator<T> {
             self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
             let account = entry.reservation.account();
             if entry.op.is_watch() {
-                self.watches.remove(account.id())
+                account.watch_ended();
+                self.watches.remove(account.tenant())
             } else {
                 account.ended()
             }
@@ -482,16 +484,13 @@ const fn overloaded() -> Step {
     Step::Respond(Err(OVERLOADED))
 }
 
-/// The error for a client that uses all memory it may have, and for a request that could not start in time.
-const OVERLOADED: RequestError = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
+/// The error for a client that uses all memory it may have.
+const OVERLOADED: RequestError = RequestError::overloaded(Resource::Memory);
 
 /// With more open requests, a read does not wait for late replicas after its response.
 const LATE_READS_MAX: usize = 256;
 /// Bytes counted for a request before replicas have responded: about what the coordinator stores for it.
 const OP_BYTES: usize = 1 << 10;
-/// Delay suggested to a client after `OVERLOADED`. Guess: the time in which it reads a response, which frees
-/// memory.
-const RETRY_AFTER_MS: u32 = 1_000;
 
 /// Number of completed writes that may wait for further acks at the same time. Beyond it, the missing acks of a
 /// write are noted for handoff as soon as it completes. Guess: the writes that a node completes in the second or so

@@ -48,7 +48,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
-use shoal_protocol::id::{Actor, NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
@@ -106,12 +106,7 @@ impl PeerTag {
 
     /// Returns the origin under which the request reaches this node's replicas.
     const fn requester(self, call: &PeerCall) -> Requester {
-        Requester::Peer {
-            link: self.link,
-            request: self.request,
-            principal: call.principal,
-            is_repair: call.view.is_none(),
-        }
+        Requester::Peer { link: self.link, request: self.request, tenant: call.tenant, is_repair: call.view.is_none() }
     }
 }
 
@@ -120,24 +115,24 @@ impl PeerTag {
 pub(crate) enum Requester {
     Coordinator {
         request_id: RequestId,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
     },
     Peer {
         link: LinkId,
         request: RequestId,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
         is_repair: bool,
     },
     Proposer {
         request_id: RequestId,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
     },
     Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `crate::report`.
     Gathering {
         number: u64,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
     },
 }
 
@@ -152,12 +147,12 @@ impl Requester {
     }
 
     /// Returns the client that the request is made for.
-    const fn principal(self) -> Option<PrincipalId> {
+    const fn tenant(self) -> Option<Tenant> {
         match self {
-            Self::Coordinator { principal, .. }
-            | Self::Proposer { principal, .. }
-            | Self::Peer { principal, .. }
-            | Self::Gathering { principal, .. } => principal,
+            Self::Coordinator { tenant, .. }
+            | Self::Proposer { tenant, .. }
+            | Self::Peer { tenant, .. }
+            | Self::Gathering { tenant, .. } => tenant,
             Self::Handoff(_) | Self::Repair(_) => None,
         }
     }

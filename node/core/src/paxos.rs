@@ -26,8 +26,8 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::Proposal;
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::id::{NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
@@ -74,8 +74,8 @@ pub struct ProposalRequest<T> {
     pub from: T,
     pub deadline: Instant,
     pub partition: Partition,
-    pub principal: PrincipalId,
-    /// Whether the principal is stopped for disk space. Its write is then made only if it deletes a value or renews a lease.
+    pub tenant: Tenant,
+    /// Whether the tenant is stopped for disk space. Its write is then made only if it deletes a value or renews a lease.
     pub may_only_remove: bool,
     pub proposal: Proposal,
 }
@@ -104,7 +104,7 @@ pub struct OutgoingVoteRequest {
     pub deadline: Instant,
     pub partition: Partition,
     /// The client whose shares at the replica the request counts for.
-    pub principal: PrincipalId,
+    pub tenant: Tenant,
     pub request: ReplicaRequest,
 }
 
@@ -171,8 +171,8 @@ impl<T> Proposer<T> {
             }
         }
 
-        while let Some((principal, place)) = self.shares.next_permit() {
-            self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, principal));
+        while let Some((tenant, place)) = self.shares.next_permit() {
+            self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, tenant));
         }
     }
 
@@ -189,10 +189,10 @@ impl<T> Proposer<T> {
     }
 
     fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
-        let ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal } = request;
+        let ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal } = request;
         let bytes = REQUEST_BYTES + proposal.written_bytes();
-        if !self.shares.admit(principal, bytes) {
-            let overloaded = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
+        if !self.shares.admit(tenant, bytes) {
+            let overloaded = RequestError::overloaded(Resource::Requests);
             return at.out.push(ProposerEffect::Respond { to: from, response: refused(overloaded) });
         }
 
@@ -206,7 +206,7 @@ impl<T> Proposer<T> {
         let waiter = Waiter {
             from: Some(from),
             deadline,
-            principal,
+            tenant,
             bytes,
             write,
             may_only_remove,
@@ -222,7 +222,7 @@ impl<T> Proposer<T> {
             let waiter = Waiter {
                 from: None,
                 deadline: now + lease_timers::READ_TIMEOUT,
-                principal: LEASE_READER,
+                tenant: LEASE_READER,
                 bytes: REQUEST_BYTES,
                 write: None,
                 may_only_remove: false,
@@ -235,7 +235,7 @@ impl<T> Proposer<T> {
 
     fn push(&mut self, place: Place, partition: Partition, waiter: Waiter<T>) {
         let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
-        if queue.must_yield_to(waiter.principal) {
+        if queue.must_yield_to(waiter.tenant) {
             queue.release_permit(&mut self.shares);
         }
         queue.push(waiter);
@@ -255,7 +255,7 @@ impl<T> Proposer<T> {
     fn tick(&mut self, at: &mut Moment<'_, T>) {
         let now = at.around.now.instant;
         while let Some(request_id) = self.votes.overdue(now) {
-            self.on_response(at, request_id, PeerResponse::Refused(Refusal::Overloaded));
+            self.on_response(at, request_id, PeerResponse::Refused(Refusal::overloaded(Resource::Links)));
         }
 
         while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
@@ -298,7 +298,7 @@ impl<T> Proposer<T> {
     }
 
     fn respond(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
-        self.shares.release(waiter.principal, waiter.bytes);
+        self.shares.release(waiter.tenant, waiter.bytes);
         at.out.extend(waiter.from.map(|to| ProposerEffect::Respond { to, response }));
     }
 
@@ -314,11 +314,9 @@ const fn refused(error: RequestError) -> PeerResponse {
     PeerResponse::Refused(Refusal::Request(error))
 }
 
-/// The principal whose shares the proposer's own reads count for.
-const LEASE_READER: PrincipalId = PrincipalId(u64::from_be_bytes(*b"leaseend"));
+/// The tenant whose shares the proposer's own reads count for.
+const LEASE_READER: Tenant = Tenant::BACKGROUND;
 /// Memory of a waiting request without its value, in bytes: its places in the queues.
 const REQUEST_BYTES: usize = 1 << 10;
-/// Delay suggested to a client that has too many requests waiting. Guess: some dozen rounds.
-const RETRY_AFTER_MS: u32 = 50;
 /// Time reserved for the way of a response to the coordinator.
 const RESPONSE_TRANSIT: Duration = Duration::from_millis(100);

@@ -42,7 +42,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::backup::FeedKeys;
 use shoal_protocol::conditional::Vote;
-use shoal_protocol::id::{Lsn, Partition, PrincipalId};
+use shoal_protocol::id::{Lsn, Partition, Tenant};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
@@ -139,7 +139,7 @@ pub struct IncomingRequest<T> {
     /// The partition that the request's key belongs to. This node holds it.
     pub partition: Partition,
     /// The client that the request is made for; `None` for a node's own work.
-    pub principal: Option<PrincipalId>,
+    pub tenant: Option<Tenant>,
     pub request: ReplicaRequest,
 }
 
@@ -155,7 +155,7 @@ pub struct Replica<T> {
     authors: Authors,
     amplification: WriteAmplification,
     /// The bytes and the client of the largest request since `take_heaviest`, counted with its object.
-    heaviest: Option<(usize, PrincipalId)>,
+    heaviest: Option<(usize, Tenant)>,
     repaired: Repaired,
     pub(crate) salvage: Salvage,
     /// The bytes of read repair that were taken since the disk became full.
@@ -173,7 +173,7 @@ pub struct Replica<T> {
     backpressure: Backpressure<T>,
     scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
-    lookups: BTreeMap<LookupId, (T, Option<PrincipalId>)>,
+    lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
     watches: Watchers<T>,
     /// Mints that wait for a lease of dots.
     unleased: Vec<IncomingRequest<T>>,
@@ -248,10 +248,10 @@ impl<T: Clone> Replica<T> {
             + self.lookups.len()
     }
 
-    /// Returns how many requests of a principal wait in its queue.
+    /// Returns how many requests of a tenant wait in its queue.
     #[must_use]
-    pub fn queued_count(&self, principal: PrincipalId) -> usize {
-        self.scheduler.len_of(principal)
+    pub fn queued_count(&self, tenant: Tenant) -> usize {
+        self.scheduler.len_of(tenant)
     }
 
     /// Returns how many writes went to objects that have used more than three quarters of a limit.
@@ -262,13 +262,13 @@ impl<T: Clone> Replica<T> {
 
     /// Returns the bytes and the client of the largest request that was served since the last call. A request counts
     /// with the object that it reads or changes.
-    pub const fn take_heaviest(&mut self) -> Option<(usize, PrincipalId)> {
+    pub const fn take_heaviest(&mut self) -> Option<(usize, Tenant)> {
         self.heaviest.take()
     }
 
-    /// Lets the waiting requests of a principal rest until a time.
-    pub fn throttle(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
-        self.scheduler.throttle(now, principal, until);
+    /// Lets the waiting requests of a tenant rest until a time.
+    pub fn throttle(&mut self, now: Instant, tenant: Tenant, until: Instant) {
+        self.scheduler.throttle(now, tenant, until);
     }
 
     /// Returns whether responses wait for the disk, and it has synced nothing for long.
@@ -346,7 +346,7 @@ impl<T: Clone> Replica<T> {
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
         let mut events = Vec::new();
         let scanner = if let StoreDone::Scanned(read) = &done {
-            self.scans.get(&read.id).and_then(|scan| scan.principal)
+            self.scans.get(&read.id).and_then(|scan| scan.tenant)
         } else {
             None
         };
@@ -379,8 +379,8 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
-                    Some(RunningScan { from, principal, request }) => {
-                        principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
+                    Some(RunningScan { from, tenant, request }) => {
+                        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
                         ReplicaEffect::Respond {
                             to: from,
                             response: pages::response(&request, page, self.store.digest_key()),

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
-use shoal_protocol::id::{NodeId, PrincipalId};
+use shoal_protocol::id::{NodeId, Tenant};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
 
@@ -62,7 +62,7 @@ pub(crate) enum Input<T> {
 #[derive(Debug)]
 pub(crate) enum Effect<T> {
     /// Ask a node, which can be this one. `Input::Response` follows with this number.
-    Request { to: NodeId, number: u64, deadline: Instant, principal: Option<PrincipalId>, query: NodeQuery },
+    Request { to: NodeId, number: u64, deadline: Instant, tenant: Option<Tenant>, query: NodeQuery },
     /// Respond to a client.
     Respond { to: T, response: ClientResponse, reservation: Option<Reservation> },
 }
@@ -119,15 +119,15 @@ impl<T> Gatherings<T> {
         self.open.len()
     }
 
-    /// Returns whether a principal may have another key explained now.
-    pub(crate) fn admits_key(&self, now: Instant, principal: &str) -> bool {
-        self.key_reads.admits(now, principal)
+    /// Returns whether a tenant may have another key explained now.
+    pub(crate) fn admits_key(&self, now: Instant, tenant: Tenant) -> bool {
+        self.key_reads.admits(now, tenant)
     }
 
-    /// Counts a status that all members are to confirm, unless its principal asks for that too often. The number of open
+    /// Counts a status that all members are to confirm, unless its tenant asks for that too often. The number of open
     /// requests does not limit this, because a client can hang up.
-    pub(crate) fn admit_status(&mut self, now: Instant, principal: PrincipalId) -> bool {
-        self.confirmations.add(now, Some(principal), CONFIRMATION_INTERVAL).is_ok()
+    pub(crate) fn admit_status(&mut self, now: Instant, tenant: Tenant) -> bool {
+        self.confirmations.add(now, Some(tenant), CONFIRMATION_INTERVAL).is_ok()
     }
 
     /// Drops the requests of clients that have gone.
@@ -138,7 +138,7 @@ impl<T> Gatherings<T> {
     fn gather(&mut self, now: Instant, view: &OperatorView<'_>, request: GatherRequest<T>, out: &mut Vec<Effect<T>>) {
         // The response must reach the client before the deadline.
         let until = now + request.deadline.since(now) / 2;
-        let principal = request.reservation.as_ref().map(|reservation| reservation.account().id());
+        let tenant = request.reservation.as_ref().map(|reservation| reservation.account().tenant());
         let mut waiting = BTreeMap::new();
         for respondent in view.respondents(&request.topic) {
             let to = respondent.node;
@@ -149,7 +149,7 @@ impl<T> Gatherings<T> {
                     to,
                     number,
                     deadline: until,
-                    principal,
+                    tenant,
                     query: request.topic.query(respondent),
                 });
                 waiting.insert(number, respondent);
@@ -184,7 +184,7 @@ impl<T> Gatherings<T> {
     }
 }
 
-/// Time between two confirmed statuses for one principal. Guess: enough for the consoles and monitors of a team.
+/// Time between two confirmed statuses for one tenant. Guess: enough for the consoles and monitors of a team.
 const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
-/// A principal gets the confirmations of this time at once.
+/// A tenant gets the confirmations of this time at once.
 const CONFIRMATIONS_BURST: Duration = Duration::from_secs(2);

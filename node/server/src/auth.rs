@@ -222,11 +222,10 @@ impl Authenticator {
             return Err(refused("the token has expired"));
         }
         Ok(Principal {
-            name: format!("token {}", known.name),
             rights: Rights::of(&known.grants),
             credential: Some(known.id()),
             expires_at: known.expires_at,
-            address: None,
+            ..Principal::named(&known.name, None)
         })
     }
 }

@@ -4,20 +4,20 @@
 //! is in no list, and shows as a difference. So all balances of a node at rest must be zero.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{PoisonError, Weak};
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
-use super::{Account, Budget, Reservation};
+use super::{Account, Budget, Reservation, credential_max, lock};
 
 /// The reservations and requests that a walk through a node has found.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
-    accounts: BTreeMap<PrincipalId, AuditedAccount>,
-    /// The principal of each reservation that has an overdraft.
-    overdrafts: Vec<PrincipalId>,
+    accounts: BTreeMap<Tenant, AuditedAccount>,
+    /// The tenant of each reservation that has an overdraft.
+    overdrafts: Vec<Tenant>,
 }
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Audit {
     pub(crate) fn add_reservation(&mut self, reservation: &Reservation) {
         self.of(&reservation.account).bytes += reservation.bytes;
         if reservation.overdraft_bytes > 0 {
-            self.overdrafts.push(reservation.account.id());
+            self.overdrafts.push(reservation.account.tenant());
         }
     }
 
@@ -39,27 +39,36 @@ impl Audit {
     }
 
     fn of(&mut self, account: &Account) -> &mut AuditedAccount {
-        self.accounts.entry(account.id()).or_default()
+        self.accounts.entry(account.tenant()).or_default()
     }
 }
 
 impl Budget {
     /// Checks all counters against a complete audit. No other thread may use the budget meanwhile.
     pub(crate) fn check_invariants(&self, mut audit: Audit) -> Result<(), Violation> {
-        let (mut bytes, mut excess) = (0, 0);
-        let accounts = self.0.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut bytes, mut within) = (0, 0);
+        let mut sums = BTreeMap::<u64, AuditedAccount>::new();
+        let accounts = lock(&self.0.accounts);
         for account in accounts.values().filter_map(Weak::upgrade).map(Account) {
             let found = audit.of(&account);
             ensure_count("bytes of an account", account.held(), found.bytes)?;
             ensure_count("requests of an account", account.requests_count(), found.requests_count)?;
             bytes += found.bytes;
-            excess += found.bytes.saturating_sub(self.0.bytes_max);
+            let sum = sums.entry(account.tenant().credential).or_default();
+            sum.bytes += found.bytes.min(self.0.bytes_max);
+            sum.requests_count += found.requests_count;
+        }
+        for (id, credential) in &*lock(&self.0.credentials) {
+            let sum = sums.remove(id).unwrap_or_default();
+            ensure_count("bytes of a credential", credential.held.load(Relaxed), sum.bytes)?;
+            ensure_count("requests of a credential", credential.requests_count.load(Relaxed), sum.requests_count)?;
+            within += sum.bytes.min(credential_max(self.0.bytes_max));
         }
         ensure_count("bytes of the budget", self.held(), bytes)?;
-        ensure_count("excess of the budget", self.0.excess.load(Relaxed), excess)?;
+        ensure_count("excess of the budget", self.0.excess.load(Relaxed), bytes - within)?;
 
         audit.overdrafts.sort_unstable();
-        let overdrawn = self.0.overdrawn.lock().unwrap_or_else(PoisonError::into_inner);
+        let overdrawn = lock(&self.0.overdrawn);
         ensure("an overdrawn account has one overdraft", overdrawn.iter().eq(&audit.overdrafts))
     }
 }

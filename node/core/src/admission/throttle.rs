@@ -1,29 +1,29 @@
-//! Throttling of costly clients: a principal whose requests are costly is throttled while others use the node.
+//! Throttling of costly clients: a tenant whose requests are costly is throttled while others use the node.
 //!
 //! Shape: the node reports each request and the processor time of each input. During a throttle the coordinator starts
-//! no request of the principal, and those that other nodes send for it wait here. After the throttle one of them is
+//! no request of the tenant, and those that other nodes send for it wait here. After the throttle one of them is
 //! served in each iteration of the event loop, so that the next throttle can begin in between.
 //! During an iteration the node hears no other client. So the rest of a very long iteration is a throttle, too.
-//! Source: docs/decisions/0043. Invariant: a principal that is alone on the node is throttled only until the next
+//! Source: docs/decisions/0043. Invariant: a tenant that is alone on the node is throttled only until the next
 //! iteration.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use super::admits;
 
-/// The principals that are throttled. `T` is a request of another node.
+/// The tenants that are throttled. `T` is a request of another node.
 #[derive(Debug)]
 pub(crate) struct Throttles<T> {
-    throttled: BTreeMap<PrincipalId, Throttle<T>>,
+    throttled: BTreeMap<Tenant, Throttle<T>>,
     /// Number of waiting requests.
     count: usize,
-    /// The principal that sent the last request.
-    last: Option<PrincipalId>,
-    /// When two principals last sent requests one after the other.
+    /// The tenant that sent the last request.
+    last: Option<Tenant>,
+    /// When two tenants last sent requests one after the other.
     shared_at: Option<Instant>,
     /// When `pop` last returned a request to serve.
     served_at: Instant,
@@ -42,8 +42,8 @@ struct Throttle<T> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputTime {
     pub(crate) time: Duration,
-    pub(crate) principal: PrincipalId,
-    /// Whether a replica has worked on a large object or delta for the principal. If not, the time may have been spent
+    pub(crate) tenant: Tenant,
+    /// Whether a replica has worked on a large object or delta for the tenant. If not, the time may have been spent
     /// on many small requests of others.
     pub(crate) is_heavy: bool,
 }
@@ -54,22 +54,22 @@ impl<T> Throttles<T> {
         Self { throttled: BTreeMap::new(), count: 0, last: None, shared_at: None, served_at: Instant(0), iteration }
     }
 
-    /// Notes a request of a principal, from its own connection or through another node.
-    pub(crate) fn note_request(&mut self, now: Instant, principal: PrincipalId) {
-        if self.last.replace(principal).is_some_and(|last| last != principal) {
+    /// Notes a request of a tenant, from its own connection or through another node.
+    pub(crate) fn note_request(&mut self, now: Instant, tenant: Tenant) {
+        if self.last.replace(tenant).is_some_and(|last| last != tenant) {
             self.shared_at = Some(now);
         }
     }
 
-    /// Returns whether several principals use the node.
+    /// Returns whether several tenants use the node.
     pub(crate) fn is_shared(&self, now: Instant) -> bool {
         self.shared_at.is_some_and(|at| now.since(at) < SHARED_FOR)
     }
 
-    /// Takes the time of the input that began at `now`. Returns the end of its principal's throttle, if it must be
+    /// Takes the time of the input that began at `now`. Returns the end of its tenant's throttle, if it must be
     /// throttled.
     pub(crate) fn took(&mut self, now: Instant, input: InputTime) -> Option<Instant> {
-        let InputTime { time, principal, is_heavy } = input;
+        let InputTime { time, tenant, is_heavy } = input;
         if time < NOTICED_INPUT {
             return None;
         }
@@ -84,22 +84,22 @@ impl<T> Throttles<T> {
         };
         let end = now + time;
         self.throttled.retain(|_, throttle| throttle.until > now || !throttle.waiting.is_empty());
-        let throttle = self.throttled.entry(principal).or_insert(Throttle { until: end, waiting: VecDeque::new() });
+        let throttle = self.throttled.entry(tenant).or_insert(Throttle { until: end, waiting: VecDeque::new() });
         throttle.until = (throttle.until.max(end) + time * factor).min(end + THROTTLE_MAX);
         Some(throttle.until)
     }
 
-    /// Returns whether a principal is throttled now.
-    pub(crate) fn is_throttled(&self, now: Instant, principal: PrincipalId) -> bool {
-        self.throttled.get(&principal).is_some_and(|throttle| throttle.until > now)
+    /// Returns whether a tenant is throttled now.
+    pub(crate) fn is_throttled(&self, now: Instant, tenant: Tenant) -> bool {
+        self.throttled.get(&tenant).is_some_and(|throttle| throttle.until > now)
     }
 
-    /// Lets a request of a throttled principal wait.
+    /// Lets a request of a throttled tenant wait.
     ///
     /// # Errors
     /// Too many requests wait. The request is returned.
-    pub(crate) fn push(&mut self, now: Instant, principal: PrincipalId, request: T) -> Result<(), T> {
-        match self.throttled.get_mut(&principal) {
+    pub(crate) fn push(&mut self, now: Instant, tenant: Tenant, request: T) -> Result<(), T> {
+        match self.throttled.get_mut(&tenant) {
             Some(throttle) if admits(WAITING_COUNT_MAX, self.count, throttle.waiting.len(), 1) => {
                 self.count += 1;
                 throttle.waiting.push_back((now, request));
@@ -146,7 +146,7 @@ impl<T> Throttles<T> {
 /// Time of the event loop that counts as long. A small request takes a fiftieth of it.
 pub(crate) const LONG_INPUT: Duration = Duration::from_millis(2);
 /// Length of the throttle after a long input, compared with that input. The other replicas spend as much time on the
-/// principal's requests, and it can send them through every node.
+/// tenant's requests, and it can send them through every node.
 const LONG_FACTOR: u32 = 8;
 /// From this time on, work on a large object is followed by a throttle of the same length. Guess: five small requests.
 const NOTICED_INPUT: Duration = Duration::from_micros(200);
@@ -157,7 +157,7 @@ const ITERATION_MAX: Duration = Duration::from_millis(50);
 const THROTTLE_MAX: Duration = Duration::from_millis(1_500);
 /// Longest time that another node's request waits: the longest throttle, and some time for the requests before it.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a node counts as shared after requests of two principals.
+/// How long a node counts as shared after requests of two tenants.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 /// Most requests of other nodes that wait. A batch fits, and they take a small part of a link's places.
 const WAITING_COUNT_MAX: usize = 2_048;
@@ -167,16 +167,16 @@ mod tests {
     use super::*;
 
     const NOW: Instant = Instant(1_000_000);
-    const HOG: PrincipalId = PrincipalId(1);
+    const HOG: Tenant = Tenant::of(1);
 
     fn shared() -> Throttles<u32> {
         let mut throttles = Throttles::new();
-        [PrincipalId(2), HOG].into_iter().for_each(|principal| throttles.note_request(NOW, principal));
+        [Tenant::of(2), HOG].into_iter().for_each(|tenant| throttles.note_request(NOW, tenant));
         throttles
     }
 
     const fn input(micros: u64, is_heavy: bool) -> InputTime {
-        InputTime { time: Duration::from_micros(micros), principal: HOG, is_heavy }
+        InputTime { time: Duration::from_micros(micros), tenant: HOG, is_heavy }
     }
 
     #[test]

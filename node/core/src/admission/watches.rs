@@ -2,13 +2,13 @@
 //!
 //! Shape: a loop counts only the requests that wait in it, so a watch holds no capacity between two requests. A new watch is
 //! therefore refused at a limit that leaves headroom for those that continue, also from another node. The first few watches of
-//! each principal may use a reserve instead, so that no client locks the others out.
+//! each tenant may use a reserve instead, so that no client locks the others out.
 //! Source: docs/design/requests.md#watches.
 
 use std::collections::BTreeMap;
 
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{PARTITIONS_COUNT, PrincipalId};
+use shoal_protocol::id::{PARTITIONS_COUNT, Tenant};
 use shoal_protocol::watch::Watch;
 
 use super::{RESERVE_PART, is_small};
@@ -49,10 +49,10 @@ impl WatchDemand {
 /// The requests of watches in one event loop.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct WatchCounts {
-    /// The count of each principal that has any.
-    principals: BTreeMap<PrincipalId, usize>,
+    /// The count of each tenant that has any.
+    tenants: BTreeMap<Tenant, usize>,
     total: usize,
-    /// The requests that are among the first few of their principal.
+    /// The requests that are among the first few of their tenant.
     reserve_count: usize,
 }
 
@@ -61,24 +61,24 @@ impl WatchCounts {
         self.total
     }
 
-    pub(crate) fn check(&self, principal: PrincipalId, demand: WatchDemand) -> Result<(), RequestError> {
-        let own = self.principals.get(&principal).copied().unwrap_or(0);
+    pub(crate) fn check(&self, tenant: Tenant, demand: WatchDemand) -> Result<(), RequestError> {
+        let own = self.tenants.get(&tenant).copied().unwrap_or(0);
         let has_reserve = self.reserve_count + demand.count <= demand.count_max() / RESERVE_PART;
         if has_reserve && is_small(WATCHES_MAX, own + demand.count) { Ok(()) } else { demand.check(self.total) }
     }
 
-    pub(crate) fn add(&mut self, principal: PrincipalId) {
-        let own = self.principals.entry(principal).or_default();
+    pub(crate) fn add(&mut self, tenant: Tenant) {
+        let own = self.tenants.entry(tenant).or_default();
         *own += 1;
         self.total += 1;
         self.reserve_count += usize::from(is_small(WATCHES_MAX, *own));
     }
 
-    pub(crate) fn remove(&mut self, principal: PrincipalId) {
-        let Some(own) = self.principals.remove(&principal) else { return };
+    pub(crate) fn remove(&mut self, tenant: Tenant) {
+        let Some(own) = self.tenants.remove(&tenant) else { return };
         self.total -= 1;
         self.reserve_count -= usize::from(is_small(WATCHES_MAX, own));
-        self.principals.extend((own > 1).then(|| (principal, own - 1)));
+        self.tenants.extend((own > 1).then(|| (tenant, own - 1)));
     }
 }
 

@@ -12,7 +12,8 @@ pub(crate) mod size;
 pub(crate) mod waiting;
 
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use self::backlog::{PendingCall, SWEEP_EVERY, decoded_bytes};
@@ -23,8 +24,8 @@ use crate::admission::WatchDemand;
 
 impl<T: Copy> Coordinator<T> {
     /// Starts no request of a client before `until`.
-    pub fn throttle(&mut self, principal: PrincipalId, until: Instant) {
-        self.backlog.throttle(principal, until);
+    pub fn throttle(&mut self, tenant: Tenant, until: Instant) {
+        self.backlog.throttle(tenant, until);
     }
 
     /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
@@ -96,7 +97,7 @@ impl<T: Copy> Coordinator<T> {
     fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call } = late;
         let refusal = match reply.origin {
-            _ if call.deadline <= around.now.instant => Some(OVERLOADED),
+            _ if call.deadline <= around.now.instant => Some(RequestError::overloaded(Resource::Cpu)),
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
                 self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
             }
@@ -112,10 +113,11 @@ impl<T: Copy> Coordinator<T> {
     fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
         let Call { session, rights, account, deadline, request } = call;
         // Checking a request takes time, also if it is refused.
-        self.heaviest.note(account.id(), decoded_bytes(&request));
+        self.heaviest.note(account.tenant(), decoded_bytes(&request));
         let op = validate::permit(around, &rights, &request).and_then(|()| {
             if let DataRequest::Watch(watch) = &request {
-                self.watches.check(account.id(), WatchDemand::of(watch))?;
+                account.check_watches(WatchDemand::of(watch).count)?;
+                self.watches.check(account.tenant(), WatchDemand::of(watch))?;
             }
             let subject = request.subject();
             self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());

@@ -17,7 +17,7 @@ use shoal_storage::rules::Rule;
 
 use super::admission::size::keys_bytes;
 use super::quorum::Tally;
-use super::{ClusterView, OVERLOADED, OpContext, Step, VIEW_RETRY, validate};
+use super::{ClusterView, OpContext, Step, VIEW_RETRY, validate};
 
 /// One request for changed keys, in flight.
 #[derive(Debug)]
@@ -101,9 +101,12 @@ impl ChangeListing {
             cx.wake_at(cx.around.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
-        if let PeerResponse::Refused(Refusal::Overloaded | Refusal::Request(RequestError::Overloaded { .. })) = response
+        if let PeerResponse::Refused(
+            Refusal::Overloaded { resource, retry_after_ms }
+            | Refusal::Request(RequestError::Overloaded { resource, retry_after_ms }),
+        ) = response
         {
-            return self.fail(OVERLOADED);
+            return self.fail(RequestError::Overloaded { resource, retry_after_ms });
         }
         let PeerResponse::ChangedKeys { store, found } = response else { return self.lost(cx, from) };
 

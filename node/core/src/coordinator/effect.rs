@@ -2,7 +2,7 @@
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::{Day, Instant};
 
@@ -38,7 +38,7 @@ pub struct OutgoingRequest<T> {
     /// The partition of a read or write for a primary. With it, this node's own replica need not hash the key again.
     pub partition: Option<Partition>,
     /// The client that the request is made for.
-    pub principal: Option<PrincipalId>,
+    pub tenant: Option<Tenant>,
     /// The horizon at which the replica request was made.
     pub horizon: Day,
     /// The client request that causes the replica request.

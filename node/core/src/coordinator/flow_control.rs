@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::conditional::Proposal;
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::index::LOOKUP_BYTES_MAX;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
@@ -41,7 +41,7 @@ pub(super) struct Flow<T> {
     is_shared: bool,
     /// Until when the reads of each client and size count in its share. Most responses are far smaller than their
     /// `bytes_max`, so reads count only after a large response.
-    large_responses: BTreeMap<(Option<PrincipalId>, SizeClass), Instant>,
+    large_responses: BTreeMap<(Option<Tenant>, SizeClass), Instant>,
     /// When to check again whether waiting requests can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
@@ -64,7 +64,7 @@ enum SizeClass {
 struct PeerWindow<T> {
     in_flight: usize,
     /// The bytes in flight for each client that has any.
-    shares: BTreeMap<Option<PrincipalId>, usize>,
+    shares: BTreeMap<Option<Tenant>, usize>,
     /// Bytes of all requests that were sent so far.
     sent_bytes: u64,
     /// Each request is due at a value of `sent_bytes`.
@@ -74,7 +74,7 @@ struct PeerWindow<T> {
 #[derive(Debug)]
 struct SentRequest {
     class: TrafficClass,
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     bytes: usize,
     is_reading: bool,
     deadline: Instant,
@@ -138,7 +138,7 @@ impl<T> Flow<T> {
         if let Some(open) = self.open.remove(&request_id) {
             // A full window of smaller responses stays within a share.
             if open.is_reading && response.shown_bytes() > open.bytes / WINDOW_BYTES.div_ceil(SHARE_BYTES) {
-                let earlier = self.large_responses.insert((open.principal, open.class.size), now + LARGE_RESPONSES_FOR);
+                let earlier = self.large_responses.insert((open.tenant, open.class.size), now + LARGE_RESPONSES_FOR);
                 if earlier.is_none() {
                     self.large_responses.retain(|_, until| *until > now);
                 }
@@ -161,7 +161,7 @@ impl<T> Flow<T> {
     /// Returns whether a request is a read repair that would add to too many waiting deltas.
     pub(super) fn sheds(&self, request: &OutgoingRequest<T>) -> bool {
         let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &request.request else { return false };
-        let has_waiting = || self.windows.values().any(|window| window.waiting.has_client(request.principal));
+        let has_waiting = || self.windows.values().any(|window| window.waiting.has_client(request.tenant));
         self.is_backed_up() && (delta.len() > SMALL_BYTES as usize || has_waiting())
     }
 
@@ -202,8 +202,8 @@ impl<T> Flow<T> {
     fn arrived(&mut self, open: &SentRequest) {
         if let Some(window) = self.windows.get_mut(&open.class) {
             window.in_flight -= open.bytes;
-            if let Some(share) = window.shares.remove(&open.principal).filter(|share| *share > open.bytes) {
-                window.shares.insert(open.principal, share - open.bytes);
+            if let Some(share) = window.shares.remove(&open.tenant).filter(|share| *share > open.bytes) {
+                window.shares.insert(open.tenant, share - open.bytes);
             }
         }
     }
@@ -214,7 +214,7 @@ impl<T> Flow<T> {
                 // A large request for an object names the size that the replica has reported.
                 let is_guess =
                     is_reading(&request.request) && (id.size != SizeClass::Large || is_scan(&request.request));
-                !is_guess || self.large_responses.get(&(request.principal, id.size)).is_some_and(|until| *until > now)
+                !is_guess || self.large_responses.get(&(request.tenant, id.size)).is_some_and(|until| *until > now)
             };
             let is_limited = |request: &OutgoingRequest<T>, in_flight| {
                 self.is_shared && (is_exact(request) || in_flight + weight(&request.request) > GUESSED_BYTES_MAX)
@@ -233,7 +233,7 @@ impl<T> Flow<T> {
         for (id, window) in &self.windows {
             let mut shares = BTreeMap::new();
             for open in self.open.values().filter(|open| open.class == *id) {
-                *shares.entry(open.principal).or_default() += open.bytes;
+                *shares.entry(open.tenant).or_default() += open.bytes;
             }
             ensure_count("bytes in flight to a peer", window.in_flight, shares.values().sum())?;
             ensure("the shares of a window add up", window.shares == shares)?;
@@ -261,16 +261,16 @@ impl<T> PeerWindow<T> {
         mut request: OutgoingRequest<T>,
         open: &mut BTreeMap<RequestId, SentRequest>,
     ) -> OutgoingRequest<T> {
-        let (principal, bytes) = (request.principal, weight(&request.request));
+        let (tenant, bytes) = (request.tenant, weight(&request.request));
         self.in_flight += bytes;
-        *self.shares.entry(principal).or_default() += bytes;
+        *self.shares.entry(tenant).or_default() += bytes;
         self.sent_bytes += bytes as u64;
         let deadline = request.deadline.max(now + CARRIED_WITHIN);
         let is_reading = is_reading(&request.request);
         if is_reading {
             request.deadline = deadline;
         }
-        open.insert(request.request_id, SentRequest { class, principal, bytes, is_reading, deadline });
+        open.insert(request.request_id, SentRequest { class, tenant, bytes, is_reading, deadline });
         request
     }
 
@@ -279,10 +279,10 @@ impl<T> PeerWindow<T> {
     fn pop(&mut self, is_limited: impl Fn(&OutgoingRequest<T>, usize) -> bool) -> Option<OutgoingRequest<T>> {
         let fits = |request: &OutgoingRequest<T>, bytes_max| self.in_flight + weight(&request.request) <= bytes_max;
         let is_first_of_client = |request: &OutgoingRequest<T>| {
-            !self.shares.contains_key(&request.principal) && fits(request, WINDOW_BYTES + RESERVE_BYTES)
+            !self.shares.contains_key(&request.tenant) && fits(request, WINDOW_BYTES + RESERVE_BYTES)
         };
         let exceeds_share = |request: &OutgoingRequest<T>| {
-            self.shares.get(&request.principal).is_some_and(|share| share + weight(&request.request) > SHARE_BYTES)
+            self.shares.get(&request.tenant).is_some_and(|share| share + weight(&request.request) > SHARE_BYTES)
         };
         let first =
             self.waiting.first_among(|request| !(is_limited(request, self.in_flight) && exceeds_share(request)))?;
@@ -415,7 +415,7 @@ mod tests {
             deadline,
             request,
             partition: None,
-            principal: None,
+            tenant: None,
             horizon,
             caller: (),
         }
@@ -485,8 +485,7 @@ mod tests {
         for number in 10..=11 {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
             let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(1 << 20) };
-            let other =
-                OutgoingRequest { request, principal: Some(PrincipalId(2)), ..scan(number, NODES[0], Instant(9)) };
+            let other = OutgoingRequest { request, tenant: Some(Tenant::of(2)), ..scan(number, NODES[0], Instant(9)) };
             flow.send(Instant(0), other, 16 << 20, &mut out);
         }
         assert_eq!(sent(&mut out), [1, 2, 10]);
@@ -507,13 +506,13 @@ mod tests {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         flow.set_shared(true);
-        for (number, principal) in (1..).zip([1, 1, 1, 1, 1, 2]) {
+        for (number, tenant) in (1..).zip([1, 1, 1, 1, 1, 2]) {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
             let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SHARE_BYTES as u32 / 2) };
-            let principal = Some(PrincipalId(principal));
+            let tenant = Some(Tenant::of(tenant));
             flow.send(
                 Instant(0),
-                OutgoingRequest { request, principal, ..scan(number, NODES[0], Instant(9_000_000)) },
+                OutgoingRequest { request, tenant, ..scan(number, NODES[0], Instant(9_000_000)) },
                 0,
                 &mut out,
             );
@@ -532,14 +531,10 @@ mod tests {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
             flow.set_shared(true);
-            let write = |number, principal| {
+            let write = |number, tenant| {
                 let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; 512].into() };
                 let request = ReplicaRequest::Apply { place, delta: vec![0; bytes].into(), cause: ApplyCause::Write };
-                OutgoingRequest {
-                    request,
-                    principal: Some(PrincipalId(principal)),
-                    ..scan(number, NODES[0], Instant(9))
-                }
+                OutgoingRequest { request, tenant: Some(Tenant::of(tenant)), ..scan(number, NODES[0], Instant(9)) }
             };
             (1..=6_000).for_each(|number| flow.send(Instant(0), write(number, 1), 0, &mut out));
             let sent_count = sent(&mut out).len();
@@ -582,14 +577,10 @@ mod tests {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
             flow.set_shared(true);
-            let read = |number, principal| {
+            let read = |number, tenant| {
                 let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
                 let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SMALL_BYTES) };
-                OutgoingRequest {
-                    request,
-                    principal: Some(PrincipalId(principal)),
-                    ..scan(number, NODES[0], Instant(9))
-                }
+                OutgoingRequest { request, tenant: Some(Tenant::of(tenant)), ..scan(number, NODES[0], Instant(9)) }
             };
             flow.send(Instant(0), read(1, 1), 0, &mut out);
             let response = PeerResponse::State { object: vec![0; response_bytes].into(), digest: Digest(1) };

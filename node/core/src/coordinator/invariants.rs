@@ -19,7 +19,7 @@ impl<T: Copy> Coordinator<T> {
 
         let mut watches = WatchCounts::default();
         for (_, entry) in self.ops.select(|_, entry| entry.op.is_watch()) {
-            watches.add(entry.reservation.account().id());
+            watches.add(entry.reservation.account().tenant());
         }
         ensure("open watches", self.watches == watches)?;
 

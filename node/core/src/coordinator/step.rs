@@ -86,7 +86,7 @@ impl OpContext<'_> {
             deadline: self.deadline,
             request,
             partition: None,
-            principal: None,
+            tenant: None,
             horizon: self.around.calendar.horizon,
             caller: (),
         };

@@ -11,6 +11,7 @@ use shoal_protocol::client::{
     self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
 };
 use shoal_protocol::distance::Distance;
+use shoal_protocol::error::Resource;
 use shoal_protocol::id::{Actor, KeyspaceId, Lsn, RefillCount, ReplicationClass, ViewId};
 use shoal_protocol::index::Index;
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
@@ -59,7 +60,7 @@ struct Scene {
     /// The last response to a caller.
     response: Option<Result<ClientResponse, RequestError>>,
     /// The name of the client that sends the next request.
-    principal: &'static str,
+    tenant: &'static str,
     /// How long clients wait for a response.
     deadline: Duration,
 }
@@ -97,7 +98,7 @@ impl Scene {
             requests: Vec::new(),
             trace: String::new(),
             response: None,
-            principal: "",
+            tenant: "",
             deadline: Duration::from_secs(1),
         }
     }
@@ -151,7 +152,7 @@ impl Scene {
 
     fn call<R>(&self, request: R) -> Call<R> {
         let deadline = self.now.instant + self.deadline;
-        let account = self.coordinator.budget.account(self.principal);
+        let account = self.coordinator.budget.account(self.tenant);
         Call { session: SESSION, rights: Rights::ALL, account, deadline, request }
     }
 
@@ -400,8 +401,8 @@ fn a_replica_that_is_catching_up_is_not_read_from_and_validates_writes_last() {
     scene.respond(3, fresh.clone());
     scene.start(get(Some(3)));
     scene.start(write(None));
-    scene.respond(2, PeerResponse::Refused(Refusal::Overloaded));
-    scene.respond(3, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(2, PeerResponse::Refused(Refusal::overloaded(Resource::Cpu)));
+    scene.respond(3, PeerResponse::Refused(Refusal::overloaded(Resource::Cpu)));
     // Replicas know before this node that they are catching up. The one object is not enough for a response,
     // and the two refusals do not count as "absent".
     scene.replaced.clear();

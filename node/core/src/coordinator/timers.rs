@@ -29,7 +29,7 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, id, out, Op::out_of_time);
             } else if entry.deadline <= around.now.instant {
                 let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
-                self.heaviest.note(entry.reservation.account().id(), joined_bytes);
+                self.heaviest.note(entry.reservation.account().tenant(), joined_bytes);
                 work_bytes += joined_bytes;
 
                 // A scan without memory has waited for it until now, and has asked no replica.
@@ -37,7 +37,7 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
                 self.remove(around.now.instant, id);
             } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding())
-                && let until = self.backlog.throttled_until(entry.reservation.account().id())
+                && let until = self.backlog.throttled_until(entry.reservation.account().tenant())
                 && until > around.now.instant
             {
                 // The query examines its next rows when its client's throttle has ended.

@@ -31,7 +31,7 @@ use self::cursor::{Marks, ReplicaProgress};
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::flow_control::{MEDIUM_BYTES, bytes_max_for};
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, OVERLOADED, OpContext, Step, validate};
+use super::{ClusterView, OpContext, Step, validate};
 
 /// One request of a watching client, in flight; see docs/design/requests.md#watches.
 #[derive(Debug)]
@@ -208,9 +208,12 @@ impl Watch {
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             cx.exchange_metadata(from);
         }
-        let is_overloaded = response == PeerResponse::Refused(Refusal::Overloaded);
-        let step = self.lost(cx, from);
-        if is_overloaded && matches!(step, Step::Respond(Err(_))) { Step::Respond(Err(OVERLOADED)) } else { step }
+        match (self.lost(cx, from), response) {
+            (Step::Respond(Err(_)), PeerResponse::Refused(Refusal::Overloaded { resource, retry_after_ms })) => {
+                Step::Respond(Err(RequestError::Overloaded { resource, retry_after_ms }))
+            }
+            (step, _) => step,
+        }
     }
 
     /// Asks `node` once more for the object at `place`, if that object is still being read.

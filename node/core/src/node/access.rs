@@ -13,7 +13,7 @@ use shoal_protocol::access::{Credential, Right, Rights};
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
-use shoal_protocol::id::{Actor, CredentialId, NodeId};
+use shoal_protocol::id::{Actor, CredentialId, NodeId, Tenant};
 use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::{Now, WallTime};
 
@@ -24,6 +24,8 @@ use super::Node;
 pub struct Principal {
     /// The name for which its sessions are granted.
     pub name: String,
+    /// The party that its work is charged to. The tenant's `Account` has the current weight.
+    pub tenant: Tenant,
     pub rights: Rights,
     /// The credential that grants the rights. `None` for operators, and for all callers while access control
     /// is off.
@@ -38,7 +40,24 @@ impl Principal {
     /// Returns a principal that may do everything.
     #[must_use]
     pub const fn operator() -> Self {
-        Self { name: String::new(), rights: Rights::ALL, credential: None, expires_at: None, address: None }
+        Self {
+            name: String::new(),
+            tenant: Tenant::OPERATOR,
+            rights: Rights::ALL,
+            credential: None,
+            expires_at: None,
+            address: None,
+        }
+    }
+
+    /// Returns the holder of a token, or a user of a signing key, with all rights and without an expiry.
+    #[must_use]
+    pub fn named(credential: &str, subject: Option<&str>) -> Self {
+        let name = match subject {
+            Some(subject) => format!("user {subject} of {credential}"),
+            None => format!("token {credential}"),
+        };
+        Self { name, tenant: Tenant::named(credential, subject), ..Self::operator() }
     }
 
     /// Checks the rights for a request that is not about data.

@@ -14,7 +14,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     AccessRequest, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, SessionGrant, Welcome,
 };
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Day, Instant, Now};
@@ -136,7 +136,7 @@ impl Node {
             ClusterRequest::Status
                 if client.rights.check_everywhere(Right::Read).is_ok()
                     && self.gatherings.len() < STATUS_GATHERINGS_MAX
-                    && self.gatherings.admit_status(now.instant, client.account.id()) =>
+                    && self.gatherings.admit_status(now.instant, client.account.tenant()) =>
             {
                 let topic = Topic::Status(Box::new(self.status_for(now.instant, &client.rights)));
                 let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
@@ -172,8 +172,8 @@ impl Node {
         let partition = place.partition(info.spec.class);
         // The response contains the object of each replica.
         let reservation = client.account.reserve(self.budget.merged_response_bytes());
-        let reservation = reservation.filter(|_| self.gatherings.admits_key(now, client.account.name()));
-        let reservation = reservation.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        let reservation = reservation.filter(|_| self.gatherings.admits_key(now, client.account.tenant()));
+        let reservation = reservation.ok_or(RequestError::overloaded(Resource::Requests))?;
         Ok((Topic::Key(place, partition), reservation))
     }
 
@@ -198,8 +198,6 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
 const STATUS_GATHERINGS_MAX: usize = 128;
-/// Shortest delay suggested to an overloaded client. Guess: a few hundred round trips.
-pub(super) const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]
 mod tests {

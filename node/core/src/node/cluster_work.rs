@@ -1,6 +1,6 @@
 //! Limits the rate of requests that make the whole cluster work: changes of keyspaces, and costly reports.
 //!
-//! Shape: one leaky bucket for each principal. All workers share it, because a client can choose its worker.
+//! Shape: one leaky bucket for each tenant. All workers share it, because a client can choose its worker.
 //! Operators have no limit.
 
 use std::sync::{Mutex, PoisonError};
@@ -9,13 +9,13 @@ use std::time::Duration;
 use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::index::IndexRequest;
 use shoal_protocol::time::Instant;
 
 use crate::admission::LeakyBuckets;
 
-/// The costly requests that principals have made recently.
+/// The costly requests that tenants have made recently.
 #[derive(Debug)]
 pub(super) struct ClusterWork(Mutex<LeakyBuckets>);
 
@@ -27,17 +27,17 @@ impl ClusterWork {
     /// Counts a request, if it is costly.
     ///
     /// # Errors
-    /// `Overloaded`: the principal has made too many such requests.
+    /// `Overloaded`: the tenant has made too many such requests.
     pub(super) fn admit(
         &self,
         now: Instant,
-        principal: PrincipalId,
+        tenant: Tenant,
         rights: &Rights,
         request: &ClientRequest,
     ) -> Result<(), RequestError> {
         match interval_of(request) {
             Some(interval) if rights.check_everywhere(Right::Admin).is_err() => {
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, Some(principal), interval)
+                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, Some(tenant), interval)
             }
             Some(_) | None => Ok(()),
         }
@@ -90,7 +90,7 @@ mod tests {
         let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
         let mut is_throttled = |name: &str, grant: &str, count| {
             let rights = Rights::of(&[grant.parse().unwrap()]);
-            let principal = Principal { name: name.into(), rights, ..Principal::operator() };
+            let principal = Principal { rights, ..Principal::named(name, None) };
             (0..count).any(|_| {
                 matches!(rig.request_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. }))
             })

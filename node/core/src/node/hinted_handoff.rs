@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::member::Presence;
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
@@ -121,7 +121,7 @@ impl Node {
         cx: &mut StepContext<'_>,
         key: HintKey<'_>,
         delta: &Bytes,
-        of: Option<PrincipalId>,
+        of: Option<Tenant>,
     ) -> Result<Partition, Refusal> {
         let HintKey { target, place } = key;
         let class = self.class_of(place.keyspace)?;
@@ -148,7 +148,7 @@ impl Node {
         let keys = self.cluster.metadata.keys().ok_or(Refusal::NotSynced)?;
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
         let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
-        // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
+        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
         let bytes_max = self.config.limits.objects.object_bytes_max;
         if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
             return Err(Refusal::Full);
@@ -467,7 +467,7 @@ mod tests {
         let mut effects = Vec::new();
         let mut cx = rig.node.begin_step(super::super::rig::now(), &mut effects);
         let key = HintKey { target: NodeId(2), place };
-        rig.node.check_store_hint(&mut cx, key, &delta, Some(PrincipalId(1))).is_ok()
+        rig.node.check_store_hint(&mut cx, key, &delta, Some(Tenant::of(1))).is_ok()
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{KeyspaceId, MetadataId, Partition, ReplicationClass};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
@@ -96,7 +96,7 @@ impl Node {
         match call.request {
             PeerRequest::Node(request) => self.on_node_request(cx, peer, request),
             PeerRequest::Repair(request) if self.is_put_off(cx, peer.from, &request) => {
-                cx.work.push_back(refused(requester, Refusal::Overloaded));
+                cx.work.push_back(refused(requester, Refusal::overloaded(Resource::Cpu)));
             }
             PeerRequest::Repair(request) => self.on_anti_entropy_request(cx, peer.from, requester, request),
             PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
@@ -112,11 +112,11 @@ impl Node {
         } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.metadata.view()) {
             Refusal::UnknownView
         } else if needs_cell && is_full {
-            Refusal::Overloaded
+            Refusal::overloaded(Resource::Disk)
         } else {
             return true;
         };
-        if why != Refusal::Overloaded {
+        if !matches!(why, Refusal::Overloaded { .. }) {
             cx.pass(PassedWork::Differs(peer.from));
         }
         cx.out.push(peer.respond(PeerResponse::Refused(why)));
@@ -177,13 +177,13 @@ impl Node {
         request: ReplicaRequest,
     ) {
         let partition = if let ReplicaRequest::StoreHint { target, place, delta } = &request {
-            self.check_store_hint(cx, HintKey { target: *target, place }, delta, from.principal())
+            self.check_store_hint(cx, HintKey { target: *target, place }, delta, from.tenant())
         } else {
             self.partition_of(&request)
         };
         match partition {
             Ok(partition) => {
-                let incoming = IncomingRequest { from, deadline, partition, principal: from.principal(), request };
+                let incoming = IncomingRequest { from, deadline, partition, tenant: from.tenant(), request };
                 self.in_worker(self.worker_of(partition), |worker| worker.dispatch_request(cx, incoming));
             }
             Err(why) => cx.work.push_back(refused(from, why)),
@@ -331,6 +331,6 @@ mod tests {
 
         (0..4_096).for_each(|_| rig.peer_request(bind.clone()));
         assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
-        assert_eq!(rig.refusals.last(), Some(&Refusal::Overloaded));
+        assert_eq!(rig.refusals.last(), Some(&Refusal::overloaded(Resource::Requests)));
     }
 }

@@ -38,7 +38,7 @@ impl Node {
         read: ReplicaRequest,
         store: StoreGeneration,
     ) {
-        let requester = Requester::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
+        let requester = Requester::Peer { link: peer.link, request: peer.request, tenant: None, is_repair: true };
         match self.note_loss(cx, peer, &read, store) {
             Ok(()) => {
                 let deadline = cx.now.instant + RESPONSE_TIMEOUT;

@@ -79,13 +79,13 @@ impl Node {
         let mut cx = self.begin_step(now, out);
         for effect in effects {
             match effect {
-                report::Effect::Request { to, number, deadline, principal, query } if to == self.config.node => {
-                    self.respond_locally(&mut cx, Requester::Gathering { number, principal }, deadline, query)
+                report::Effect::Request { to, number, deadline, tenant, query } if to == self.config.node => {
+                    self.respond_locally(&mut cx, Requester::Gathering { number, tenant }, deadline, query)
                 }
-                report::Effect::Request { to, number, deadline, principal, query } => {
+                report::Effect::Request { to, number, deadline, tenant, query } => {
                     let request = CallId { owner: Owner::Gatherings, number }.into();
                     let call = self.without_view(deadline.since(now.instant), query.into());
-                    cx.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
+                    cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
                 }
                 report::Effect::Respond { to: ClientTag { connection, request }, response, reservation } => {
                     cx.out.push(Effect::RespondToClient { connection, request, result: Ok(response), reservation });

@@ -1,12 +1,12 @@
-//! Admission control for writes: counts the bytes that each principal writes. When memory or disk space is scarce, the
-//! principals that write most are refused.
+//! Admission control for writes: counts the bytes that each tenant writes. When memory or disk space is scarce, the
+//! tenants that write most are refused.
 //!
-//! Shape: one sum of bytes for each principal and resource, halved at intervals. Writes fill the memory
+//! Shape: one sum of bytes for each tenant and resource, halved at intervals. Writes fill the memory
 //! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while memory is
 //! scarce. The sums count what this node's replica is asked to store, whichever node coordinates. The size of a
 //! client's request says little about that. All workers share the sums, because they share the disks, and a client can
 //! choose its worker.
-//! Invariant: a principal that writes little is not refused because of what others write, unless even the
+//! Invariant: a tenant that writes little is not refused because of what others write, unless even the
 //! reserve of memory is used up (`FULL_FOR_ALL`).
 
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shoal_protocol::client::ClientRequest;
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::id::Tenant;
 use shoal_protocol::peer::{Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
 
-/// The bytes that principals have written recently.
+/// The bytes that tenants have written recently.
 #[derive(Debug)]
 pub(super) struct Writers(Mutex<WrittenBytes>);
 
@@ -42,24 +42,24 @@ impl Writers {
         }))
     }
 
-    /// Checks whether this node may coordinate a principal's write now.
+    /// Checks whether this node may coordinate a tenant's write now.
     ///
     /// # Errors
-    /// `Overloaded` or `DiskFull`: the resource is nearly used up, and this principal has recently written
+    /// `Overloaded` or `DiskFull`: the resource is nearly used up, and this tenant has recently written
     /// more than most.
     pub(super) fn admit(
         &self,
         now: Instant,
-        principal: PrincipalId,
+        tenant: Tenant,
         request: &ClientRequest,
         left: WriteSpace,
     ) -> Result<(), RequestError> {
         self.written().decay(now);
-        if self.fills_disk(principal, left) && request.brings_content() {
+        if self.fills_disk(tenant, left) && request.brings_content() {
             return Err(RequestError::DiskFull);
         }
-        if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.written().fills_memory(principal)) {
-            return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+        if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.written().fills_memory(tenant)) {
+            return Err(RequestError::overloaded(Resource::Writes));
         }
         Ok(())
     }
@@ -68,11 +68,11 @@ impl Writers {
     /// may hold no replica, or have more capacity than this one.
     ///
     /// # Errors
-    /// As for `admit`. A principal that writes alone is refused only later, by `replica::growth`, because a refused write must be repaired.
+    /// As for `admit`. A tenant that writes alone is refused only later, by `replica::growth`, because a refused write must be repaired.
     pub(super) fn admit_replicated(
         &self,
         now: Instant,
-        principal: PrincipalId,
+        tenant: Tenant,
         request: &ReplicaRequest,
         left: WriteSpace,
     ) -> Result<(), Refusal> {
@@ -80,35 +80,35 @@ impl Writers {
             return Ok(());
         }
         self.written().decay(now);
-        if self.fills_disk(principal, left) && request.brings_new_content() {
+        if self.fills_disk(tenant, left) && request.brings_new_content() {
             return Err(Refusal::Full);
         }
-        if left.pressure >= FULL_FOR_REPLICATED && self.written().fills_shared_memory(principal) {
-            return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
+        if left.pressure >= FULL_FOR_REPLICATED && self.written().fills_shared_memory(tenant) {
+            return Err(Refusal::Request(RequestError::overloaded(Resource::Writes)));
         }
-        self.count(principal, request, left);
+        self.count(tenant, request, left);
         Ok(())
     }
 
-    /// Returns whether a principal may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
+    /// Returns whether a tenant may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
     /// a little while the disk is below its reserve.
-    pub(super) fn may_only_remove(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.free_space >= DiskSpace::Scarce && self.written().is_much_for_disk(principal)
+    pub(super) fn may_only_remove(&self, tenant: Tenant, left: WriteSpace) -> bool {
+        left.free_space >= DiskSpace::Scarce && self.written().is_much_for_disk(tenant)
     }
 
     /// Counts a request to this node's replica, if it writes.
-    pub(super) fn count(&self, principal: PrincipalId, request: &ReplicaRequest, left: WriteSpace) {
+    pub(super) fn count(&self, tenant: Tenant, request: &ReplicaRequest, left: WriteSpace) {
         let Some((content, place)) = request.written_bytes().zip(request.place()) else { return };
         // A conditional write counts with the whole state, when the replica is asked to accept that.
         let content = if matches!(request, ReplicaRequest::Propose(_)) { 0 } else { content };
         // The names are in the row and in the feed.
         let bytes = OPERATION_BYTES + content + 2 * (place.collection.len() + place.key.len());
-        self.written().add(principal, bytes, left);
+        self.written().add(tenant, bytes, left);
     }
 
-    /// Returns whether disk space is scarce, and a principal has written much of it.
-    fn fills_disk(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.free_space == DiskSpace::Scarce && self.may_only_remove(principal, left)
+    /// Returns whether disk space is scarce, and a tenant has written much of it.
+    fn fills_disk(&self, tenant: Tenant, left: WriteSpace) -> bool {
+        left.free_space == DiskSpace::Scarce && self.may_only_remove(tenant, left)
     }
 
     /// Locks the sums. Other workers wait meanwhile, so no request may be decoded under the lock.
@@ -122,20 +122,20 @@ impl Writers {
 struct WrittenBytes {
     to_memory: DecayingSums,
     to_disk: DecayingSums,
-    /// The part of `to_disk` that was written while space was scarce. Overwrites count but take no space, so a principal
+    /// The part of `to_disk` that was written while space was scarce. Overwrites count but take no space, so a tenant
     /// can fill a disk with a small part of all bytes.
     to_scarce_disk: DecayingSums,
 }
 
 impl WrittenBytes {
-    fn add(&mut self, principal: PrincipalId, bytes: usize, left: WriteSpace) {
+    fn add(&mut self, tenant: Tenant, bytes: usize, left: WriteSpace) {
         if left.pressure >= LOOKED_AT_FROM {
-            self.to_memory.add(principal, bytes);
+            self.to_memory.add(tenant, bytes);
         }
         if left.free_space >= DiskSpace::Scarce {
-            self.to_scarce_disk.add(principal, bytes);
+            self.to_scarce_disk.add(tenant, bytes);
         }
-        self.to_disk.add(principal, bytes);
+        self.to_disk.add(tenant, bytes);
     }
 
     fn decay(&mut self, now: Instant) {
@@ -144,28 +144,28 @@ impl WrittenBytes {
         self.to_scarce_disk.decay(now);
     }
 
-    /// Returns whether a principal has lately written much. The principal that has filled the memory may have left.
-    fn fills_memory(&self, principal: PrincipalId) -> bool {
-        self.to_memory.of(principal) > LITTLE_BYTES && !self.to_memory.is_small(principal)
+    /// Returns whether a tenant has lately written much. The tenant that has filled the memory may have left.
+    fn fills_memory(&self, tenant: Tenant) -> bool {
+        self.to_memory.of(tenant) > LITTLE_BYTES && !self.to_memory.is_small(tenant)
     }
 
-    /// Returns whether a principal has lately written much, and is not the only writer.
-    fn fills_shared_memory(&self, principal: PrincipalId) -> bool {
-        self.to_memory.of(principal) < self.to_memory.total && self.fills_memory(principal)
+    /// Returns whether a tenant has lately written much, and is not the only writer.
+    fn fills_shared_memory(&self, tenant: Tenant) -> bool {
+        self.to_memory.of(tenant) < self.to_memory.total && self.fills_memory(tenant)
     }
 
-    /// Returns whether a principal has written too much for a disk whose space is scarce.
-    fn is_much_for_disk(&self, principal: PrincipalId) -> bool {
-        let has_written_most = self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal);
-        has_written_most || self.to_scarce_disk.of(principal) > SCARCE_BYTES_MAX
+    /// Returns whether a tenant has written too much for a disk whose space is scarce.
+    fn is_much_for_disk(&self, tenant: Tenant) -> bool {
+        let has_written_most = self.to_disk.of(tenant) > SCARCE_BYTES && !self.to_disk.is_small(tenant);
+        has_written_most || self.to_scarce_disk.of(tenant) > SCARCE_BYTES_MAX
     }
 }
 
-/// Bytes by principal, halved every `half_life`.
+/// Bytes by tenant, halved every `half_life`.
 #[derive(Debug)]
 struct DecayingSums {
     half_life: Duration,
-    bytes: BTreeMap<PrincipalId, usize>,
+    bytes: BTreeMap<Tenant, usize>,
     total: usize,
     halved_at: Instant,
 }
@@ -175,18 +175,18 @@ impl DecayingSums {
         Self { half_life, bytes: BTreeMap::new(), total: 0, halved_at: Instant(0) }
     }
 
-    fn of(&self, principal: PrincipalId) -> usize {
-        self.bytes.get(&principal).copied().unwrap_or(0)
+    fn of(&self, tenant: Tenant) -> usize {
+        self.bytes.get(&tenant).copied().unwrap_or(0)
     }
 
-    /// Returns whether a principal has written only a small part of the total.
-    fn is_small(&self, principal: PrincipalId) -> bool {
-        self.of(principal).saturating_mul(SMALL_PART) <= self.total
+    /// Returns whether a tenant has written only a small part of the total.
+    fn is_small(&self, tenant: Tenant) -> bool {
+        self.of(tenant).saturating_mul(SMALL_PART) <= self.total
     }
 
-    fn add(&mut self, principal: PrincipalId, bytes: usize) {
+    fn add(&mut self, tenant: Tenant, bytes: usize) {
         self.total += bytes;
-        *self.bytes.entry(principal).or_default() += bytes;
+        *self.bytes.entry(tenant).or_default() += bytes;
     }
 
     /// Halves the sums once for each half-life that has passed.
@@ -205,19 +205,19 @@ impl DecayingSums {
     }
 }
 
-/// From this memory pressure on, the node counts the bytes that each principal writes to memory.
+/// From this memory pressure on, the node counts the bytes that each tenant writes to memory.
 const LOOKED_AT_FROM: f32 = 0.5;
-/// Up to this pressure, principals that write little can continue. Guess: the writes of others that were
+/// Up to this pressure, tenants that write little can continue. Guess: the writes of others that were
 /// admitted before the memory was full stay below it.
 const FULL_FOR_ALL: f32 = 2.0;
-/// From this pressure on, a replica refuses the writes of principals that write much, so that `FULL_FOR_ALL` is not reached.
+/// From this pressure on, a replica refuses the writes of tenants that write much, so that `FULL_FOR_ALL` is not reached.
 const FULL_FOR_REPLICATED: f32 = 1.5;
-/// A principal writes little if its sum is at most the total divided by this.
+/// A tenant writes little if its sum is at most the total divided by this.
 const SMALL_PART: usize = 8;
-/// Bytes that every principal may write while disk space is scarce, even if it writes more than others. Guess:
+/// Bytes that every tenant may write while disk space is scarce, even if it writes more than others. Guess:
 /// a sixteenth of the default reserve.
 const SCARCE_BYTES: usize = 16 << 20;
-/// Bytes that a principal may write while disk space is scarce, even if others write far more: a quarter of the default
+/// Bytes that a tenant may write while disk space is scarce, even if others write far more: a quarter of the default
 /// reserve.
 const SCARCE_BYTES_MAX: usize = 64 << 20;
 /// A sum for memory that is little, whatever others write: a steady 25 KB/s. Guess: the reserve lasts many flushes.
@@ -227,10 +227,8 @@ const OPERATION_BYTES: usize = 256;
 /// Interval at which the sums for memory are halved. Guess: about as long as a flush takes.
 const MEMORY_HALF_LIFE: Duration = Duration::from_secs(5);
 /// Interval at which the sums for the disk are halved. Guess: if a disk fills within a day, only a few
-/// principals fill it.
+/// tenants fill it.
 const DISK_HALF_LIFE: Duration = Duration::from_secs(24 * 60 * 60);
-/// Shortest delay suggested to a principal that writes much. Guess: a few hundred round trips.
-const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]
 mod tests {
@@ -247,8 +245,8 @@ mod tests {
     use crate::node::rig::{Rig, config, place_in};
     use crate::node::{ConnectionId, NodeConfig};
 
-    const HOG: PrincipalId = PrincipalId(1);
-    const OTHER: PrincipalId = PrincipalId(2);
+    const HOG: Tenant = Tenant::of(1);
+    const OTHER: Tenant = Tenant::of(2);
     const PLACE: Place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
 
     fn write(bytes: usize) -> ClientRequest {
@@ -283,12 +281,12 @@ mod tests {
     fn coordinate(
         writers: &Writers,
         now: Instant,
-        principal: PrincipalId,
+        tenant: Tenant,
         request: &ClientRequest,
         left: WriteSpace,
     ) -> Result<(), RequestError> {
-        writers.admit(now, principal, request, left)?;
-        writers.count(principal, &replicated(request.written_bytes()), left);
+        writers.admit(now, tenant, request, left)?;
+        writers.count(tenant, &replicated(request.written_bytes()), left);
         Ok(())
     }
 
@@ -338,9 +336,8 @@ mod tests {
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
         let writers = Writers::new();
         let now = Instant(0);
-        let admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
-            coordinate(&writers, now, principal, request, WriteSpace { pressure, free_space: DiskSpace::Enough })
-                .is_ok()
+        let admits = |tenant: Tenant, request: &ClientRequest, pressure: f32| {
+            coordinate(&writers, now, tenant, request, WriteSpace { pressure, free_space: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits(HOG, &large, 0.9)));
@@ -375,8 +372,8 @@ mod tests {
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
         let writers = Writers::new();
         let now = Instant(0);
-        let admit = |principal: PrincipalId, request: &ClientRequest, free_space: DiskSpace| {
-            coordinate(&writers, now, principal, request, WriteSpace { pressure: 0.0, free_space })
+        let admit = |tenant: Tenant, request: &ClientRequest, free_space: DiskSpace| {
+            coordinate(&writers, now, tenant, request, WriteSpace { pressure: 0.0, free_space })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit(HOG, &large, DiskSpace::Enough).is_ok()));

@@ -1,20 +1,20 @@
-//! A cache in which one principal cannot push out the entries of others.
+//! A cache in which one tenant cannot push out the entries of others.
 //!
-//! Shape: each entry belongs to the principal that has put it there. A full cache drops the oldest entry of the principal that
+//! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest entry of the tenant that
 //! holds most. Units: bytes.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use shoal_storage::table::Table;
 
 #[derive(Debug)]
 pub(super) struct FairCache<K, V> {
     entries: Table<K, OwnedEntry<V>>,
-    /// The bytes of each principal that has entries, and its keys by age.
-    owners: BTreeMap<PrincipalId, (usize, BTreeMap<u64, K>)>,
+    /// The bytes of each tenant that has entries, and its keys by age.
+    owners: BTreeMap<Tenant, (usize, BTreeMap<u64, K>)>,
     inserts_count: u64,
     bytes: usize,
     bytes_max: usize,
@@ -23,7 +23,7 @@ pub(super) struct FairCache<K, V> {
 #[derive(Debug)]
 struct OwnedEntry<V> {
     value: V,
-    owner: PrincipalId,
+    owner: Tenant,
     number: u64,
     bytes: usize,
 }
@@ -37,7 +37,7 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
         self.entries.get(key).map(|slot| &slot.value)
     }
 
-    pub(super) fn insert(&mut self, owner: PrincipalId, key: K, value: V, bytes: usize) {
+    pub(super) fn insert(&mut self, owner: Tenant, key: K, value: V, bytes: usize) {
         self.remove(&key);
         self.inserts_count += 1;
         self.bytes += bytes;
@@ -89,8 +89,8 @@ mod tests {
     #[test]
     fn a_principal_that_floods_the_cache_pushes_out_its_own_oldest_entries() {
         let mut cache = FairCache::new(10);
-        cache.insert(PrincipalId(1), 0, "lease", 1);
-        (1..100).for_each(|key| cache.insert(PrincipalId(2), key, "flood", 1));
+        cache.insert(Tenant::of(1), 0, "lease", 1);
+        (1..100).for_each(|key| cache.insert(Tenant::of(2), key, "flood", 1));
 
         let kept: Vec<u32> = (0..100).filter(|key| cache.get(key).is_some()).collect();
         assert_eq!(kept, [0, 91, 92, 93, 94, 95, 96, 97, 98, 99]);
@@ -100,7 +100,7 @@ mod tests {
     fn a_corrupt_cache_is_reported() {
         let broken = |corrupt: fn(&mut FairCache<u8, ()>)| {
             let mut cache = FairCache::new(10);
-            cache.insert(PrincipalId(1), 0, (), 5);
+            cache.insert(Tenant::of(1), 0, (), 5);
             assert_eq!(cache.check_invariants(), Ok(()));
             corrupt(&mut cache);
             cache.check_invariants().unwrap_err().invariant

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
@@ -30,7 +30,7 @@ pub(super) struct OpenVotes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct VoterShare {
     pub(super) to: NodeId,
-    pub(super) principal: PrincipalId,
+    pub(super) tenant: Tenant,
 }
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) struct OpenVote {
     pub(super) place: Place,
     /// What to note for handoff if the replica does not accept. It is known once a majority has.
     pub(super) handoff: Option<PendingHandoff>,
-    principal: PrincipalId,
+    tenant: Tenant,
     weight: usize,
     deadline: Instant,
 }
@@ -58,7 +58,7 @@ impl OpenVotes {
         place: &Place,
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
-        let VoterShare { to, principal } = voter;
+        let VoterShare { to, tenant } = voter;
         let (weight, deadline) = (REQUEST_WEIGHT + bytes, now + RESPONSE_TIMEOUT);
         let load = self.loads.entry(to).or_default();
         let share = self.shares.get(&voter).copied().unwrap_or(0);
@@ -71,7 +71,7 @@ impl OpenVotes {
         self.last_id += 1;
         self.open.insert(
             RequestId(self.last_id),
-            OpenVote { to, place: place.clone(), handoff: None, principal, weight, deadline },
+            OpenVote { to, place: place.clone(), handoff: None, tenant, weight, deadline },
         );
         Some((RequestId(self.last_id), deadline))
     }
@@ -79,7 +79,7 @@ impl OpenVotes {
     pub(super) fn end(&mut self, request_id: RequestId) -> Option<OpenVote> {
         let sent = self.open.remove(&request_id)?;
         self.loads.entry(sent.to).and_modify(|load| *load -= sent.weight);
-        let voter = VoterShare { to: sent.to, principal: sent.principal };
+        let voter = VoterShare { to: sent.to, tenant: sent.tenant };
         if let Some(share) = self.shares.remove(&voter).filter(|share| *share > sent.weight) {
             self.shares.insert(voter, share - sent.weight);
         }
@@ -113,9 +113,9 @@ impl OpenVotes {
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
         let (mut loads, mut shares) = (BTreeMap::new(), BTreeMap::new());
-        for OpenVote { to, principal, weight, .. } in self.open.values() {
+        for OpenVote { to, tenant, weight, .. } in self.open.values() {
             *loads.entry(*to).or_insert(0) += weight;
-            *shares.entry(VoterShare { to: *to, principal: *principal }).or_insert(0) += weight;
+            *shares.entry(VoterShare { to: *to, tenant: *tenant }).or_insert(0) += weight;
         }
         ensure("the loads of voters add up", self.loads.iter().filter(|(_, load)| **load > 0).eq(&loads))?;
         ensure("the shares of voters add up", self.shares == shares)?;
@@ -142,8 +142,8 @@ mod tests {
     fn the_open_votes_of_one_client_leave_capacity_for_those_of_another_one() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let mut votes = OpenVotes::new(0);
-        let voter = |principal| VoterShare { to: NodeId(1), principal: PrincipalId(principal) };
-        let mut begin = |principal, bytes| votes.begin(Instant(0), voter(principal), &place, bytes);
+        let voter = |tenant| VoterShare { to: NodeId(1), tenant: Tenant::of(tenant) };
+        let mut begin = |tenant, bytes| votes.begin(Instant(0), voter(tenant), &place, bytes);
         let open: Vec<_> = std::iter::from_fn(|| begin(1, 1 << 20)).take(100).collect();
         assert_eq!(open.len(), LOAD_MAX >> 20);
         assert!(begin(1, 100).is_none());

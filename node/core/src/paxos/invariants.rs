@@ -36,7 +36,7 @@ pub(super) mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::ContextKeys;
     use shoal_protocol::conditional::Proposal;
-    use shoal_protocol::id::{KeyspaceId, NodeId, PrincipalId, ReplicationClass, RequestId, ViewId};
+    use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass, RequestId, Tenant, ViewId};
     use shoal_protocol::layout::{Intent, Layout, NodeRole};
     use shoal_protocol::object::DigestKey;
     use shoal_protocol::time::{Calendar, Instant, Now};
@@ -75,7 +75,7 @@ pub(super) mod tests {
             from: (),
             deadline: Instant(1_000_000),
             partition: place().partition(ReplicationClass { n: 3, r: 2, w: 2 }),
-            principal: PrincipalId(1),
+            tenant: Tenant::of(1),
             may_only_remove: false,
             proposal: Proposal { place: place(), write: None, is_failover: false },
         };

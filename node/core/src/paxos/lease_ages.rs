@@ -1,6 +1,6 @@
 //! Measures how long this process has known the version of each key with a lease.
 //!
-//! Shape: the first principal that asks for a version owns the entry that all use. Each further one gets a copy, because the owner
+//! Shape: the first tenant that asks for a version owns the entry that all use. Each further one gets a copy, because the owner
 //! can push its entry out of the cache.
 //! Source: docs/design/conditional-writes.md#leases.
 //! Invariant: a lost entry only makes a lease last longer.
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::Version;
-use shoal_protocol::id::{KeyspaceId, PrincipalId};
+use shoal_protocol::id::{KeyspaceId, Tenant};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::Violation;
@@ -17,15 +17,15 @@ use shoal_storage::rules::Rule;
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
 
-/// The ages by the hash of their key. A copy also names its principal.
+/// The ages by the hash of their key. A copy also names its tenant.
 #[derive(Debug)]
-pub(super) struct LeaseAges(FairCache<(KeyspaceId, u64, Option<PrincipalId>), KnownLease>);
+pub(super) struct LeaseAges(FairCache<(KeyspaceId, u64, Option<Tenant>), KnownLease>);
 
 #[derive(Clone, Copy, Debug)]
 struct KnownLease {
     version: Version,
     since: Instant,
-    owner: PrincipalId,
+    owner: Tenant,
 }
 
 impl LeaseAges {
@@ -39,7 +39,7 @@ impl LeaseAges {
         now: Instant,
         place: &Place,
         state: &Versioned,
-        requesters: impl Iterator<Item = PrincipalId> + Clone,
+        requesters: impl Iterator<Item = Tenant> + Clone,
     ) -> bool {
         let Some(lease) = state.ledger.lease else { return false };
         let (version, hash) = (state.ledger.version, place.row_hash());
@@ -87,9 +87,9 @@ mod tests {
         let mut state = Versioned::default();
         state.ledger.lease = Some(LeaseTerms { fence: Version(1), lease_ms: 1_000 });
         let mut ages = LeaseAges::new();
-        let mut has_ended = |ms: u64, key: usize, principal| {
+        let mut has_ended = |ms: u64, key: usize, tenant| {
             let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: key.to_string().into() };
-            ages.has_ended(Instant(1_000 * ms), &place, &state, [PrincipalId(principal)].into_iter())
+            ages.has_ended(Instant(1_000 * ms), &place, &state, [Tenant::of(tenant)].into_iter())
         };
         let (reader, contender) = (1, 2);
         assert!(!has_ended(0, 0, reader) && !has_ended(500, 0, contender));

@@ -1,9 +1,9 @@
-//! The requests that wait for one key, and the shares of principals in the proposer's memory and rounds.
+//! The requests that wait for one key, and the shares of tenants in the proposer's memory and rounds.
 //!
-//! Shape: a round asks for votes in the name of one principal, its *sponsor*, whose limits at the replicas can make it fail. So
-//! after a failed round, the principals that wait get rounds of their own, one after the other, until one succeeds.
+//! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the replicas can make it fail. So
+//! after a failed round, the tenants that wait get rounds of their own, one after the other, until one succeeds.
 //! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
-//! round goes to the principal that has the fewest. A key waits in the queues of all principals that want it, so the
+//! round goes to the tenant that has the fewest. A key waits in the queues of all tenants that want it, so the
 //! long queue of one delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::{Change, ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Partition, PrincipalId, RequestId};
+use shoal_protocol::id::{Partition, RequestId, Tenant};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use smallvec::SmallVec;
@@ -30,20 +30,20 @@ pub(super) struct KeyQueue<T> {
     /// No request expires before this.
     first_deadline: Option<Instant>,
     pub(super) permit: RoundPermit,
-    /// The principals in whose queues the key stands, in order of their ids.
-    queues: SmallVec<[PrincipalId; 2]>,
+    /// The tenants in whose queues the key stands, in order of their ids.
+    queues: SmallVec<[Tenant; 2]>,
     pub(super) poll: Option<Poll>,
     /// The end of the backoff after a failed round.
     pub(super) paused_until: Option<Instant>,
     /// Failed rounds in a row.
     pub(super) failures_count: u32,
-    /// The principal in whose name the round asks for votes: its first writer, or else its first reader. The principal stays if
+    /// The tenant in whose name the round asks for votes: its first writer, or else its first reader. The tenant stays if
     /// its requests end early, because the round still writes the state.
-    pub(super) sponsor: PrincipalId,
+    pub(super) sponsor: Tenant,
     /// The sponsor of the last round, if that has failed.
-    pub(super) failed_sponsor: Option<PrincipalId>,
-    /// The principal that has this round to itself.
-    only: Option<PrincipalId>,
+    pub(super) failed_sponsor: Option<Tenant>,
+    /// The tenant that has this round to itself.
+    only: Option<Tenant>,
     /// The latest epoch that a replica has named.
     pub(super) promised: Epoch,
     /// The votes that the last failed poll got, and those that it needed.
@@ -52,12 +52,12 @@ pub(super) struct KeyQueue<T> {
     pub(super) timer: Option<Instant>,
 }
 
-/// Whether a queue may run a round, and the principal whose share that counts for.
+/// Whether a queue may run a round, and the tenant whose share that counts for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RoundPermit {
     None,
     Awaited,
-    Running(PrincipalId),
+    Running(Tenant),
 }
 
 #[derive(Debug)]
@@ -65,12 +65,12 @@ pub(super) struct Waiter<T> {
     /// `None` for the proposer's own read of a lock.
     pub(super) from: Option<T>,
     pub(super) deadline: Instant,
-    pub(super) principal: PrincipalId,
-    /// The request's part of the principal's share.
+    pub(super) tenant: Tenant,
+    /// The request's part of the tenant's share.
     pub(super) bytes: usize,
     /// `None` for a read.
     pub(super) write: Option<Box<ConditionalWrite>>,
-    /// Whether this is a write of a principal that is stopped for disk space.
+    /// Whether this is a write of a tenant that is stopped for disk space.
     pub(super) may_only_remove: bool,
     /// Whether a replica may have accepted a state with the outcome of this write.
     pub(super) was_proposed: bool,
@@ -78,10 +78,10 @@ pub(super) struct Waiter<T> {
     pub(super) outcome: Option<Outcome>,
 }
 
-/// The memory and the rounds of all principals.
+/// The memory and the rounds of all tenants.
 #[derive(Debug, Default)]
 pub(super) struct ProposerShares {
-    principals: BTreeMap<PrincipalId, ProposerShare>,
+    tenants: BTreeMap<Tenant, ProposerShare>,
     bytes: usize,
     rounds_count: usize,
     ready_count: usize,
@@ -126,7 +126,7 @@ impl<T> KeyQueue<T> {
             poll: None,
             paused_until: None,
             failures_count: 0,
-            sponsor: PrincipalId(0),
+            sponsor: Tenant::BACKGROUND,
             failed_sponsor: None,
             only: None,
             promised: Epoch(0),
@@ -143,14 +143,14 @@ impl<T> KeyQueue<T> {
     /// Chooses the requests of a new round.
     pub(super) fn begin_batch(&mut self) {
         self.only = self.failed_sponsor.and_then(|failed| {
-            let others = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.principal);
-            others.filter(|other| *other != failed).min_by_key(|other| other.0.wrapping_sub(failed.0))
+            let others = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.tenant);
+            others.filter(|other| *other != failed).min_by_key(|other| (*other < failed, *other))
         });
         if self.only.is_some() {
             self.batch.drain(..).rev().for_each(|waiter| self.waiting.push_front(waiter));
         }
         self.fill_batch();
-        self.sponsor = self.writer().or(self.batch.first().map(|first| first.principal)).unwrap_or(self.sponsor);
+        self.sponsor = self.writer().or(self.batch.first().map(|first| first.tenant)).unwrap_or(self.sponsor);
     }
 
     /// Moves waiting requests into the batch, as far as it has capacity.
@@ -162,7 +162,7 @@ impl<T> KeyQueue<T> {
         };
         if let Some(only) = self.only {
             for waiter in std::mem::take(&mut self.waiting) {
-                let is_taken = waiter.principal == only && take(&waiter);
+                let is_taken = waiter.tenant == only && take(&waiter);
                 if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
             }
         } else {
@@ -172,22 +172,22 @@ impl<T> KeyQueue<T> {
         self.sponsor = self.writer().unwrap_or(self.sponsor);
     }
 
-    /// Returns the principal of the first write of the round.
-    pub(super) fn writer(&self) -> Option<PrincipalId> {
-        self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal)
+    /// Returns the tenant of the first write of the round.
+    pub(super) fn writer(&self) -> Option<Tenant> {
+        self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.tenant)
     }
 
-    /// Returns the principal whose share the round counts for.
-    pub(super) const fn payer(&self) -> PrincipalId {
+    /// Returns the tenant whose share the round counts for.
+    pub(super) const fn payer(&self) -> Tenant {
         match self.permit {
-            RoundPermit::Running(principal) => principal,
-            RoundPermit::Awaited | RoundPermit::None => PrincipalId(0),
+            RoundPermit::Running(tenant) => tenant,
+            RoundPermit::Awaited | RoundPermit::None => Tenant::BACKGROUND,
         }
     }
 
-    /// Returns whether the running round only repeats the failed one of another principal. Such a round can take seconds.
-    pub(super) fn must_yield_to(&self, principal: PrincipalId) -> bool {
-        self.poll.is_some() && self.only.is_none() && self.failed_sponsor.is_some_and(|failed| failed != principal)
+    /// Returns whether the running round only repeats the failed one of another tenant. Such a round can take seconds.
+    pub(super) fn must_yield_to(&self, tenant: Tenant) -> bool {
+        self.poll.is_some() && self.only.is_none() && self.failed_sponsor.is_some_and(|failed| failed != tenant)
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -217,22 +217,22 @@ impl<T> KeyQueue<T> {
         };
         for waiter in self.batch.iter().chain(&self.waiting).skip(known_count) {
             self.permit = RoundPermit::Awaited;
-            if let Err(position) = self.queues.binary_search(&waiter.principal) {
-                self.queues.insert(position, waiter.principal);
-                shares.enqueue(waiter.principal, self.place.clone());
+            if let Err(position) = self.queues.binary_search(&waiter.tenant) {
+                self.queues.insert(position, waiter.tenant);
+                shares.enqueue(waiter.tenant, self.place.clone());
             }
         }
     }
 
-    /// Takes the permit that the key has got in the queue of a principal. Returns `false`, and gives the permit back,
+    /// Takes the permit that the key has got in the queue of a tenant. Returns `false`, and gives the permit back,
     /// if the key has had one from another queue meanwhile.
-    pub(super) fn take_permit(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
-        self.queues.retain(|queue| *queue != principal);
+    pub(super) fn take_permit(&mut self, tenant: Tenant, shares: &mut ProposerShares) -> bool {
+        self.queues.retain(|queue| *queue != tenant);
         let is_awaited = self.permit == RoundPermit::Awaited;
         if is_awaited {
-            self.permit = RoundPermit::Running(principal);
+            self.permit = RoundPermit::Running(tenant);
         } else {
-            shares.end_round(principal);
+            shares.end_round(tenant);
         }
         is_awaited
     }
@@ -240,8 +240,8 @@ impl<T> KeyQueue<T> {
     /// Ends the round, and gives its permit back.
     pub(super) fn release_permit(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
-        if let RoundPermit::Running(principal) = std::mem::replace(&mut self.permit, RoundPermit::None) {
-            shares.end_round(principal);
+        if let RoundPermit::Running(tenant) = std::mem::replace(&mut self.permit, RoundPermit::None) {
+            shares.end_round(tenant);
         }
     }
 
@@ -279,41 +279,41 @@ impl<T> KeyQueue<T> {
 }
 
 impl ProposerShares {
-    /// Counts a request, unless its principal has no capacity for it.
-    pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
-        let own = self.principals.get(&principal).map_or(0, |share| share.bytes);
+    /// Counts a request, unless its tenant has no capacity for it.
+    pub(super) fn admit(&mut self, tenant: Tenant, bytes: usize) -> bool {
+        let own = self.tenants.get(&tenant).map_or(0, |share| share.bytes);
         let has_capacity = admits(BYTES_MAX, self.bytes, own, bytes);
         if has_capacity {
             self.bytes += bytes;
-            self.principals.entry(principal).or_default().bytes += bytes;
+            self.tenants.entry(tenant).or_default().bytes += bytes;
         }
         has_capacity
     }
 
-    pub(super) fn release(&mut self, principal: PrincipalId, bytes: usize) {
+    pub(super) fn release(&mut self, tenant: Tenant, bytes: usize) {
         self.bytes -= bytes;
-        self.change(principal, |share| share.bytes -= bytes);
+        self.change(tenant, |share| share.bytes -= bytes);
     }
 
-    /// Puts a key at the end of a principal's queue. It counts until it gets a permit, because its requests may expire
+    /// Puts a key at the end of a tenant's queue. It counts until it gets a permit, because its requests may expire
     /// sooner.
-    fn enqueue(&mut self, principal: PrincipalId, place: Place) {
-        let share = self.principals.entry(principal).or_default();
+    fn enqueue(&mut self, tenant: Tenant, place: Place) {
+        let share = self.tenants.entry(tenant).or_default();
         share.ready.push_back(place);
         share.bytes += QUEUE_BYTES;
         self.bytes += QUEUE_BYTES;
         self.ready_count += 1;
     }
 
-    /// Returns a principal and a key that may begin a round now, and counts that round.
-    pub(super) fn next_permit(&mut self) -> Option<(PrincipalId, Place)> {
+    /// Returns a tenant and a key that may begin a round now, and counts that round.
+    pub(super) fn next_permit(&mut self) -> Option<(Tenant, Place)> {
         if self.ready_count == 0 {
             return None;
         }
 
         let is_ready = |share: &ProposerShare| !share.ready.is_empty() && share.carries(share.rounds_count + 1);
-        let ready = self.principals.iter_mut().filter(|(_, share)| is_ready(share));
-        let (principal, share) = ready.min_by_key(|(_, share)| share.rounds_count)?;
+        let ready = self.tenants.iter_mut().filter(|(_, share)| is_ready(share));
+        let (tenant, share) = ready.min_by_key(|(_, share)| share.rounds_count)?;
         if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
             return None;
         }
@@ -323,43 +323,43 @@ impl ProposerShares {
         share.rounds_count += 1;
         self.bytes -= QUEUE_BYTES;
         share.bytes -= QUEUE_BYTES;
-        Some((*principal, share.ready.pop_front()?))
+        Some((*tenant, share.ready.pop_front()?))
     }
 
-    fn end_round(&mut self, principal: PrincipalId) {
+    fn end_round(&mut self, tenant: Tenant) {
         self.rounds_count -= 1;
-        self.change(principal, |share| share.rounds_count -= 1);
+        self.change(tenant, |share| share.rounds_count -= 1);
     }
 
-    /// Notes the length of a value in a round. Returns whether all running rounds of the principal may go on.
-    pub(super) fn note_value(&mut self, principal: PrincipalId, bytes: usize) -> bool {
-        let Some(share) = self.principals.get_mut(&principal) else { return true };
+    /// Notes the length of a value in a round. Returns whether all running rounds of the tenant may go on.
+    pub(super) fn note_value(&mut self, tenant: Tenant, bytes: usize) -> bool {
+        let Some(share) = self.tenants.get_mut(&tenant) else { return true };
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
         share.carries(share.rounds_count)
     }
 
-    fn change(&mut self, principal: PrincipalId, change: impl FnOnce(&mut ProposerShare)) {
-        let Some(share) = self.principals.get_mut(&principal) else { return };
+    fn change(&mut self, tenant: Tenant, change: impl FnOnce(&mut ProposerShare)) {
+        let Some(share) = self.tenants.get_mut(&tenant) else { return };
         change(share);
         if share.bytes == 0 && share.rounds_count == 0 && share.ready.is_empty() {
-            self.principals.remove(&principal);
+            self.tenants.remove(&tenant);
         }
     }
 
     /// Recounts the shares from the queues of all keys.
     pub(super) fn check_invariants<T>(&self, all: &[&KeyQueue<T>]) -> Result<(), Violation> {
-        let mut found = BTreeMap::<PrincipalId, ProposerShare>::new();
+        let mut found = BTreeMap::<Tenant, ProposerShare>::new();
         for queue in all {
             for waiter in queue.batch.iter().chain(&queue.waiting) {
-                found.entry(waiter.principal).or_default().bytes += waiter.bytes;
+                found.entry(waiter.tenant).or_default().bytes += waiter.bytes;
             }
-            for principal in &queue.queues {
-                let share = found.entry(*principal).or_default();
+            for tenant in &queue.queues {
+                let share = found.entry(*tenant).or_default();
                 share.bytes += QUEUE_BYTES;
                 share.ready.push_back(queue.place.clone());
             }
-            if let RoundPermit::Running(principal) = queue.permit {
-                found.entry(principal).or_default().rounds_count += 1;
+            if let RoundPermit::Running(tenant) = queue.permit {
+                found.entry(tenant).or_default().rounds_count += 1;
             }
         }
 
@@ -367,9 +367,8 @@ impl ProposerShares {
         ensure_count("bytes of the proposer", self.bytes, sum(|share| share.bytes))?;
         ensure_count("rounds in progress", self.rounds_count, sum(|share| share.rounds_count))?;
         ensure_count("keys that wait for a round", self.ready_count, sum(|share| share.ready.len()))?;
-        let counts =
-            |(id, share): (&PrincipalId, &ProposerShare)| (*id, share.bytes, share.rounds_count, share.ready.len());
-        ensure("the shares of the proposer add up", self.principals.iter().map(counts).eq(found.iter().map(counts)))
+        let counts = |(id, share): (&Tenant, &ProposerShare)| (*id, share.bytes, share.rounds_count, share.ready.len());
+        ensure("the shares of the proposer add up", self.tenants.iter().map(counts).eq(found.iter().map(counts)))
     }
 }
 
@@ -380,7 +379,7 @@ pub(super) const BATCH_COUNT_MAX: usize = 128;
 const PATCH_LOAD: usize = 16;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
-/// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the WAL. Guess: a few
+/// Most bytes of values in the rounds of one tenant. Others wait behind them on links and in the WAL. Guess: a few
 /// milliseconds of both.
 const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
 /// Memory of a key that waits for its permit, in bytes: its queue, and the longest names.
@@ -397,17 +396,17 @@ mod tests {
     use super::*;
     use crate::paxos::invariants::tests::{broken, only_queue};
 
-    /// Returns the queue of a key for which these principals wait.
-    fn queue_of(shares: &mut ProposerShares, keyspace: u64, principals: &[u64]) -> KeyQueue<()> {
+    /// Returns the queue of a key for which these tenants wait.
+    fn queue_of(shares: &mut ProposerShares, keyspace: u64, tenants: &[u64]) -> KeyQueue<()> {
         let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
         let mut queue = KeyQueue::new(place, Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 });
-        for principal in principals {
-            let (deadline, principal) = (Instant(0), PrincipalId(*principal));
+        for tenant in tenants {
+            let (deadline, tenant) = (Instant(0), Tenant::of(*tenant));
             let (write, may_only_remove, was_proposed, outcome) = Default::default();
             queue.push(Waiter {
                 from: Some(()),
                 deadline,
-                principal,
+                tenant,
                 bytes: 0,
                 write,
                 may_only_remove,
@@ -424,9 +423,9 @@ mod tests {
         let mut shares = ProposerShares::default();
         (0..1_000).for_each(|_| _ = queue_of(&mut shares, 0, &[1]));
         let mut shared = queue_of(&mut shares, 7, &[1, 1, 2]);
-        let (principal, place) = std::iter::from_fn(|| shares.next_permit()).nth(1).unwrap();
-        assert_eq!((principal, place.keyspace), (PrincipalId(2), KeyspaceId(7)));
-        assert!(shared.take_permit(principal, &mut shares));
+        let (tenant, place) = std::iter::from_fn(|| shares.next_permit()).nth(1).unwrap();
+        assert_eq!((tenant, place.keyspace), (Tenant::of(2), KeyspaceId(7)));
+        assert!(shared.take_permit(tenant, &mut shares));
     }
 
     #[test]
@@ -446,21 +445,21 @@ mod tests {
     fn keys_whose_requests_have_expired_count_until_they_are_dequeued() {
         let mut shares = ProposerShares::default();
         (0..BYTES_MAX / QUEUE_BYTES).for_each(|_| _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1)));
-        assert_eq!([1, 2].map(|principal| shares.admit(PrincipalId(principal), 1)), [false, true]);
+        assert_eq!([1, 2].map(|tenant| shares.admit(Tenant::of(tenant), 1)), [false, true]);
         shares.next_permit().unwrap();
-        assert!(shares.admit(PrincipalId(1), 1));
+        assert!(shares.admit(Tenant::of(1), 1));
     }
 
     #[test]
     fn a_principal_with_large_values_gets_few_rounds_and_others_get_theirs() {
         let mut shares = ProposerShares::default();
-        let wait = |shares: &mut ProposerShares, principal| _ = queue_of(shares, principal, &[principal]);
-        (0..100).for_each(|_| [1, 2].into_iter().for_each(|principal| wait(&mut shares, principal)));
-        assert!(shares.note_value(PrincipalId(1), VERSIONED_BYTES_MAX) && shares.note_value(PrincipalId(2), 100));
+        let wait = |shares: &mut ProposerShares, tenant| _ = queue_of(shares, tenant, &[tenant]);
+        (0..100).for_each(|_| [1, 2].into_iter().for_each(|tenant| wait(&mut shares, tenant)));
+        assert!(shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX) && shares.note_value(Tenant::of(2), 100));
 
         let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();
-        assert_eq!([1, 2].map(|principal| order.iter().filter(|of| **of == principal).count()), [8, 100]);
-        assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
+        assert_eq!([1, 2].map(|tenant| order.iter().filter(|of| **of == tenant).count()), [8, 100]);
+        assert!(!shares.note_value(Tenant::of(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
     }
 
     #[test]
@@ -477,6 +476,6 @@ mod tests {
         assert_eq!(broken(|proposer| only_queue(proposer).batch.clear()), "bytes of the proposer");
         assert_eq!(broken(|proposer| proposer.shares.rounds_count = 0), "rounds in progress");
         assert_eq!(broken(|proposer| proposer.shares.ready_count = 1), "keys that wait for a round");
-        assert_eq!(broken(|proposer| proposer.shares.principals.clear()), "the shares of the proposer add up");
+        assert_eq!(broken(|proposer| proposer.shares.tenants.clear()), "the shares of the proposer add up");
     }
 }

@@ -12,7 +12,7 @@ use rand_core::Rng;
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::{Ballot, Epoch, IdempotencyKey, VoteRequest};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, PrincipalId, ViewId};
+use shoal_protocol::id::{NodeId, Tenant, ViewId};
 use shoal_protocol::object::{StoredResult, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
@@ -44,7 +44,7 @@ impl Remembered {
     }
 
     fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
-        let requesters = queue.batch.iter().map(|waiter| waiter.principal);
+        let requesters = queue.batch.iter().map(|waiter| waiter.tenant);
         let is_over = |lease| self.timers.has_ended(now, &RowKey::new(queue.partition, &queue.place), lease);
         self.leases.has_ended(now, &queue.place, state, requesters) || LockLease::of(state).is_some_and(is_over)
     }
@@ -57,9 +57,9 @@ impl Remembered {
 }
 
 impl<T> Proposer<T> {
-    /// Begins a round, because the queue has got its permit in the queue of a principal.
-    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, principal: PrincipalId) {
-        if !queue.take_permit(principal, &mut self.shares) {
+    /// Begins a round, because the queue has got its permit in the queue of a tenant.
+    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, tenant: Tenant) {
+        if !queue.take_permit(tenant, &mut self.shares) {
             return;
         }
         queue.begin_batch();
@@ -162,21 +162,21 @@ impl<T> Proposer<T> {
     }
 
     fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
-        let (now, principal) = (at.around.now.instant, queue.payer());
+        let (now, tenant) = (at.around.now.instant, queue.payer());
         match poll.phase {
             RoundPhase::Peek => self.peeked(at, queue, poll.newest),
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
             RoundPhase::Read => {
-                self.shares.note_value(principal, value_bytes(&poll.newest));
+                self.shares.note_value(tenant, value_bytes(&poll.newest));
                 self.finish(at, queue, &poll.newest);
             }
             RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
             RoundPhase::Accept => {
                 self.note_pending_handoffs(at, queue, &poll);
                 self.finish(at, queue, &poll.newest);
-                self.keep_epoch(principal, &queue.place, poll);
+                self.keep_epoch(tenant, &queue.place, poll);
             }
         }
     }
@@ -209,7 +209,7 @@ impl<T> Proposer<T> {
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
-        let (now, principal) = (at.around.now, queue.payer());
+        let (now, tenant) = (at.around.now, queue.payer());
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
@@ -235,7 +235,7 @@ impl<T> Proposer<T> {
         }
 
         let state = draft.finish();
-        self.shares.note_value(principal, value_bytes(&state));
+        self.shares.note_value(tenant, value_bytes(&state));
         // The age of a lease begins here.
         self.remembered.has_lease_ended(now.instant, queue, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
@@ -243,7 +243,7 @@ impl<T> Proposer<T> {
 
     fn send_request(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
         let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
-        let principal = *sponsor;
+        let tenant = *sponsor;
 
         let mut request = None;
         while let Some(to) = poll.next_replica(at.around, is_hedge) {
@@ -255,7 +255,7 @@ impl<T> Proposer<T> {
             let request = ReplicaRequest::Vote { place: place.clone(), request: request.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
-            let voter = VoterShare { to, principal };
+            let voter = VoterShare { to, tenant };
             if let Some((request_id, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
                 poll.waiting.insert(to, request_id);
                 at.out.push(ProposerEffect::Request(OutgoingVoteRequest {
@@ -263,7 +263,7 @@ impl<T> Proposer<T> {
                     request_id,
                     deadline,
                     partition: *partition,
-                    principal,
+                    tenant,
                     request,
                 }));
             }
@@ -286,7 +286,7 @@ impl<T> Proposer<T> {
         queue.release_permit(&mut self.shares);
     }
 
-    fn keep_epoch(&mut self, owner: PrincipalId, place: &Place, poll: Poll) {
+    fn keep_epoch(&mut self, owner: Tenant, place: &Place, poll: Poll) {
         let mut state = poll.newest;
         // Names and values can be parts of a large message, which the cache must not keep.
         let (collection, key) = (place.collection.to_vec().into(), place.key.to_vec().into());
@@ -329,11 +329,10 @@ impl<T> Proposer<T> {
         queue.release_permit(&mut self.shares);
     }
 
-    /// Ends the writes of the sponsor, because replicas may have refused only that principal. Without writes, ends the batch.
+    /// Ends the writes of the sponsor, because replicas may have refused only that tenant. Without writes, ends the batch.
     fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let writer = queue.writer();
-        let is_refused =
-            |waiter: &mut Waiter<T>| writer.is_none_or(|of| waiter.principal == of && waiter.write.is_some());
+        let is_refused = |waiter: &mut Waiter<T>| writer.is_none_or(|of| waiter.tenant == of && waiter.write.is_some());
         for waiter in queue.batch.extract_if(.., is_refused) {
             self.give_up(at, waiter, RequestError::DiskFull);
         }

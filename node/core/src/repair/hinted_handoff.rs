@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
-use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId};
+use shoal_protocol::id::{Lsn, NodeId, Partition, Tenant};
 use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 use shoal_storage::{FeedPage, FeedRow, data_partition};
@@ -139,7 +139,7 @@ impl Handoff {
     }
 
     /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
-    pub fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<PrincipalId>, bytes: usize) -> bool {
+    pub fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<Tenant>, bytes: usize) -> bool {
         let fits = self.hints.admit(now, to, of, bytes);
         if fits {
             self.wake_for(now, to.0);

@@ -1,10 +1,10 @@
 //! The replica's side of a backup: names the keys in its change feed.
 //!
-//! Shape: a page counts as a scan in its principal's share. The node adds the store generation to the response.
+//! Shape: a page counts as a scan in its tenant's share. The node adds the store generation to the response.
 //! Source: docs/design/backups.md.
 
 use shoal_protocol::backup::{FEED_KEYS_BYTES, FeedKeys, PeerChanges};
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_storage::{FeedContent, FeedId, FeedPage, FeedRequest, RepairEvent};
 
 use super::serving::RequestContext;
@@ -14,13 +14,13 @@ use super::{Replica, ReplicaEffect};
 #[derive(Debug)]
 pub(super) struct KeysRequest<T> {
     pub(super) from: T,
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     request: PeerChanges,
 }
 
 impl<T: Clone> Replica<T> {
     pub(super) fn list_changes(&mut self, cx: RequestContext<'_, T>, request: PeerChanges) {
-        let RequestContext { now, from, partition, principal, out, .. } = cx;
+        let RequestContext { now, from, partition, tenant, out, .. } = cx;
         let Some(after) = request.after else {
             let found = FeedKeys { keys: Vec::new(), next: Some(self.store.feed_limit()), finished: true };
             return out.push(ReplicaEffect::ChangedKeys { to: from, partition, found });
@@ -29,16 +29,16 @@ impl<T: Clone> Replica<T> {
         let (rows_max, bytes_max, content) = (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys);
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
-        self.feeds.insert(id, KeysRequest { from, principal, request });
-        principal.into_iter().for_each(|principal| self.scheduler.scan_began(now.instant, principal));
+        self.feeds.insert(id, KeysRequest { from, tenant, request });
+        tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(now.instant, tenant));
     }
 
     /// Returns the response to the request that has waited for a page. Other pages belong to repair.
     pub(super) fn on_feed_page(&mut self, id: FeedId, page: FeedPage) -> ReplicaEffect<T> {
-        let Some(KeysRequest { from, principal, request }) = self.feeds.remove(&id) else {
+        let Some(KeysRequest { from, tenant, request }) = self.feeds.remove(&id) else {
             return ReplicaEffect::Repair(RepairEvent::Feed { id, page });
         };
-        principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
+        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
 
         let places = page.changes.iter().map(|change| change.key.place());
         let keys = places.filter(|place| place.keyspace == request.keyspace).map(|place| (place.collection, place.key));

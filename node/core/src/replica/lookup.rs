@@ -1,6 +1,6 @@
 //! The replica's side of a query: names the keys in an index.
 //!
-//! Shape: a page counts as a scan in its principal's share. Source: docs/design/storage.md#indexes.
+//! Shape: a page counts as a scan in its tenant's share. Source: docs/design/storage.md#indexes.
 
 use shoal_protocol::index::{IndexPage, PeerLookup};
 use shoal_protocol::peer::{PeerResponse, Refusal};
@@ -13,8 +13,8 @@ use super::{Replica, ReplicaEffect};
 impl<T: Clone> Replica<T> {
     pub(super) fn look_up(&mut self, cx: RequestContext<'_, T>, lookup: &PeerLookup) -> Result<(), Unserved> {
         let id = self.store.look_up(lookup, &mut self.store_effects)?;
-        self.lookups.insert(id, (cx.from, cx.principal));
-        cx.principal.into_iter().for_each(|principal| self.scheduler.scan_began(cx.now.instant, principal));
+        self.lookups.insert(id, (cx.from, cx.tenant));
+        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(cx.now.instant, tenant));
         Ok(())
     }
 
@@ -24,9 +24,9 @@ impl<T: Clone> Replica<T> {
         id: LookupId,
         page: Result<IndexPage, Refusal>,
     ) -> Option<ReplicaEffect<T>> {
-        let (to, principal) = self.lookups.remove(&id)?;
-        principal.into_iter().for_each(|principal| self.scheduler.scan_ended(principal));
-        self.charge(now, principal, page.as_ref().map_or(0, IndexPage::bytes_count));
+        let (to, tenant) = self.lookups.remove(&id)?;
+        tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
+        self.charge(now, tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
         Some(ReplicaEffect::Respond { to, response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries) })
     }
 }

@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use shoal_protocol::causality::{Context, Dot};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
@@ -89,7 +89,7 @@ impl<T: Clone> Replica<T> {
         let incarnation = self.store.leases().incarnation;
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
-        let write = RowWrite::new(cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.tenant, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
@@ -109,11 +109,11 @@ impl<T: Clone> Replica<T> {
         }
         let prev = if is_doubtful { dot.n.saturating_sub(dots_count) } else { prev.n };
 
-        self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
+        self.amplification.check(cx.now.instant, cx.tenant, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta =
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        self.amplification.add(cx.now.instant, cx.tenant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
@@ -140,16 +140,20 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        let write = RowWrite::new(cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.tenant, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
             // A waiting request takes capacity on its link, and the delta that brings an author back needs that link,
             // too.
-            let may_wait = self.parked.has_capacity_for(cx.principal, WAITING_COUNT_MAX)
+            let may_wait = self.parked.has_capacity_for(cx.tenant, WAITING_COUNT_MAX)
                 && operation.bytes_count() <= WAITING_BYTES_MAX;
-            return Err(if may_wait { Unserved::Parked(key.clone()) } else { Refusal::Overloaded.into() });
+            return Err(if may_wait {
+                Unserved::Parked(key.clone())
+            } else {
+                Refusal::overloaded(Resource::Requests).into()
+            });
         };
 
         // The response waits until the object is synced. Otherwise a reset could remove an addition that a
@@ -162,11 +166,11 @@ impl<T: Clone> Replica<T> {
 
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
-        self.amplification.check(cx.now.instant, cx.principal, operation, visible)?;
+        self.amplification.check(cx.now.instant, cx.tenant, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta =
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        self.amplification.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        self.amplification.add(cx.now.instant, cx.tenant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
@@ -238,7 +242,7 @@ fn removes_part(operation: &Operation) -> bool {
 const LARGE_TOTAL_MAX: u64 = 1 << 63;
 /// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in a second.
 const SMALL_AMOUNT_MAX: u64 = 1 << 24;
-/// Most requests that wait for an author. One principal gets half: a batch fits, and takes a small part of a link's places.
+/// Most requests that wait for an author. One tenant gets half: a batch fits, and takes a small part of a link's places.
 const WAITING_COUNT_MAX: usize = 2_048;
 /// Largest operation that waits for an author, in bytes. Flow control between nodes does not count it.
 const WAITING_BYTES_MAX: usize = 8 << 10;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::object::{Digest, DigestKey};
 use shoal_protocol::peer::{PeerResponse, PeerScan, Refusal, RowSummary};
 use shoal_storage::{ScanPage, ScanRow};
@@ -16,7 +16,7 @@ use super::losses;
 #[derive(Debug)]
 pub(super) struct RunningScan<T> {
     pub(super) from: T,
-    pub(super) principal: Option<PrincipalId>,
+    pub(super) tenant: Option<Tenant>,
     pub(super) request: PeerScan,
 }
 

@@ -1,16 +1,16 @@
-//! Fair scheduling of principals at a replica: bounds the work that the requests of one principal cause at a time.
+//! Fair scheduling of tenants at a replica: bounds the work that the requests of one tenant cause at a time.
 //!
 //! Shape: a request can be cheap when it arrives and costly later, when its row or page has been read. So requests pass
-//! this gate when they arrive and whenever they continue. A request waits in the queue of its principal while the
-//! principal is throttled, has used its work of this loop iteration, or has too many reads, unsynced responses or
+//! this gate when they arrive and whenever they continue. A request waits in the queue of its tenant while the
+//! tenant is throttled, has used its work of this loop iteration, or has too many reads, unsynced responses or
 //! unsynced writes in flight.
 //! Source: docs/decisions/0043. Units: bytes of objects in memory. An iteration is one reading of the clock.
-//! Invariants: requests of one principal for one key stay in order, unless they are for a watch or a vote. No request waits for another principal.
+//! Invariants: requests of one tenant for one key stay in order, unless they are for a watch or a vote. No request waits for another tenant.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchRequest;
@@ -19,10 +19,10 @@ use shoal_storage::RowKey;
 use super::backpressure::wal_shares::WalShares;
 use super::{IncomingRequest, PAST};
 
-/// The queues of all principals that have waiting requests or have lately caused much work.
+/// The queues of all tenants that have waiting requests or have lately caused much work.
 #[derive(Debug)]
 pub(super) struct Scheduler<T> {
-    queues: BTreeMap<PrincipalId, PrincipalQueue<T>>,
+    queues: BTreeMap<Tenant, TenantQueue<T>>,
     count: usize,
     due_at: Option<Instant>,
     /// Whether a request waits only for the next loop iteration.
@@ -30,7 +30,7 @@ pub(super) struct Scheduler<T> {
 }
 
 #[derive(Debug)]
-struct PrincipalQueue<T> {
+struct TenantQueue<T> {
     /// One queue for each kind of `Need`, so that no kind waits for another.
     queues: [VecDeque<Queued<T>>; 4],
     /// The number of queued requests for each key.
@@ -56,9 +56,9 @@ struct Queued<T> {
 #[derive(Debug)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch. Watches of other principals that share the response ask again if it is late.
+    /// An object for a watch. Watches of other tenants that share the response ask again if it is late.
     Shown(RowKey),
-    /// The state of a consistent key. The rounds of other principals wait for the response, so it does not wait for a
+    /// The state of a consistent key. The rounds of other tenants wait for the response, so it does not wait for a
     /// throttle.
     Vote(RowKey),
     Scan,
@@ -67,15 +67,15 @@ pub(super) enum Need {
 /// The state of the replica that decides whether a request may go on.
 pub(super) struct Gate<'a> {
     pub(super) now: Instant,
-    /// Returns whether a principal would have too many requests that wait for rows.
-    pub(super) lacks_row: &'a dyn Fn(PrincipalId, &RowKey) -> bool,
+    /// Returns whether a tenant would have too many requests that wait for rows.
+    pub(super) lacks_row: &'a dyn Fn(Tenant, &RowKey) -> bool,
     pub(super) wal_shares: &'a WalShares,
 }
 
 /// A request that does not wait in its queue.
 pub(super) enum Released<T> {
     Served(IncomingRequest<T>),
-    /// The queue is full, or its principal has been throttled for too long. The request takes capacity that others
+    /// The queue is full, or its tenant has been throttled for too long. The request takes capacity that others
     /// need.
     Refused(IncomingRequest<T>),
     /// Its deadline has passed.
@@ -122,27 +122,27 @@ impl<T> Scheduler<T> {
         Self { queues: BTreeMap::new(), count: 0, due_at: None, is_behind: false }
     }
 
-    /// Returns whether anything was noted for a principal.
-    pub(super) fn knows(&self, principal: PrincipalId) -> bool {
-        self.queues.contains_key(&principal)
+    /// Returns whether anything was noted for a tenant.
+    pub(super) fn knows(&self, tenant: Tenant) -> bool {
+        self.queues.contains_key(&tenant)
     }
 
     /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
     pub(super) fn admit(
         &mut self,
         gate: &Gate<'_>,
-        principal: PrincipalId,
+        tenant: Tenant,
         incoming: IncomingRequest<T>,
     ) -> Option<Released<T>> {
         let Some(need) = Need::of(&incoming) else { return Some(Released::Served(incoming)) };
-        let queue = self.queue(gate.now, principal);
+        let queue = self.queue(gate.now, tenant);
         let is_behind_others = match &need {
             Need::Object(key) => queue.keys.contains_key(key),
-            // The key's next round waits for this one, and may be that of another principal.
+            // The key's next round waits for this one, and may be that of another tenant.
             Need::Vote(_) => false,
             Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
         };
-        let at = queue.ready_at(gate, principal, &need, &incoming.request);
+        let at = queue.ready_at(gate, tenant, &need, &incoming.request);
         if at <= gate.now && !is_behind_others {
             return Some(Released::Served(incoming));
         }
@@ -169,10 +169,10 @@ impl<T> Scheduler<T> {
             return None;
         }
         let mut earliest = gate.now + LOOK_AGAIN_AFTER;
-        for (principal, queue) in &mut self.queues {
+        for (tenant, queue) in &mut self.queues {
             for kind in 0..queue.queues.len() {
                 let Some(Queued { since, need, incoming }) = queue.queues[kind].front() else { continue };
-                let at = queue.ready_at(gate, *principal, need, &incoming.request);
+                let at = queue.ready_at(gate, *tenant, need, &incoming.request);
                 let next = match at {
                     _ if incoming.deadline < gate.now => Released::Expired,
                     _ if at <= gate.now => Released::Served,
@@ -215,26 +215,26 @@ impl<T> Scheduler<T> {
     }
 
     /// Counts the work of a request on objects of `bytes`.
-    pub(super) fn worked(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
-        self.queue(now, principal).add_work(now, bytes);
+    pub(super) fn worked(&mut self, now: Instant, tenant: Tenant, bytes: usize) {
+        self.queue(now, tenant).add_work(now, bytes);
     }
 
     /// Counts a response of `bytes` that leaves when `lsn` is synced.
-    pub(super) fn on_response(&mut self, now: Instant, principal: PrincipalId, lsn: Lsn, bytes: usize) {
-        let queue = self.queue(now, principal);
+    pub(super) fn on_response(&mut self, now: Instant, tenant: Tenant, lsn: Lsn, bytes: usize) {
+        let queue = self.queue(now, tenant);
         queue.unsynced = (lsn, queue.unsynced.1 + bytes);
     }
 
-    pub(super) fn scan_began(&mut self, now: Instant, principal: PrincipalId) {
-        self.queue(now, principal).scans_count += 1;
+    pub(super) fn scan_began(&mut self, now: Instant, tenant: Tenant) {
+        self.queue(now, tenant).scans_count += 1;
     }
 
-    pub(super) fn scan_ended(&mut self, principal: PrincipalId) {
-        self.queues.entry(principal).and_modify(|queue| queue.scans_count -= 1);
+    pub(super) fn scan_ended(&mut self, tenant: Tenant) {
+        self.queues.entry(tenant).and_modify(|queue| queue.scans_count -= 1);
     }
 
-    pub(super) fn throttle(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
-        self.queue(now, principal).throttled_until = until;
+    pub(super) fn throttle(&mut self, now: Instant, tenant: Tenant, until: Instant) {
+        self.queue(now, tenant).throttled_until = until;
     }
 
     /// Drops the responses that have left, and the queues that hold nothing back.
@@ -253,8 +253,8 @@ impl<T> Scheduler<T> {
         self.count
     }
 
-    pub(super) fn len_of(&self, principal: PrincipalId) -> usize {
-        self.queues.get(&principal).map_or(0, |queue| queue.queues.iter().map(VecDeque::len).sum())
+    pub(super) fn len_of(&self, tenant: Tenant) -> usize {
+        self.queues.get(&tenant).map_or(0, |queue| queue.queues.iter().map(VecDeque::len).sum())
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -271,8 +271,8 @@ impl<T> Scheduler<T> {
         self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
     }
 
-    fn queue(&mut self, now: Instant, principal: PrincipalId) -> &mut PrincipalQueue<T> {
-        self.queues.entry(principal).or_insert_with(|| PrincipalQueue {
+    fn queue(&mut self, now: Instant, tenant: Tenant) -> &mut TenantQueue<T> {
+        self.queues.entry(tenant).or_insert_with(|| TenantQueue {
             queues: Default::default(),
             keys: BTreeMap::new(),
             bytes: 0,
@@ -284,16 +284,16 @@ impl<T> Scheduler<T> {
     }
 }
 
-impl<T> PrincipalQueue<T> {
+impl<T> TenantQueue<T> {
     /// Returns when a request may be served; `NEVER` if it waits for a completion of the store.
-    fn ready_at(&self, gate: &Gate<'_>, principal: PrincipalId, need: &Need, request: &ReplicaRequest) -> Instant {
+    fn ready_at(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need, request: &ReplicaRequest) -> Instant {
         let is_new_write = matches!(request, ReplicaRequest::Validate { .. } | ReplicaRequest::Mint { .. });
         let waits_for_store = match need {
             Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
             Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
                 self.unsynced.1 >= UNSYNCED_BYTES_MAX
-                    || (gate.lacks_row)(principal, key)
-                    || is_new_write && gate.wal_shares.is_full_for(gate.now, principal)
+                    || (gate.lacks_row)(tenant, key)
+                    || is_new_write && gate.wal_shares.is_full_for(gate.now, tenant)
             }
         };
         let next_iteration = if self.work.1 >= QUANTUM_BYTES { self.work.0 + PAST } else { Instant(0) };
@@ -324,7 +324,7 @@ fn memory_of(request: &ReplicaRequest) -> usize {
     REQUEST_BYTES + request.written_bytes().unwrap_or(0)
 }
 
-/// Work of one principal in one loop iteration. Decoding an object of this size can take 20 ms.
+/// Work of one tenant in one loop iteration. Decoding an object of this size can take 20 ms.
 const QUANTUM_BYTES: usize = 4 << 20;
 /// Work that counts for each request that has waited, so that a long queue takes several loop iterations.
 const QUEUED_BYTES: usize = 8 << 10;
@@ -333,11 +333,11 @@ const QUEUED_BYTES: usize = 8 << 10;
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Memory of a queued request without its content: the longest names twice, and its places in the queue.
 const REQUEST_BYTES: usize = 2_560;
-/// Pages that the store reads for one principal at a time.
+/// Pages that the store reads for one tenant at a time.
 const SCANS_COUNT_MAX: usize = 4;
-/// Responses for one principal that wait for a sync. Each can be another copy of an object that changes.
+/// Responses for one tenant that wait for a sync. Each can be another copy of an object that changes.
 const UNSYNCED_BYTES_MAX: usize = 16 << 20;
-/// Longest wait of a request whose principal is throttled, as for requests that have not reached the replica.
+/// Longest wait of a request whose tenant is throttled, as for requests that have not reached the replica.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Time between two looks for requests that have waited too long.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);

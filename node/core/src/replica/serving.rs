@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Partition, PrincipalId};
+use shoal_protocol::error::Resource;
+use shoal_protocol::id::{Partition, Tenant};
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now};
@@ -32,7 +33,7 @@ pub(super) struct RequestContext<'a, T> {
     pub(super) from: T,
     pub(super) deadline: Instant,
     pub(super) partition: Partition,
-    pub(super) principal: Option<PrincipalId>,
+    pub(super) tenant: Option<Tenant>,
     pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
 }
 
@@ -92,8 +93,8 @@ impl<T: Clone> Replica<T> {
             && let Some(first) = requests.next()
         {
             // Reading the row took time, even if the request has expired meanwhile.
-            self.charge(now.instant, first.principal, bytes);
-            first.principal.into_iter().for_each(|principal| self.parked.note_row(now.instant, principal, bytes));
+            self.charge(now.instant, first.tenant, bytes);
+            first.tenant.into_iter().for_each(|tenant| self.parked.note_row(now.instant, tenant, bytes));
             self.serve(now, first, out);
         }
         requests.for_each(|incoming| self.serve_scheduled(now, incoming, out));
@@ -108,24 +109,24 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Notes that a principal has caused work on objects of `bytes`.
-    pub(super) fn charge(&mut self, now: Instant, principal: Option<PrincipalId>, bytes: usize) {
-        let Some(principal) = principal else { return };
-        self.heaviest = self.heaviest.max(Some((bytes, principal)));
+    /// Notes that a tenant has caused work on objects of `bytes`.
+    pub(super) fn charge(&mut self, now: Instant, tenant: Option<Tenant>, bytes: usize) {
+        let Some(tenant) = tenant else { return };
+        self.heaviest = self.heaviest.max(Some((bytes, tenant)));
         if bytes >= COUNTED_BYTES {
-            self.scheduler.worked(now, principal, bytes);
+            self.scheduler.worked(now, tenant, bytes);
         }
     }
 
     fn serve_scheduled(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
-        let may_wait = |principal| {
-            self.scheduler.knows(principal)
-                || self.parked.is_full_for(now.instant, principal)
-                || self.wal_shares.is_full_for(now.instant, principal)
+        let may_wait = |tenant| {
+            self.scheduler.knows(tenant)
+                || self.parked.is_full_for(now.instant, tenant)
+                || self.wal_shares.is_full_for(now.instant, tenant)
         };
-        match incoming.principal {
-            Some(principal) if may_wait(principal) => {
-                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, principal, incoming));
+        match incoming.tenant {
+            Some(tenant) if may_wait(tenant) => {
+                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, tenant, incoming));
                 released.into_iter().for_each(|released| self.release(now, released, out));
             }
             Some(_) | None => self.serve(now, incoming, out),
@@ -135,15 +136,14 @@ impl<T: Clone> Replica<T> {
     fn release(&mut self, now: Now, released: Released<T>, out: &mut Vec<ReplicaEffect<T>>) {
         match released {
             Released::Served(incoming) => self.serve(now, incoming, out),
-            Released::Refused(incoming) => out.push(refuse(incoming.from, Refusal::Overloaded)),
+            Released::Refused(incoming) => out.push(refuse(incoming.from, Refusal::overloaded(Resource::Cpu))),
             Released::Expired(incoming) => out.push(ReplicaEffect::Dropped { to: incoming.from }),
         }
     }
 
     fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &Gate<'_>) -> R) -> R {
-        let lacks_row = |principal, key: &RowKey| {
-            self.parked.is_full_for(now.instant, principal) && self.store.cached_bytes(key) == 0
-        };
+        let lacks_row =
+            |tenant, key: &RowKey| self.parked.is_full_for(now.instant, tenant) && self.store.cached_bytes(key) == 0;
         run(&mut self.scheduler, &Gate { now: now.instant, lacks_row: &lacks_row, wal_shares: &self.wal_shares })
     }
 
@@ -162,7 +162,7 @@ impl<T: Clone> Replica<T> {
         self.unsynced.look(now.instant);
         let (pressure, flush_debt) = (self.store.pressure(), self.store.flush_debt());
         let is_flush_behind = self.store.is_flush_behind();
-        let served = match self.growth.check(pressure, is_flush_behind, incoming.principal, &incoming.request) {
+        let served = match self.growth.check(pressure, is_flush_behind, incoming.tenant, &incoming.request) {
             Ok(()) => self.attempt(now, &mut incoming, out),
             Err(why) => Err(why.into()),
         };
@@ -170,24 +170,24 @@ impl<T: Clone> Replica<T> {
         // A small delta can make the store decode a large entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
-        self.charge(now.instant, incoming.principal, bytes);
+        self.charge(now.instant, incoming.tenant, bytes);
         let flush_debt = self.store.flush_debt() - flush_debt;
         // A repeated write grows only the WAL, and a small removal can log a large delta.
         let appended = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
-        if let Some(principal) = incoming.principal.filter(|_| appended > 0) {
-            self.wal_shares.wrote(now.instant, principal);
+        if let Some(tenant) = incoming.tenant.filter(|_| appended > 0) {
+            self.wal_shares.wrote(now.instant, tenant);
             if unsynced_bytes + appended >= COUNTED_QUEUE_BYTES {
-                self.wal_shares.count(principal, self.store.last_appended(), appended);
+                self.wal_shares.count(tenant, self.store.last_appended(), appended);
             }
         }
         if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_debt > 0) {
             let grown = Grown { bytes: grown.max(written_bytes).max(appended), flush_debt };
-            self.growth.add(self.store.flushed_through(), incoming.principal, grown);
+            self.growth.add(self.store.flushed_through(), incoming.tenant, grown);
         }
-        if let Some(principal) = incoming.principal.filter(|_| bytes >= COUNTED_BYTES) {
+        if let Some(tenant) = incoming.tenant.filter(|_| bytes >= COUNTED_BYTES) {
             let shows = matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
             if shows && self.unsynced.len() > unsynced_count {
-                self.scheduler.on_response(now.instant, principal, self.unsynced.last_lsn(), bytes);
+                self.scheduler.on_response(now.instant, tenant, self.unsynced.last_lsn(), bytes);
             }
         }
         self.store.evict();
@@ -207,8 +207,8 @@ impl<T: Clone> Replica<T> {
         incoming: &mut IncomingRequest<T>,
         out: &mut Vec<ReplicaEffect<T>>,
     ) -> Result<(), Unserved> {
-        let IncomingRequest { deadline, partition, principal, .. } = *incoming;
-        let cx = RequestContext { now, from: incoming.from.clone(), deadline, partition, principal, out };
+        let IncomingRequest { deadline, partition, tenant, .. } = *incoming;
+        let cx = RequestContext { now, from: incoming.from.clone(), deadline, partition, tenant, out };
         let key = |place: &Place| RowKey::new(partition, place);
 
         match &mut incoming.request {
@@ -316,16 +316,16 @@ impl<T: Clone> Replica<T> {
         cause: ApplyCause,
     ) -> Result<(), Unserved> {
         if self.store.awaits_flush(key) {
-            return Err(Refusal::Overloaded.into());
+            return Err(Refusal::overloaded(Resource::Writes).into());
         }
-        let RequestContext { now, partition, principal, .. } = cx;
+        let RequestContext { now, partition, tenant, .. } = cx;
         let mut delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = matches!(cause, ApplyCause::Write | ApplyCause::Restore);
-        // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
-        let is_new_hint = is_hint_partition(partition) && principal.is_some();
+        // A hint without a tenant was accepted earlier, and is handed on by a node that drains or leaves.
+        let is_new_hint = is_hint_partition(partition) && tenant.is_some();
         if is_new_hint && self.store.free_space() >= DiskSpace::Scarce && delta.is_removal() {
             // A hint takes space whether or not it will remove anything.
-            self.last_space.grow(principal, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
+            self.last_space.grow(tenant, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
         }
         if is_write || is_new_hint {
             check_actor(&delta, self.calendar)?;
@@ -353,7 +353,7 @@ impl<T: Clone> Replica<T> {
             check_space(free_space, &delta)?;
             if free_space >= DiskSpace::Low {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-                self.last_space.remove(key, principal, visible.object(), &delta)?;
+                self.last_space.remove(key, tenant, visible.object(), &delta)?;
             }
         }
         if cause == ApplyCause::Hint
@@ -415,8 +415,8 @@ impl<T: Clone> Replica<T> {
 
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
-        self.scans.insert(id, super::RunningScan { from: cx.from, principal: cx.principal, request: scan.clone() });
-        cx.principal.into_iter().for_each(|principal| self.scheduler.scan_began(cx.now.instant, principal));
+        self.scans.insert(id, super::RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
+        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(cx.now.instant, tenant));
     }
 }
 

@@ -29,7 +29,7 @@ const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w
 const HOG: u64 = 1;
 const OTHER: u64 = 2;
 
-/// A replica whose requests are named by their principal.
+/// A replica whose requests are named by their tenant.
 struct Bench {
     replica: Replica<u64>,
     now: Now,
@@ -50,25 +50,25 @@ impl Bench {
         Self { replica, now: Now { instant: Instant(1), wall: WallTime(1) }, out: Vec::new(), dots_count: 0 }
     }
 
-    fn request(&mut self, principal: u64, request: ReplicaRequest) {
-        let (deadline, from) = (self.now.instant + Duration::from_secs(60), principal);
+    fn request(&mut self, tenant: u64, request: ReplicaRequest) {
+        let (deadline, from) = (self.now.instant + Duration::from_secs(60), tenant);
         let incoming =
-            IncomingRequest { from, deadline, partition: PARTITION, principal: Some(PrincipalId(principal)), request };
+            IncomingRequest { from, deadline, partition: PARTITION, tenant: Some(Tenant::of(tenant)), request };
         self.replica.handle_request(self.now, incoming, &mut self.out);
     }
 
-    fn get(&mut self, principal: u64, key: u32) {
-        self.request(principal, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None });
+    fn get(&mut self, tenant: u64, key: u32) {
+        self.request(tenant, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None });
     }
 
     /// Writes a field of `bytes` into a map.
-    fn write(&mut self, principal: u64, key: u32, bytes: usize) {
+    fn write(&mut self, tenant: u64, key: u32, bytes: usize) {
         self.dots_count += 1;
         let delta = field(self.dots_count, bytes).encode();
-        self.request(principal, ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false });
+        self.request(tenant, ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false });
     }
 
-    fn scan(&mut self, principal: u64) {
+    fn scan(&mut self, tenant: u64) {
         let (keyspace, prefix, bytes_max) = (KeyspaceId(1), Bytes::new(), u32::MAX);
         let scan = PeerScan {
             partition: PARTITION,
@@ -84,7 +84,7 @@ impl Bench {
             to: None,
             summarize: None,
         };
-        self.request(principal, ReplicaRequest::Scan(Box::new(scan)));
+        self.request(tenant, ReplicaRequest::Scan(Box::new(scan)));
     }
 
     fn reads(&mut self) -> Vec<ReadEffect> {
@@ -117,11 +117,11 @@ impl Bench {
         self.replica.tick(self.now, &mut self.out);
     }
 
-    /// Returns the responses that a principal has received so far.
-    fn responses(&self, principal: u64) -> Vec<&PeerResponse> {
+    /// Returns the responses that a tenant has received so far.
+    fn responses(&self, tenant: u64) -> Vec<&PeerResponse> {
         let responses = self.out.iter().filter_map(|effect| {
             let ReplicaEffect::Respond { to, response } = effect else { return None };
-            (*to == principal).then_some(response)
+            (*to == tenant).then_some(response)
         });
         responses.collect()
     }
@@ -189,7 +189,7 @@ fn writes_that_another_replica_has_validated_cannot_grow_an_object_without_end()
 fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
     let mut bench = Bench::new();
     bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);
-    bench.replica.last_space.grow(Some(PrincipalId(HOG)), usize::MAX).unwrap();
+    bench.replica.last_space.grow(Some(Tenant::of(HOG)), usize::MAX).unwrap();
     let delta = delta(1, &Operation::Delete, &Object::default()).encode();
     bench.request(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
 
@@ -205,16 +205,20 @@ fn requests_that_waited_for_a_large_row_take_several_iterations_and_rest_while_t
     bench.get(OTHER, 0);
     bench.complete(&large());
     assert_eq!((bench.responses(HOG).len(), bench.responses(OTHER).len()), (1, 1));
-    assert_eq!(bench.replica.take_heaviest().map(|(_, principal)| principal), Some(PrincipalId(HOG)));
+    assert_eq!(bench.replica.take_heaviest().map(|(_, tenant)| tenant), Some(Tenant::of(HOG)));
     assert!(bench.replica.is_behind());
     bench.next_iteration();
     assert_eq!(bench.responses(HOG).len(), 3);
 
-    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
     while bench.replica.waiting_count() > 0 {
         bench.next_iteration();
     }
-    assert!(bench.responses(HOG)[3..].iter().all(|response| **response == PeerResponse::Refused(Refusal::Overloaded)));
+    assert!(
+        bench.responses(HOG)[3..]
+            .iter()
+            .all(|response| matches!(response, PeerResponse::Refused(Refusal::Overloaded { .. })))
+    );
     assert_eq!(bench.responses(HOG).len(), 100);
 }
 
@@ -266,8 +270,7 @@ fn a_principal_gets_a_share_of_the_queue_of_the_wal_only_while_others_write() {
 #[test]
 fn only_the_principal_that_has_filled_the_memtables_is_refused() {
     let mut bench = Bench::new();
-    let is_refused =
-        |bench: &Bench, principal| matches!(bench.responses(principal).last(), Some(PeerResponse::Refused(_)));
+    let is_refused = |bench: &Bench, tenant| matches!(bench.responses(tenant).last(), Some(PeerResponse::Refused(_)));
     for key in 1..400 {
         bench.write(HOG, key, 1_000_000);
         bench.complete(&Object::default());
@@ -282,9 +285,9 @@ fn only_the_principal_that_has_filled_the_memtables_is_refused() {
 
 #[test]
 fn deltas_that_another_replica_has_validated_cannot_fill_the_memtables_for_all() {
-    let apply = |bench: &mut Bench, principal, key, bytes| {
+    let apply = |bench: &mut Bench, tenant, key, bytes| {
         let delta = field(u64::from(key) + 1, bytes).encode();
-        bench.request(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
+        bench.request(tenant, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
     };
     for (count, bytes) in [(500, 1_000_000), (45_000, 7_000)] {
         let mut bench = Bench::new();
@@ -299,11 +302,11 @@ fn deltas_that_another_replica_has_validated_cannot_fill_the_memtables_for_all()
 #[test]
 fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
     let mut bench = Bench::new();
-    let accept = |bench: &mut Bench, principal, key| {
+    let accept = |bench: &mut Bench, tenant, key| {
         let value = Some(Value::json("1".repeat(7_000)));
         let object =
             Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }.object().encode();
-        bench.request(principal, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Accept { object } });
+        bench.request(tenant, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Accept { object } });
         bench.complete(&Object::default());
         bench.now.instant = bench.now.instant + PAST;
     };
@@ -317,7 +320,7 @@ fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
 #[test]
 fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
     let mut bench = Bench::new();
-    let bind = |bench: &mut Bench, principal, key| {
+    let bind = |bench: &mut Bench, tenant, key| {
         let operation = Box::new(Operation::CounterAdd { by: 1 });
         let request = ReplicaRequest::Bind {
             place: place(key),
@@ -327,28 +330,32 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             dated_after: Hlc(0),
             is_blind: true,
         };
-        bench.request(principal, request);
+        bench.request(tenant, request);
         bench.complete(&Object::default());
     };
-    let is_refused =
-        |bench: &Bench, principal| bench.responses(principal).contains(&&PeerResponse::Refused(Refusal::Overloaded));
+    let is_refused = |bench: &Bench, tenant| {
+        bench
+            .responses(tenant)
+            .iter()
+            .any(|response| matches!(response, PeerResponse::Refused(Refusal::Overloaded { .. })))
+    };
 
     (0..3_000).for_each(|_| bind(&mut bench, HOG, 1));
     (0..300).for_each(|_| bind(&mut bench, OTHER, 2));
-    assert_eq!([HOG, OTHER].map(|principal| is_refused(&bench, principal)), [true, false]);
+    assert_eq!([HOG, OTHER].map(|tenant| is_refused(&bench, tenant)), [true, false]);
     assert!(bench.replica.parked.len() > 1_200);
 }
 
 #[test]
 fn the_watches_of_one_principal_do_not_keep_out_those_of_another() {
     let mut bench = Bench::new();
-    let mut is_refused = |principal, watch_number| {
+    let mut is_refused = |tenant, watch_number| {
         let after = Some(Mark { store: Actor(9), lsn: Lsn(0) });
         bench.request(
-            principal,
+            tenant,
             ReplicaRequest::Watch(WatchRequest::Changes { place: place(0), after, wait_ms: 9_000, watch_number }),
         );
-        !bench.responses(principal).is_empty()
+        !bench.responses(tenant).is_empty()
     };
     assert!((1..100_000).any(|watch_number| is_refused(HOG, watch_number)));
     assert!(!is_refused(OTHER, 0));

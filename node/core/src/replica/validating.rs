@@ -5,7 +5,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Limits, Object, floors_known, validate};
 use shoal_protocol::peer::{PeerResponse, Refusal};
@@ -34,9 +34,9 @@ impl<T: Clone> Replica<T> {
         WriterTerms { visitor, must_win }: WriterTerms,
     ) -> Result<(), Unserved> {
         if self.store.awaits_flush(key) {
-            return Err(Refusal::Overloaded.into());
+            return Err(Refusal::overloaded(Resource::Writes).into());
         }
-        let write = RowWrite::new(cx.principal, key, &self.store);
+        let write = RowWrite::new(cx.tenant, key, &self.store);
         let is_lww = self.store.is_lww(key);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();

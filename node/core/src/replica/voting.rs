@@ -74,7 +74,7 @@ impl<T: Clone> Replica<T> {
         let deletes =
             || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
         if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
-            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()))?;
+            self.last_space.grow(cx.tenant, bytes.len().saturating_sub(held.len()))?;
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);

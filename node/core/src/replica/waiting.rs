@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
@@ -17,34 +17,34 @@ use super::{IncomingRequest, ReplicaEffect};
 #[derive(Debug)]
 pub(crate) struct Parked<T> {
     by_key: BTreeMap<RowKey, Vec<IncomingRequest<T>>>,
-    /// The number of requests of each principal that has any.
-    counts: BTreeMap<Option<PrincipalId>, usize>,
+    /// The number of requests of each tenant that has any.
+    counts: BTreeMap<Option<Tenant>, usize>,
     count: usize,
     sweep_at: Option<Instant>,
-    /// The principals that have lately waited for large rows: the bytes of the largest, and until when that counts.
-    large_rows: BTreeMap<PrincipalId, (usize, Instant)>,
-    /// The principal of the last request, and until when the store counts as shared with another one.
-    last_principal: Option<PrincipalId>,
+    /// The tenants that have lately waited for large rows: the bytes of the largest, and until when that counts.
+    large_rows: BTreeMap<Tenant, (usize, Instant)>,
+    /// The tenant of the last request, and until when the store counts as shared with another one.
+    last_tenant: Option<Tenant>,
     shared_until: Instant,
 }
 
 impl<T> Default for Parked<T> {
     fn default() -> Self {
         let (by_key, counts, large_rows, shared_until) = Default::default();
-        Self { by_key, counts, count: 0, sweep_at: None, large_rows, last_principal: None, shared_until }
+        Self { by_key, counts, count: 0, sweep_at: None, large_rows, last_tenant: None, shared_until }
     }
 }
 
 impl<T> Parked<T> {
     pub(crate) fn push(&mut self, now: Instant, key: RowKey, incoming: IncomingRequest<T>) {
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
-        if let Some(principal) = incoming.principal
-            && self.last_principal.replace(principal).is_some_and(|last| last != principal)
+        if let Some(tenant) = incoming.tenant
+            && self.last_tenant.replace(tenant).is_some_and(|last| last != tenant)
         {
             self.shared_until = now + SHARED_FOR;
         }
         self.count += 1;
-        *self.counts.entry(incoming.principal).or_default() += 1;
+        *self.counts.entry(incoming.tenant).or_default() += 1;
         self.by_key.entry(key).or_default().push(incoming);
     }
 
@@ -83,7 +83,7 @@ impl<T> Parked<T> {
     fn uncount(&mut self, taken: &[IncomingRequest<T>]) {
         self.count -= taken.len();
         for incoming in taken {
-            if let Entry::Occupied(mut count) = self.counts.entry(incoming.principal) {
+            if let Entry::Occupied(mut count) = self.counts.entry(incoming.tenant) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
@@ -92,24 +92,24 @@ impl<T> Parked<T> {
         }
     }
 
-    /// Returns whether a principal has as many requests here as it may have. Others wait behind their rows.
-    pub(crate) fn is_full_for(&self, now: Instant, principal: PrincipalId) -> bool {
-        let large = self.large_rows.get(&principal).filter(|(_, until)| now < self.shared_until.min(*until));
-        let count_max = large.map_or(PRINCIPAL_COUNT_MAX, |(bytes, _)| PRINCIPAL_BYTES_MAX.div_ceil(*bytes));
-        self.count >= count_max && self.counts.get(&Some(principal)).is_some_and(|count| *count >= count_max)
+    /// Returns whether a tenant has as many requests here as it may have. Others wait behind their rows.
+    pub(crate) fn is_full_for(&self, now: Instant, tenant: Tenant) -> bool {
+        let large = self.large_rows.get(&tenant).filter(|(_, until)| now < self.shared_until.min(*until));
+        let count_max = large.map_or(TENANT_COUNT_MAX, |(bytes, _)| TENANT_BYTES_MAX.div_ceil(*bytes));
+        self.count >= count_max && self.counts.get(&Some(tenant)).is_some_and(|count| *count >= count_max)
     }
 
-    /// Returns whether a principal has fewer requests here than places are free, of `count_max`. So it leaves places to others.
-    pub(crate) fn has_capacity_for(&self, principal: Option<PrincipalId>, count_max: usize) -> bool {
-        self.count + self.counts.get(&principal).unwrap_or(&0) < count_max
+    /// Returns whether a tenant has fewer requests here than places are free, of `count_max`. So it leaves places to others.
+    pub(crate) fn has_capacity_for(&self, tenant: Option<Tenant>, count_max: usize) -> bool {
+        self.count + self.counts.get(&tenant).unwrap_or(&0) < count_max
     }
 
-    /// Notes that a row of `bytes` was read for a principal. The larger its rows are, the fewer it may wait for while
+    /// Notes that a row of `bytes` was read for a tenant. The larger its rows are, the fewer it may wait for while
     /// others read rows, too.
-    pub(crate) fn note_row(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
-        if bytes > PRINCIPAL_BYTES_MAX / PRINCIPAL_COUNT_MAX {
+    pub(crate) fn note_row(&mut self, now: Instant, tenant: Tenant, bytes: usize) {
+        if bytes > TENANT_BYTES_MAX / TENANT_COUNT_MAX {
             self.large_rows.retain(|_, (_, until)| now < *until);
-            let (largest, until) = self.large_rows.entry(principal).or_default();
+            let (largest, until) = self.large_rows.entry(tenant).or_default();
             if bytes >= *largest / 2 {
                 (*largest, *until) = (bytes.max(*largest), now + LARGE_FOR);
             }
@@ -183,11 +183,11 @@ const STALLED_AFTER: Duration = Duration::from_secs(20);
 const KEPT_COUNT: usize = 256;
 /// Interval between two searches for expired requests. Guess: short compared with the usual deadlines.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// Most requests of one principal that wait for rows: twice as many as a store reads at a time by default.
-const PRINCIPAL_COUNT_MAX: usize = 128;
-/// Bytes of the rows that one principal waits for while others read rows, too: two loads.
-const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
-/// How long a large row counts for its principal. Guess: far longer than reading it takes.
+/// Most requests of one tenant that wait for rows: twice as many as a store reads at a time by default.
+const TENANT_COUNT_MAX: usize = 128;
+/// Bytes of the rows that one tenant waits for while others read rows, too: two loads.
+const TENANT_BYTES_MAX: usize = 256 << 10;
+/// How long a large row counts for its tenant. Guess: far longer than reading it takes.
 const LARGE_FOR: Duration = Duration::from_secs(1);
-/// How long a store counts as shared after two principals have waited for rows. Guess: the pause between a user's requests.
+/// How long a store counts as shared after two tenants have waited for rows. Guess: the pause between a user's requests.
 const SHARED_FOR: Duration = Duration::from_secs(10);

@@ -2,14 +2,15 @@
 //!
 //! Shape: a request waits in the store until there is a change, or until its time is over. After the response,
 //! nothing about it is kept.
-//! Bound: at most `WATCHES_MAX` requests wait, and some more of principals that have few.
+//! Bound: at most `WATCHES_MAX` requests wait, and some more of tenants that have few.
 //! Invariant: a mark counts only in the store that made it. A request with another store's mark is served
 //! at once with the current mark and a gap. The coordinator decides whether the client must start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::error::Resource;
+use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Mark, WatchResponse};
@@ -22,9 +23,9 @@ use crate::admission::admits;
 /// Requests that wait for a change.
 #[derive(Debug)]
 pub(super) struct Watchers<T> {
-    watchers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
-    /// The number of requests of each principal that has any.
-    counts: BTreeMap<Option<PrincipalId>, usize>,
+    watchers: BTreeMap<WatchId, (T, WatchEnd, Option<Tenant>)>,
+    /// The number of requests of each tenant that has any.
+    counts: BTreeMap<Option<Tenant>, usize>,
     ends: BTreeSet<(Instant, WatchId)>,
     by_number: BTreeMap<u64, WatchId>,
 }
@@ -48,9 +49,9 @@ impl<T> Watchers<T> {
     }
 
     fn take(&mut self, id: WatchId) -> Option<T> {
-        let (requester, wait, principal) = self.watchers.remove(&id)?;
-        if let Some(count @ 2..) = self.counts.remove(&principal) {
-            self.counts.insert(principal, count - 1);
+        let (requester, wait, tenant) = self.watchers.remove(&id)?;
+        if let Some(count @ 2..) = self.counts.remove(&tenant) {
+            self.counts.insert(tenant, count - 1);
         }
         self.ends.remove(&(wait.until, id));
         self.by_number.remove(&wait.watch_number);
@@ -66,7 +67,7 @@ impl<T> Watchers<T> {
 impl<T: Clone> Replica<T> {
     /// Responds when a key of `place` has changed after the mark `after`, or when the wait is over.
     pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
-        let RequestContext { from, partition, principal, out, .. } = cx;
+        let RequestContext { from, partition, tenant, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
@@ -76,13 +77,13 @@ impl<T: Clone> Replica<T> {
             let through = self.store.watch_limit(partition, place);
             return out.push(self.changed(from, Vec::new(), through, true));
         };
-        let own_count = self.watches.counts.get(&principal).copied().unwrap_or(0);
+        let own_count = self.watches.counts.get(&tenant).copied().unwrap_or(0);
         if !admits(WATCHES_MAX, self.watches.watchers.len(), own_count, 1) {
-            return out.push(refuse(from, Refusal::Overloaded));
+            return out.push(refuse(from, Refusal::overloaded(Resource::Watches)));
         }
-        let id = self.store.watch(NewWatch { partition, place, after: after.lsn, principal }, &mut self.store_effects);
-        self.watches.watchers.insert(id, (from, wait, principal));
-        self.watches.counts.insert(principal, own_count + 1);
+        let id = self.store.watch(NewWatch { partition, place, after: after.lsn, tenant }, &mut self.store_effects);
+        self.watches.watchers.insert(id, (from, wait, tenant));
+        self.watches.counts.insert(tenant, own_count + 1);
         self.watches.ends.insert((wait.until, id));
         self.watches.by_number.insert(wait.watch_number, id);
     }
@@ -143,7 +144,7 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
     Some(through)
 }
 
-/// Bytes of names after which a report ends. Dozens of reports must fit into a principal's share of a link
+/// Bytes of names after which a report ends. Dozens of reports must fit into a tenant's share of a link
 /// (`watch_shares` in the server).
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Most requests that wait at once. Each takes about 300 bytes, and is compared with every delta of its

@@ -1,4 +1,4 @@
-//! Limits the keys that are explained for one principal at a time.
+//! Limits the keys that are explained for one tenant at a time.
 //!
 //! The requests of `explain` do not pass the coordinator's flow control, and each response can be a large object.
 //! Invariant: a key counts until all nodes have responded, even if its client has left or has a short deadline.
@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use crate::admission::Account;
@@ -28,8 +29,10 @@ impl KeyReads {
         Self(Vec::new())
     }
 
-    pub(super) fn admits(&self, now: Instant, principal: &str) -> bool {
-        self.0.iter().filter(|read| read.until > now && &**read.account.name() == principal).count() < KEYS_MAX
+    pub(super) fn admits(&self, now: Instant, tenant: Tenant) -> bool {
+        let open = || self.0.iter().filter(|read| read.until > now).map(|read| read.account.tenant());
+        open().filter(|other| *other == tenant).count() < KEYS_MAX
+            && open().filter(|other| other.credential == tenant.credential).count() < 2 * KEYS_MAX
     }
 
     pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, requests: BTreeSet<u64>) {
@@ -45,7 +48,8 @@ impl KeyReads {
     }
 }
 
-/// Keys of one principal at a time. Objects of the largest default size then fill an eighth of a connection's buffer.
+/// Keys of one tenant at a time; its credential has twice as many. Objects of the largest default size then
+/// fill an eighth of a connection's buffer.
 const KEYS_MAX: usize = 2;
 /// The least time for which a missing response counts. Guess: a slow link carries the largest object in this time.
 const RESPONSES_WITHIN: Duration = Duration::from_secs(1);
@@ -63,9 +67,9 @@ mod tests {
         reads.began(Instant(0), Instant(1), &ada, [3, 4].into());
 
         reads.on_response(1);
-        assert!(!reads.admits(Instant(2), "ada") && reads.admits(Instant(2), "bob"));
-        assert!(reads.admits(Instant(0) + RESPONSES_WITHIN, "ada"), "responses can get lost");
+        assert!(!reads.admits(Instant(2), "ada".into()) && reads.admits(Instant(2), "bob".into()));
+        assert!(reads.admits(Instant(0) + RESPONSES_WITHIN, "ada".into()), "responses can get lost");
         reads.on_response(2);
-        assert!(reads.admits(Instant(2), "ada"));
+        assert!(reads.admits(Instant(2), "ada".into()));
     }
 }

@@ -108,11 +108,10 @@ pub(super) fn recognize<'a>(
         return Err(format!("the signing key {id} may not grant as much"));
     }
     Ok(Principal {
-        name: format!("user {} of {}", claims.sub, known.name),
         rights: Rights::of(&claims.grants),
         credential: Some(known.id()),
         expires_at: Some(expires_at),
-        address: None,
+        ..Principal::named(&known.name, Some(&claims.sub))
     })
 }
 

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use shoal_core::admission::Reservation;
 use shoal_core::node::{ConnectionId, LinkId, WorkerId};
 use shoal_protocol::client::ClientResponse;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
@@ -149,7 +149,7 @@ impl Connections {
             true
         };
         if !is_sent {
-            queue_response(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
+            queue_response(outbox, request, &PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
         }
         outbox.settle(request);
     }
@@ -164,7 +164,7 @@ impl Connections {
     /// Sends a request to another node. `parent` is the trace span that the request belongs to.
     ///
     /// # Errors
-    /// `Overloaded` if the request asks for changes, and its principal has used its share of the link.
+    /// `Overloaded` if the request asks for changes, and its tenant has used its share of the link.
     pub(crate) fn call(
         &mut self,
         to: NodeId,
@@ -186,9 +186,9 @@ impl Connections {
             if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
         match watch {
             Some(WatchRequest::Changes { watch_number, .. } | WatchRequest::PartitionChanges { watch_number, .. }) => {
-                if !peer.outbox.for_watch(call.principal, queue) {
+                if !peer.outbox.for_watch(call.tenant, queue) {
                     self.unsent_watches.insert(*watch_number);
-                    return Err(Refusal::Overloaded);
+                    return Err(Refusal::overloaded(Resource::Watches));
                 }
             }
             Some(WatchRequest::Cancel { watch_number, .. }) if self.unsent_watches.contains(watch_number) => {}
@@ -257,7 +257,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::codec;
     use shoal_protocol::frame::FrameReader;
-    use shoal_protocol::id::{Actor, KeyspaceId, Lsn, PrincipalId};
+    use shoal_protocol::id::{Actor, KeyspaceId, Lsn, Tenant};
     use shoal_protocol::watch::Mark;
 
     use super::*;
@@ -266,8 +266,8 @@ mod tests {
 
     const NODE: NodeId = NodeId(2);
     const LINK: LinkId = LinkId(1);
-    const HOG: Option<PrincipalId> = Some(PrincipalId(1));
-    const OTHER: Option<PrincipalId> = Some(PrincipalId(2));
+    const HOG: Option<Tenant> = Some(Tenant::of(1));
+    const OTHER: Option<Tenant> = Some(Tenant::of(2));
 
     /// Returns connections with one outbox in both directions. Nothing leaves that outbox until `drain` is called.
     fn connected() -> (Connections, Rc<Outbox>) {
@@ -294,8 +294,8 @@ mod tests {
         let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
         let report =
             PeerResponse::Watch(WatchResponse::Changed { keys, through, is_gap: false, collections: Vec::new() });
-        let response = |request, principal| {
-            outbox.add_watcher(RequestId(request), principal);
+        let response = |request, tenant| {
+            outbox.add_watcher(RequestId(request), tenant);
             connections.respond_to_peer(LINK, RequestId(request), &report);
             assert_eq!(outbox.watcher(RequestId(request)), None);
         };
@@ -306,7 +306,7 @@ mod tests {
         response(2_000, OTHER);
         let sent = responses();
         assert!((50..70).contains(&sent.iter().filter(|sent| **sent == report).count()));
-        assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::Overloaded), report.clone()]);
+        assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::overloaded(Resource::Watches)), report.clone()]);
 
         response(2_001, HOG);
         assert_eq!(responses(), std::slice::from_ref(&report));
@@ -317,12 +317,12 @@ mod tests {
         let (mut connections, outbox) = connected();
         let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
         // Asks and cancels in one loop iteration.
-        let mut watch = |principal, watch_number| {
+        let mut watch = |tenant, watch_number| {
             let changes = WatchRequest::Changes { place: place.clone(), after: None, wait_ms: 1, watch_number };
             let cancel = WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
-            let [request, _] = [(principal, changes), (None, cancel)].map(|(principal, request)| {
+            let [request, _] = [(tenant, changes), (None, cancel)].map(|(tenant, request)| {
                 let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(request)));
-                connections.call(NODE, RequestId(watch_number), &PeerCall { principal, ..call }, None)
+                connections.call(NODE, RequestId(watch_number), &PeerCall { tenant, ..call }, None)
             });
             request.is_ok()
         };

@@ -16,9 +16,9 @@ use serde::de::DeserializeOwned;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId};
 use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::codec;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::WatchRequest;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -63,7 +63,7 @@ where
             .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
-        outbox.account().iter().for_each(|account| permit.belongs_to(account.name()));
+        permit.belongs_to(&principal.name);
         let caller = Caller { session: welcome.session.actor, principal, features };
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
@@ -227,7 +227,7 @@ async fn take_client_call(
 
     let is_in_doubt = match admit(&frame, None, outbox)? {
         Capacity::Yes => false,
-        Capacity::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
+        Capacity::No => return refuse(RequestError::overloaded(Resource::Requests)),
         Capacity::OnlyForStatus => true,
     };
 
@@ -244,7 +244,7 @@ async fn take_client_call(
             place.send(Event::Input(Input::ClientCall { connection, request, caller: caller.clone(), call }));
             return Ok(());
         }
-        Ok(_) => RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS },
+        Ok(_) => RequestError::overloaded(Resource::Requests),
         Err(error) => error,
     };
     outbox.settle(request);
@@ -270,11 +270,11 @@ async fn take_peer_call(
     let watch =
         if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
     if watch.is_some_and(WatchRequest::waits_for_changes) {
-        outbox.add_watcher(request, call.principal);
+        outbox.add_watcher(request, call.tenant);
     } else if !matches!(watch, Some(WatchRequest::Cancel { .. }))
-        && admit(&frame, call.principal, outbox)? != Capacity::Yes
+        && admit(&frame, call.tenant, outbox)? != Capacity::Yes
     {
-        return refuse(Refusal::Overloaded);
+        return refuse(Refusal::overloaded(Resource::Links));
     }
     sender.reserve().await?.send(Event::Input(Input::PeerCall { link, from, request, call }));
     Ok(())
@@ -289,8 +289,8 @@ enum Capacity {
     OnlyForStatus,
 }
 
-fn admit(frame: &Frame, principal: Option<PrincipalId>, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
-    match outbox.admit(principal, frame.request, frame.body.len()) {
+fn admit(frame: &Frame, tenant: Option<Tenant>, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
+    match outbox.admit(tenant, frame.request, frame.body.len()) {
         Admission::Admitted => Ok(Capacity::Yes),
         Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Capacity::OnlyForStatus),
         Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),
@@ -421,8 +421,6 @@ pub(crate) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
 const READ_BYTES: usize = 64 << 10;
 /// Largest request for the status, in bytes. While the node is at a limit, larger requests are not decoded.
 const STATUS_BYTES_MAX: usize = 64;
-/// When a client at its limit should try again, in ms. Guess: longer than its open requests take.
-const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]
 mod tests {

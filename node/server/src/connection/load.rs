@@ -1,7 +1,7 @@
 //! Admission control for requests that are being received: all requests of other nodes, and large ones of clients.
 //!
-//! Shape: the requests of all other nodes share one limit in bytes, in which each principal has a share. A large
-//! request of a client is read only when the share of its principal (`shoal_core::admission`) has capacity for all of it,
+//! Shape: the requests of all other nodes share one limit in bytes, in which each tenant has a share. A large
+//! request of a client is read only when the share of its tenant (`shoal_core::admission`) has capacity for all of it,
 //! because many half-read requests would wait for each other.
 //! Source: docs/design/requests.md#overload.
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
@@ -13,7 +13,7 @@ use std::time::Duration;
 use shoal_core::admission::{Account, Reservation, admits};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_storage::table::Table;
 use tokio::time::{sleep, timeout};
 
@@ -29,8 +29,8 @@ pub(crate) struct Load {
 #[derive(Debug, Default)]
 struct CountedBytes {
     total: usize,
-    /// The open requests of each principal that has any. `None` stands for the nodes' own work.
-    shares: Table<Option<PrincipalId>, OpenRequests>,
+    /// The open requests of each tenant that has any. `None` stands for the nodes' own work.
+    shares: Table<Option<Tenant>, OpenRequests>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,30 +54,30 @@ impl Load {
     }
 
     /// Counts a request, if there is capacity for it.
-    pub(crate) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
+    pub(crate) fn admit(&self, tenant: Option<Tenant>, bytes: usize) -> bool {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = shares.get(&principal).copied().unwrap_or_default();
+        let own = shares.get(&tenant).copied().unwrap_or_default();
         let has_capacity = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
         if has_capacity {
             *total += bytes;
-            shares.insert(principal, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
+            shares.insert(tenant, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
         }
         has_capacity
     }
 
-    /// Returns the number of a principal's open requests from all nodes.
-    pub(crate) fn count(&self, principal: Option<PrincipalId>) -> usize {
+    /// Returns the number of a tenant's open requests from all nodes.
+    pub(crate) fn count(&self, tenant: Option<Tenant>) -> usize {
         let counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        counted.shares.get(&principal).map_or(0, |own| own.count)
+        counted.shares.get(&tenant).map_or(0, |own| own.count)
     }
 
     /// Releases the bytes of a request that was served, or whose connection has ended.
-    pub(crate) fn settled(&self, principal: Option<PrincipalId>, bytes: usize) {
+    pub(crate) fn settled(&self, tenant: Option<Tenant>, bytes: usize) {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         *total -= bytes;
-        match shares.get_mut(&principal) {
+        match shares.get_mut(&tenant) {
             Some(own) if own.count > 1 => *own = OpenRequests { count: own.count - 1, bytes: own.bytes - bytes },
-            Some(_) | None => _ = shares.remove(&principal),
+            Some(_) | None => _ = shares.remove(&tenant),
         }
     }
 }
@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn requests_of_other_nodes_share_their_capacity_and_a_single_one_is_always_taken() {
         let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
-        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        let [hog, other] = [1, 2].map(|id| Some(Tenant::of(id)));
         assert!(load.admit(hog, 321) && !load.admit(hog, 1));
-        assert!(load.admit(other, 10) && !load.admit(other, 1), "a principal that holds little has the reserve");
+        assert!(load.admit(other, 10) && !load.admit(other, 1), "a tenant that holds little has the reserve");
         load.settled(hog, 321);
         assert!(load.admit(hog, 300));
     }

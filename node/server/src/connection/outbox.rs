@@ -4,7 +4,7 @@
 //! everything that the event loop queues in one batch leaves in one write.
 //! Source: docs/design/wire.md#frames.
 //! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
-//! principal (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
+//! tenant (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
 //! beyond a limit are refused before any work is done for them. A refusal takes memory, too, so a client without
 //! capacity must read its responses before more of its requests are read. Nodes request no more from each other than
 //! they can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
@@ -22,7 +22,7 @@ use shoal_core::admission::{Account, Reservation, admits};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::{PrincipalId, RequestId};
+use shoal_protocol::id::{RequestId, Tenant};
 use shoal_storage::table::Table;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -55,22 +55,22 @@ struct Inner {
     buffer: BytesMut,
     /// Bytes in all buffers, including the one that is being written.
     waiting_bytes: usize,
-    /// What this connection takes of its principal's share; `None` before the hello, and for nodes.
+    /// What this connection takes of its tenant's share; `None` before the hello, and for nodes.
     share: Option<BilledMemory>,
-    /// The bytes of each open request and, if a node has sent it, the principal that it is for.
-    in_flight: Table<RequestId, (usize, Option<PrincipalId>)>,
+    /// The bytes of each open request and, if a node has sent it, the tenant that it is for.
+    in_flight: Table<RequestId, (usize, Option<Tenant>)>,
     in_flight_bytes: usize,
     /// The open request that was accepted although the share had no capacity.
     beyond_share: Option<RequestId>,
-    /// The principal of each open request for changes. These requests take no place in `in_flight`.
-    watchers: Table<RequestId, Option<PrincipalId>>,
+    /// The tenant of each open request for changes. These requests take no place in `in_flight`.
+    watchers: Table<RequestId, Option<Tenant>>,
     watch_shares: WatchShares,
     state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
 }
 
-/// The memory of one connection that counts in its principal's share.
+/// The memory of one connection that counts in its tenant's share.
 struct BilledMemory {
     requests: Reservation,
     waiting: Reservation,
@@ -156,13 +156,13 @@ impl Outbox {
         Self { limits, load, side, inner, queued, written, dead }
     }
 
-    /// Counts the memory of this connection in a principal's share from now on.
+    /// Counts the memory of this connection in a tenant's share from now on.
     pub(crate) fn bill(&self, account: &Account) {
         let share = BilledMemory { requests: account.reservation(), waiting: account.reservation() };
         self.inner.borrow_mut().share = Some(share);
     }
 
-    /// Returns the account of the client's principal; `None` before the hello, and for nodes.
+    /// Returns the account of the client's tenant; `None` before the hello, and for nodes.
     pub(crate) fn account(&self) -> Option<Account> {
         self.inner.borrow().share.as_ref().map(|share| share.requests.account().clone())
     }
@@ -173,8 +173,8 @@ impl Outbox {
     }
 
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
-    /// `principal` is the client for which another node sends it.
-    pub(crate) fn admit(&self, principal: Option<PrincipalId>, request: RequestId, bytes: usize) -> Admission {
+    /// `tenant` is the client for which another node sends it.
+    pub(crate) fn admit(&self, tenant: Option<Tenant>, request: RequestId, bytes: usize) -> Admission {
         let mut inner = self.inner.borrow_mut();
         if inner.in_flight.get(&request).is_some() || inner.beyond_share == Some(request) {
             return Admission::Duplicate;
@@ -185,10 +185,10 @@ impl Outbox {
         let (count, count_max) = (inner.in_flight.len(), self.limits.in_flight_count_max);
         let has_place = match self.side {
             RemoteKind::Client => count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0),
-            // A node sends the requests of many principals. A request stays open here even if its client has left.
+            // A node sends the requests of many tenants. A request stays open here even if its client has left.
             RemoteKind::Peer => {
                 let places = count_max.saturating_mul(PEER_PLACES);
-                count < places || admits(places, count, self.load.count(principal), 1)
+                count < places || admits(places, count, self.load.count(tenant), 1)
             }
         };
         if !has_place {
@@ -198,13 +198,13 @@ impl Outbox {
         // Check the limits that it shares with other connections.
         let has_capacity = match &mut inner.share {
             Some(share) => share.requests.grow_to(bytes_after),
-            None => self.load.admit(principal, bytes),
+            None => self.load.admit(tenant, bytes),
         };
         if !has_capacity {
             return Admission::NodeOverloaded;
         }
 
-        inner.in_flight.insert(request, (bytes, principal));
+        inner.in_flight.insert(request, (bytes, tenant));
         inner.in_flight_bytes = bytes_after;
         Admission::Admitted
     }
@@ -215,13 +215,13 @@ impl Outbox {
         *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
     }
 
-    /// Notes for which principal a node asks for changes. `settle` must be called with the request's id later.
-    pub(crate) fn add_watcher(&self, request: RequestId, principal: Option<PrincipalId>) {
-        self.inner.borrow_mut().watchers.insert(request, principal);
+    /// Notes for which tenant a node asks for changes. `settle` must be called with the request's id later.
+    pub(crate) fn add_watcher(&self, request: RequestId, tenant: Option<Tenant>) {
+        self.inner.borrow_mut().watchers.insert(request, tenant);
     }
 
-    /// Returns the principal of an open request for changes.
-    pub(crate) fn watcher(&self, request: RequestId) -> Option<PrincipalId> {
+    /// Returns the tenant of an open request for changes.
+    pub(crate) fn watcher(&self, request: RequestId) -> Option<Tenant> {
         self.inner.borrow().watchers.get(&request).copied().flatten()
     }
 
@@ -257,7 +257,7 @@ impl Outbox {
     pub(crate) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
-        let Some((bytes, principal)) = inner.in_flight.remove(&request) else {
+        let Some((bytes, tenant)) = inner.in_flight.remove(&request) else {
             inner.watchers.remove(&request);
             return;
         };
@@ -265,7 +265,7 @@ impl Outbox {
         let left = inner.in_flight_bytes;
         match &mut inner.share {
             Some(share) => share.requests.set(left),
-            None => self.load.settled(principal, bytes),
+            None => self.load.settled(tenant, bytes),
         }
     }
 
@@ -333,10 +333,10 @@ impl Outbox {
         Ok(())
     }
 
-    /// Lets `queue` add a message of a watch, if its principal has capacity in its share of this link. Returns whether
+    /// Lets `queue` add a message of a watch, if its tenant has capacity in its share of this link. Returns whether
     /// it had.
-    pub(crate) fn for_watch(&self, principal: Option<PrincipalId>, queue: impl FnOnce()) -> bool {
-        if !self.inner.borrow().watch_shares.has_capacity(principal) {
+    pub(crate) fn for_watch(&self, tenant: Option<Tenant>, queue: impl FnOnce()) -> bool {
+        if !self.inner.borrow().watch_shares.has_capacity(tenant) {
             return false;
         }
         let before = self.inner.borrow().waiting_bytes;
@@ -344,7 +344,7 @@ impl Outbox {
         let Inner { watch_shares, waiting_bytes, .. } = &mut *self.inner.borrow_mut();
         // A connection that is ending takes no frames.
         if *waiting_bytes > before {
-            watch_shares.queued(principal, *waiting_bytes - before, *waiting_bytes);
+            watch_shares.queued(tenant, *waiting_bytes - before, *waiting_bytes);
         }
         true
     }
@@ -442,8 +442,8 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
         if inner.share.is_none() {
-            for (_, (bytes, principal)) in inner.in_flight.extract(|_, _| true) {
-                self.load.settled(principal, bytes);
+            for (_, (bytes, tenant)) in inner.in_flight.extract(|_, _| true) {
+                self.load.settled(tenant, bytes);
             }
         }
     }
@@ -452,7 +452,7 @@ impl Drop for Outbox {
 /// How many times as much data can wait for a node as for a client. This limit is reached only if the other node
 /// has stopped reading.
 const PEER_OUTBOXES: usize = 4;
-/// How many times as many requests a node can have open as a client. Principals with few requests have a reserve
+/// How many times as many requests a node can have open as a client. Tenants with few requests have a reserve
 /// beyond that.
 const PEER_PLACES: usize = 4;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
@@ -504,7 +504,7 @@ mod tests {
     fn one_principal_cannot_take_all_places_of_a_link_between_nodes() {
         let limits = LinkLimits { in_flight_count_max: 64, ..LIMITS };
         let node = Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
-        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        let [hog, other] = [1, 2].map(|id| Some(Tenant::of(id)));
         let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
         assert_eq!(admitted.count(), 64 * PEER_PLACES);
         assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);

@@ -1,7 +1,7 @@
 //! Shares of a link between nodes for the requests of watches and for the reports of changes.
 //!
 //! Shape: a request for changes can wait for minutes, so flow control cannot count it until its response. Instead, each
-//! of these messages counts for its principal until it has left the link's outbox. A message beyond the share is not
+//! of these messages counts for its tenant until it has left the link's outbox. A message beyond the share is not
 //! sent. Cancellations need not count, because there is at most one for each request that was sent.
 //! Source: docs/design/requests.md#watches. Units: bytes.
 //! Invariant: a link's outbox holds a bounded amount of these messages, however short the deadlines of watches are.
@@ -9,14 +9,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_core::admission::admits;
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 
 /// The messages of watches that wait in one outbox.
 #[derive(Debug, Default)]
 pub(crate) struct WatchShares {
     waiting: VecDeque<WatchMessage>,
-    /// The waiting bytes of each principal that has any.
-    shares: BTreeMap<Option<PrincipalId>, usize>,
+    /// The waiting bytes of each tenant that has any.
+    shares: BTreeMap<Option<Tenant>, usize>,
     waiting_bytes: usize,
     /// All bytes that have left the outbox, also those of other messages.
     written_bytes: u64,
@@ -24,23 +24,23 @@ pub(crate) struct WatchShares {
 
 #[derive(Debug)]
 struct WatchMessage {
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     bytes: usize,
     /// The value of `written_bytes` at which the message has left.
     end: u64,
 }
 
 impl WatchShares {
-    /// Returns whether a principal may queue another message.
-    pub(crate) fn has_capacity(&self, principal: Option<PrincipalId>) -> bool {
-        let own = self.shares.get(&principal).copied().unwrap_or(0);
+    /// Returns whether a tenant may queue another message.
+    pub(crate) fn has_capacity(&self, tenant: Option<Tenant>) -> bool {
+        let own = self.shares.get(&tenant).copied().unwrap_or(0);
         own < SHARE_BYTES && admits(WINDOW_BYTES, self.waiting_bytes, own, 1)
     }
 
     /// Counts a message of `bytes`, with which the outbox now holds `outbox_bytes`.
-    pub(crate) fn queued(&mut self, principal: Option<PrincipalId>, bytes: usize, outbox_bytes: usize) {
-        self.waiting.push_back(WatchMessage { principal, bytes, end: self.written_bytes + outbox_bytes as u64 });
-        *self.shares.entry(principal).or_default() += bytes;
+    pub(crate) fn queued(&mut self, tenant: Option<Tenant>, bytes: usize, outbox_bytes: usize) {
+        self.waiting.push_back(WatchMessage { tenant, bytes, end: self.written_bytes + outbox_bytes as u64 });
+        *self.shares.entry(tenant).or_default() += bytes;
         self.waiting_bytes += bytes;
     }
 
@@ -49,16 +49,16 @@ impl WatchShares {
         self.written_bytes += bytes as u64;
         while let Some(left) = self.waiting.pop_front_if(|message| message.end <= self.written_bytes) {
             self.waiting_bytes -= left.bytes;
-            if let Some(share) = self.shares.remove(&left.principal).filter(|share| *share > left.bytes) {
-                self.shares.insert(left.principal, share - left.bytes);
+            if let Some(share) = self.shares.remove(&left.tenant).filter(|share| *share > left.bytes) {
+                self.shares.insert(left.tenant, share - left.bytes);
             }
         }
     }
 }
 
-/// Waiting bytes of one principal. The usual requests of all watches of an event loop fit several times.
+/// Waiting bytes of one tenant. The usual requests of all watches of an event loop fit several times.
 const SHARE_BYTES: usize = 1 << 20;
-/// Waiting bytes of all principals: a window of flow control. Principals with few bytes have a reserve beyond that.
+/// Waiting bytes of all tenants: a window of flow control. Tenants with few bytes have a reserve beyond that.
 const WINDOW_BYTES: usize = 16 << 20;
 
 #[cfg(test)]
@@ -67,12 +67,12 @@ mod tests {
 
     const REPORT_BYTES: usize = 16 << 10;
 
-    /// Queues reports of a principal while it has capacity, behind `other_bytes` of other messages. Returns their
+    /// Queues reports of a tenant while it has capacity, behind `other_bytes` of other messages. Returns their
     /// bytes.
-    fn fill(shares: &mut WatchShares, principal: u64, other_bytes: usize) -> usize {
-        let (principal, before) = (Some(PrincipalId(principal)), shares.waiting_bytes);
-        while shares.has_capacity(principal) {
-            shares.queued(principal, REPORT_BYTES, other_bytes + shares.waiting_bytes + REPORT_BYTES);
+    fn fill(shares: &mut WatchShares, tenant: u64, other_bytes: usize) -> usize {
+        let (tenant, before) = (Some(Tenant::of(tenant)), shares.waiting_bytes);
+        while shares.has_capacity(tenant) {
+            shares.queued(tenant, REPORT_BYTES, other_bytes + shares.waiting_bytes + REPORT_BYTES);
         }
         shares.waiting_bytes - before
     }
@@ -82,7 +82,7 @@ mod tests {
         let mut shares = WatchShares::default();
         assert_eq!(fill(&mut shares, 1, 100), SHARE_BYTES);
         shares.written(100 + REPORT_BYTES - 1);
-        assert!(!shares.has_capacity(Some(PrincipalId(1))));
+        assert!(!shares.has_capacity(Some(Tenant::of(1))));
         shares.written(1);
         assert_eq!(fill(&mut shares, 1, 0), REPORT_BYTES);
         shares.written(SHARE_BYTES);
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn many_principals_together_fill_a_window_and_its_reserve() {
         let mut shares = WatchShares::default();
-        let bytes: Vec<_> = (0..1_000).map(|principal| fill(&mut shares, principal, 0)).collect();
+        let bytes: Vec<_> = (0..1_000).map(|tenant| fill(&mut shares, tenant, 0)).collect();
         assert!((1..SHARE_BYTES).contains(&bytes[20]), "{}", bytes[20]);
         assert!((WINDOW_BYTES..2 * WINDOW_BYTES).contains(&shares.waiting_bytes));
     }

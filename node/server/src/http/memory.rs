@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Bytes;
 use shoal_core::admission::Reservation;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 
 /// The memory that one request occupies. Clones share it.
 #[derive(Clone, Default)]
@@ -71,8 +71,8 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// The error for a client whose share is used up. The delay is a guess: the time that it takes to read a response.
-pub(super) const NO_CAPACITY: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
+/// The error for a client whose share is used up.
+pub(super) const NO_CAPACITY: RequestError = RequestError::overloaded(Resource::Memory);
 
 #[cfg(test)]
 mod tests {

@@ -18,7 +18,7 @@ use axum::{Extension, Json, Router};
 use prometheus_client::registry::Registry;
 use shoal_core::node::NodeMetrics;
 use shoal_protocol::client::Status;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use tokio::sync::oneshot;
 
 use super::commands::{CommandSender, RouteCommand};
@@ -176,7 +176,7 @@ async fn upgrade(
     socket: WebSocketUpgrade,
 ) -> Response {
     let Some(permit) = site.limit.enter(link.permit.address()) else {
-        return Problem::from(RequestError::Overloaded { retry_after_ms: AGAIN_AFTER_MS }).into_response();
+        return Problem::from(RequestError::overloaded(Resource::Connections)).into_response();
     };
     let commands = site.commands.clone();
     socket
@@ -221,7 +221,5 @@ const FORWARDED_PROTO: &str = "x-forwarded-proto";
 pub(super) const WEBSOCKET_PATH: &str = "/shoal/ws";
 /// Path for frames over WebTransport, on the UDP port.
 pub(crate) const WEBTRANSPORT_PATH: &str = "/shoal/wt";
-/// When a client should try again if all permits for WebSockets are taken, in ms. Guess.
-const AGAIN_AFTER_MS: u32 = 1_000;
 /// Read buffer of a WebSocket in bytes. Each connection keeps one.
 const BUFFER_BYTES: usize = 16 << 10;

@@ -30,7 +30,7 @@ impl HandshakeQueue {
     /// Returns a future that waits for the quantum of an attempt; `None` if its address has no capacity in the queue.
     pub(crate) fn enter(&self, address: IpAddr) -> Option<impl Future<Output = FairSlot> + use<>> {
         let network = network(address);
-        let place = self.places.account(&network.to_string()).reserve(1)?;
+        let place = self.places.account(network.to_string().as_str()).reserve(1)?;
         let slot = self.slot.clone();
         Some(async move {
             let _place = place;

@@ -222,7 +222,7 @@ impl EventLoop<'_> {
             Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
                 let welcomed = self.welcome(now, &hello, &credentials);
                 if let Ok((_, principal)) = &welcomed {
-                    outbox.bill(&self.node.read().budget().account(&principal.name));
+                    outbox.bill(&self.node.read().budget().account(principal.tenant));
                     self.token_checks.add(connection, principal, &outbox);
                     self.connections.add_client(connection, outbox);
                 }

@@ -141,7 +141,7 @@ impl Audit {
     /// Logs and counts the refusal of a client that is not authenticated.
     pub(crate) fn refused_unknown(&mut self, now: Instant, address: Option<IpAddr>, error: &RequestError) {
         let name = "unknown client".to_owned();
-        let by = Principal { name, rights: Rights::of(&[]), credential: None, expires_at: None, address };
+        let by = Principal { name, rights: Rights::of(&[]), address, ..Principal::operator() };
         self.refused(now, &by, None, error);
     }
 
@@ -244,6 +244,7 @@ const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 mod tests {
     use shoal_protocol::access::{Credential, Proof};
     use shoal_protocol::address::KeyspaceName;
+    use shoal_protocol::error::Resource;
     use shoal_protocol::id::CredentialId;
 
     use super::*;
@@ -268,7 +269,7 @@ mod tests {
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
         let of = (ConnectionId(1), RequestId(1));
         let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
-        let failures = vec![Err(RequestError::Overloaded { retry_after_ms: 1 }); 100];
+        let failures = vec![Err(RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 }); 100];
         for result in failures.into_iter().chain([Ok(ClientResponse::Keyspaces(Vec::new()))]) {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
             audit.on_response(of, &result, Instant(0));

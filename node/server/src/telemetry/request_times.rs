@@ -129,6 +129,8 @@ pub(crate) const fn operation(request: &ClientRequest) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::error::Resource;
+
     use std::time::Duration;
 
     use shoal_protocol::client::KeyspaceRequest;
@@ -145,7 +147,7 @@ mod tests {
         }
         let now = Instant(0) + Duration::from_millis(3);
         meter.on_response(responded, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
-        let overloaded = RequestError::Overloaded { retry_after_ms: 1 };
+        let overloaded = RequestError::Overloaded { resource: Resource::Cpu, retry_after_ms: 1 };
         meter.on_response(failed, &Err(overloaded.clone()), now);
         meter.gone(&[left.0].into());
         meter.on_response(left, &Err(overloaded.clone()), now);

@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Lsn, Partition, PrincipalId};
+use shoal_protocol::id::{Lsn, Partition, Tenant};
 
 use crate::Store;
 use crate::effect::{FeedContent, FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
@@ -33,7 +33,7 @@ pub struct NewWatch<'a> {
     /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
     pub place: &'a Place,
     pub after: Lsn,
-    pub principal: Option<PrincipalId>,
+    pub tenant: Option<Tenant>,
 }
 
 /// Result of a watch, which has ended.
@@ -60,9 +60,9 @@ pub(crate) struct FeedWatches {
     held_back: Vec<(Lsn, WatchId)>,
     /// The rows of each running ingestion, oldest first. Keys and lsns ascend within each.
     ingesting: VecDeque<Arc<[IngestRow]>>,
-    /// Watches that can read now. The principals are served round robin.
-    ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
-    last_principal: Option<PrincipalId>,
+    /// Watches that can read now. The tenants are served round robin.
+    ready: BTreeMap<Option<Tenant>, ReadyWatches>,
+    last_tenant: Option<Tenant>,
     reading: BTreeMap<FeedId, WatchId>,
 }
 
@@ -75,7 +75,7 @@ struct ScopeWatches {
     joined: Lsn,
 }
 
-/// The watches of one principal that can read now.
+/// The watches of one tenant that can read now.
 #[derive(Debug, Default)]
 struct ReadyWatches {
     /// Each watch with the lsn after which it reads.
@@ -89,7 +89,7 @@ struct ReadyWatches {
 
 #[derive(Debug)]
 struct FeedWatch {
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
     scope: Vec<u8>,
     /// There was no matching change between the requested lsn and this one.
@@ -158,20 +158,20 @@ impl FeedWatches {
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`.
     fn add(&mut self, request: NewWatch<'_>, joined: Lsn) -> WatchId {
-        let NewWatch { partition, place, after, principal } = request;
+        let NewWatch { partition, place, after, tenant } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
         let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
         self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
-        self.by_id.insert(id, FeedWatch { principal, scope, through: after, joined });
+        self.by_id.insert(id, FeedWatch { tenant, scope, through: after, joined });
         self.due.insert((joined, id));
         id
     }
 
     fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
         let watch = self.by_id.remove(&id)?;
-        if let Some(ready) = self.ready.get_mut(&watch.principal) {
+        if let Some(ready) = self.ready.get_mut(&watch.tenant) {
             ready.by_cursor.remove(&(watch.through, id));
         }
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
@@ -199,20 +199,20 @@ impl FeedWatches {
             }
         }
         loop {
-            let later = (Bound::Excluded(self.last_principal), Bound::Unbounded);
-            self.last_principal = *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
-            match self.ready.get_mut(&self.last_principal)?.take_next() {
+            let later = (Bound::Excluded(self.last_tenant), Bound::Unbounded);
+            self.last_tenant = *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
+            match self.ready.get_mut(&self.last_tenant)?.take_next() {
                 Some(id) => return Some(id),
-                None => self.ready.remove(&self.last_principal),
+                None => self.ready.remove(&self.last_tenant),
             };
         }
     }
 
     fn make_ready(&mut self, id: WatchId) {
-        let Some((principal, entry)) = self.by_id.get(&id).map(|watch| (watch.principal, (watch.through, id))) else {
+        let Some((tenant, entry)) = self.by_id.get(&id).map(|watch| (watch.tenant, (watch.through, id))) else {
             return;
         };
-        let ready = self.ready.entry(principal).or_default();
+        let ready = self.ready.entry(tenant).or_default();
         if ready.by_cursor.insert(entry) {
             ready.queues.entry(id.partition).or_default().push_back(entry);
         }
@@ -359,12 +359,12 @@ mod tests {
 
     use super::*;
 
-    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one principal.
+    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one tenant.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
         let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
-        let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
+        let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
         watches.next = number;
-        watches.add(NewWatch { partition, place, after: Lsn(through), principal }, Lsn(9));
+        watches.add(NewWatch { partition, place, after: Lsn(through), tenant }, Lsn(9));
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -384,7 +384,7 @@ mod tests {
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places
             .each_ref()
-            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), principal: None }, Lsn(1)));
+            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None }, Lsn(1)));
 
         while let Some(id) = watches.take_next(Lsn(1)) {
             assert_eq!(watches.read(id, &empty_page(1)), None);

@@ -17,7 +17,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::conditional::{Proposal, VoteRequest, Voted};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, PrincipalId, RefillCount, RequestId, ViewId};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, RefillCount, RequestId, Tenant, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Object, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
@@ -150,9 +150,8 @@ impl Model {
         match event {
             Event::Propose { node, attempt, proposal } => {
                 let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
-                let (principal, may_only_remove) = (PrincipalId(attempt % 3), self.dice.percent(3));
-                let request =
-                    ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
+                let (tenant, may_only_remove) = (Tenant::of(attempt % 3), self.dice.percent(3));
+                let request = ProposalRequest { from: attempt, deadline, partition, tenant, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
             Event::Request { from, to, request_id, ref place, ref request } => {

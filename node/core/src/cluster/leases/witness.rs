@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use shoal_protocol::error::Resource;
 use shoal_protocol::id::Actor;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
@@ -49,7 +50,7 @@ impl<T: Copy> Witness<T> {
             self.notes.acked.forget_earlier(&claim);
         } else {
             tracing::error!(limit = SEEN_COUNT_MAX, "the table of leases is full: refusing new stores");
-            return out.push(claim.refuse(Refusal::Overloaded));
+            return out.push(claim.refuse(Refusal::overloaded(Resource::Memory)));
         }
         let stores = claim.stores.into_iter().map(|store| store.incarnation).collect();
         self.waiting.push(WaitingClaim { tag: claim.tag, stores, needs_next_write: self.notes.is_behind });

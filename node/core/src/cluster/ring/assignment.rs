@@ -16,12 +16,12 @@
 use std::collections::VecDeque;
 
 use super::rendezvous::Score;
-use super::shares::{ShareHolder, Shares};
+use super::shares::{RingShares, ShareHolder};
 
 /// The flow. Nodes, partitions and zones are numbered.
 pub(super) struct Assignment<'a> {
     holders: &'a [ShareHolder],
-    shares: &'a Shares,
+    shares: &'a RingShares,
     /// By node and partition.
     scores: &'a [Vec<Score>],
     partitions_count: usize,
@@ -48,7 +48,7 @@ impl<'a> Assignment<'a> {
     /// Assigns `replicas` owners to each of `partitions_count` partitions.
     pub(super) fn of(
         holders: &'a [ShareHolder],
-        shares: &'a Shares,
+        shares: &'a RingShares,
         scores: &'a [Vec<Score>],
         replicas: usize,
         partitions_count: usize,
@@ -272,7 +272,7 @@ mod tests {
             let holders = zones.map(|zone| ShareHolder { zone, weight: 1 });
             let caps: Vec<usize> = (0..4).map(|_| 1 + (rng.next_u64() % 4) as usize).collect();
             let zone_cap = 1 + (rng.next_u64() % 2) as usize;
-            let shares = Shares { zone_cap, caps, unusable: Vec::new() };
+            let shares = RingShares { zone_cap, caps, unusable: Vec::new() };
             let mut score = || Score((rng.next_u64() >> 20).cast_signed());
             let scores: Vec<Vec<Score>> = (0..4).map(|_| (0..PARTITIONS).map(|_| score()).collect()).collect();
             let assignment = Assignment::of(&holders, &shares, &scores, REPLICAS, PARTITIONS);
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn replicas_that_fit_under_no_cap_go_above_one() {
         let holders = [0, 0, 1].map(|zone| ShareHolder { zone, weight: 1 });
-        let shares = Shares { zone_cap: 1, caps: vec![1, 1, 1], unusable: Vec::new() };
+        let shares = RingShares { zone_cap: 1, caps: vec![1, 1, 1], unusable: Vec::new() };
         let scores = [1, 2, 3].map(|score| vec![Score(score); 2]);
         let assignment = Assignment::of(&holders, &shares, &scores, 2, 2);
         assert_eq!(assignment.loads, [1, 1, 2]);

@@ -14,7 +14,7 @@ use shoal_protocol::layout::Intent;
 
 use super::assignment::Assignment;
 use super::rendezvous::Score;
-use super::shares::{ShareHolder, Shares};
+use super::shares::{RingShares, ShareHolder};
 
 /// The nodes of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Placement {
         let holders: Vec<ShareHolder> =
             nodes.iter().map(|(_, role)| ShareHolder { zone: zone_index(&role.zone), weight: role.weight }).collect();
         let replicas = usize::from(class.n).min(nodes.len());
-        let shares = Shares::of(&holders, zones.len(), replicas, usize::from(partitions_count));
+        let shares = RingShares::of(&holders, zones.len(), replicas, usize::from(partitions_count));
         let ids: Vec<NodeId> = nodes.iter().map(|&(node, _)| node).collect();
         let scores: Vec<Vec<Score>> =
             nodes.iter().map(|(node, role)| Score::of_node(*node, role.weight, partitions_count)).collect();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     /// Returns the ids and the shares of all nodes, in id order.
-    fn shares(intent: &Intent, n: u8) -> (Vec<NodeId>, Shares) {
+    fn shares(intent: &Intent, n: u8) -> (Vec<NodeId>, RingShares) {
         let zones: BTreeSet<String> = intent.nodes.values().map(|role| role.zone.clone()).collect();
         let holder = |role: &NodeRole| ShareHolder {
             zone: zones.iter().position(|zone| *zone == role.zone).unwrap(),
@@ -145,7 +145,7 @@ mod tests {
         };
         let holders: Vec<ShareHolder> = intent.nodes.values().map(holder).collect();
         let replicas = usize::from(n).min(holders.len());
-        (intent.nodes.keys().copied().collect(), Shares::of(&holders, zones.len(), replicas, usize::from(Q)))
+        (intent.nodes.keys().copied().collect(), RingShares::of(&holders, zones.len(), replicas, usize::from(Q)))
     }
 
     #[test]

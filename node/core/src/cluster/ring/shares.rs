@@ -18,7 +18,7 @@ pub(super) struct ShareHolder {
 
 /// How many replicas each node may hold.
 #[derive(Clone, Debug)]
-pub(super) struct Shares {
+pub(super) struct RingShares {
     /// Most replicas of one partition in one zone.
     pub(super) zone_cap: usize,
     /// By node: most slots, ceil(1.10 x fair share) and at most one per partition.
@@ -27,7 +27,7 @@ pub(super) struct Shares {
     pub(super) unusable: Vec<u32>,
 }
 
-impl Shares {
+impl RingShares {
     /// Computes the shares of `replicas` x `partitions` slots; `replicas` is at most the number of holders.
     pub(super) fn of(holders: &[ShareHolder], zones_count: usize, replicas: usize, partitions: usize) -> Self {
         let zone_cap = zone_cap(holders, zones_count, replicas);
@@ -116,7 +116,7 @@ const fn whole(share: u128) -> u32 {
     ((share + (1 << 32)) >> 64) as u32
 }
 
-/// Returns ceil(1.10 x share). Shares are rounded down by much less than 2^-32 of a slot. Subtracting 2^-32
+/// Returns ceil(1.10 x share). RingShares are rounded down by much less than 2^-32 of a slot. Subtracting 2^-32
 /// first makes the result right when 1.10 x share is a whole number.
 fn cap(share: u128) -> usize {
     ((share * 11 / 10).saturating_sub(1 << 32) >> 64) as usize + 1
@@ -132,24 +132,24 @@ mod tests {
 
     #[test]
     fn equal_nodes_may_hold_a_tenth_more_than_their_share() {
-        let shares = Shares::of(&holders(&[(0, 1), (0, 1), (0, 1), (0, 1), (0, 1)]), 1, 3, 256);
+        let shares = RingShares::of(&holders(&[(0, 1), (0, 1), (0, 1), (0, 1), (0, 1)]), 1, 3, 256);
         assert_eq!(shares.caps, [169; 5]); // 153.6 x 1.1 = 168.96
         assert_eq!(shares.unusable, [0; 5]);
         assert_eq!(shares.zone_cap, 3);
-        let exact = Shares::of(&holders(&[(0, 1); 10]), 1, 1, 1000);
+        let exact = RingShares::of(&holders(&[(0, 1); 10]), 1, 1, 1000);
         assert_eq!(exact.caps, [110; 10]);
     }
 
     #[test]
     fn a_node_holds_a_partition_once_and_its_unusable_share_is_reported() {
-        let shares = Shares::of(&holders(&[(0, 8), (1, 1), (2, 1)]), 3, 2, 100);
+        let shares = RingShares::of(&holders(&[(0, 8), (1, 1), (2, 1)]), 3, 2, 100);
         assert_eq!(shares.caps, [100, 55, 55]);
         assert_eq!(shares.unusable, [60, 0, 0]);
     }
 
     #[test]
     fn the_share_that_does_not_fit_into_a_full_zone_goes_to_other_zones() {
-        let shares = Shares::of(&holders(&[(0, 2), (0, 2), (1, 1), (2, 1)]), 3, 3, 60);
+        let shares = RingShares::of(&holders(&[(0, 2), (0, 2), (1, 1), (2, 1)]), 3, 3, 60);
         assert_eq!(shares.zone_cap, 1);
         assert_eq!(shares.caps, [33, 33, 60, 60]);
         assert_eq!(shares.unusable, [30, 30, 0, 0]);
@@ -157,6 +157,6 @@ mod tests {
 
     #[test]
     fn zones_with_too_few_nodes_raise_the_zone_cap() {
-        assert_eq!(Shares::of(&holders(&[(0, 1), (1, 1), (2, 1), (2, 1), (2, 1)]), 3, 5, 8).zone_cap, 3);
+        assert_eq!(RingShares::of(&holders(&[(0, 1), (1, 1), (2, 1), (2, 1), (2, 1)]), 3, 5, 8).zone_cap, 3);
     }
 }

@@ -14,7 +14,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use shoal_protocol::client::{DataRequest, ScanScope};
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
@@ -29,16 +29,16 @@ pub(crate) struct PendingCall<T> {
     pub(crate) call: Call,
 }
 
-/// The waiting requests, by the client's principal.
+/// The waiting requests, by the client's tenant.
 #[derive(Debug)]
 pub(crate) struct Backlog<T> {
-    queues: BTreeMap<PrincipalId, VecDeque<PendingCall<T>>>,
+    queues: BTreeMap<Tenant, VecDeque<PendingCall<T>>>,
     /// The clients that are throttled, each with the end of its throttle and its waiting requests.
-    throttled: BTreeMap<PrincipalId, (Instant, VecDeque<PendingCall<T>>)>,
+    throttled: BTreeMap<Tenant, (Instant, VecDeque<PendingCall<T>>)>,
     /// Number of requests in `queues`.
     count: usize,
     /// The client whose request started last.
-    last: Option<PrincipalId>,
+    last: Option<Tenant>,
     /// The `now` of the current loop iteration.
     iteration: Instant,
     /// The cost of the requests that this loop iteration has started.
@@ -75,7 +75,7 @@ impl<T: Copy> Backlog<T> {
 
     /// Returns whether a new request may start at once. If so, its cost is counted.
     pub(crate) fn admits(&mut self, now: Instant, call: &Call) -> bool {
-        let admits = self.count == 0 && self.has_time(now) && !self.throttled.contains_key(&call.account.id());
+        let admits = self.count == 0 && self.has_time(now) && !self.throttled.contains_key(&call.account.tenant());
         if admits {
             self.started(call);
         }
@@ -84,11 +84,11 @@ impl<T: Copy> Backlog<T> {
 
     pub(crate) fn push(&mut self, late: PendingCall<T>) {
         late.call.account.began();
-        let principal = late.call.account.id();
-        if let Some((_, queue)) = self.throttled.get_mut(&principal) {
+        let tenant = late.call.account.tenant();
+        if let Some((_, queue)) = self.throttled.get_mut(&tenant) {
             queue.push_back(late);
         } else {
-            self.queues.entry(principal).or_default().push_back(late);
+            self.queues.entry(tenant).or_default().push_back(late);
             self.count += 1;
         }
     }
@@ -101,11 +101,11 @@ impl<T: Copy> Backlog<T> {
         }
         let last = self.last.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.queues.range((last, Bound::Unbounded)).next().or_else(|| self.queues.first_key_value())?;
-        let principal = *next.0;
-        let queue = self.queues.get_mut(&principal)?;
+        let tenant = *next.0;
+        let queue = self.queues.get_mut(&tenant)?;
         let late = queue.pop_front()?;
         if queue.is_empty() {
-            self.queues.remove(&principal);
+            self.queues.remove(&tenant);
         }
         self.count -= 1;
         // A request past its deadline costs nothing, because it is only refused.
@@ -121,17 +121,17 @@ impl<T: Copy> Backlog<T> {
         self.iteration_cost_max = if time < LONG_INPUT { (2 * self.iteration_cost_max).min(ITERATION_COST) } else { 1 };
     }
 
-    pub(crate) fn throttle(&mut self, principal: PrincipalId, until: Instant) {
-        let queue = self.queues.remove(&principal).unwrap_or_default();
+    pub(crate) fn throttle(&mut self, tenant: Tenant, until: Instant) {
+        let queue = self.queues.remove(&tenant).unwrap_or_default();
         self.count -= queue.len();
-        let throttle = self.throttled.entry(principal).or_default();
+        let throttle = self.throttled.entry(tenant).or_default();
         throttle.0 = until;
         throttle.1.extend(queue);
     }
 
     /// Returns the end of a client's throttle; a time in the past if it has none.
-    pub(crate) fn throttled_until(&self, principal: PrincipalId) -> Instant {
-        self.throttled.get(&principal).map_or(Instant(0), |(until, _)| *until)
+    pub(crate) fn throttled_until(&self, tenant: Tenant) -> Instant {
+        self.throttled.get(&tenant).map_or(Instant(0), |(until, _)| *until)
     }
 
     /// Drops the requests of callers that have gone.
@@ -173,14 +173,14 @@ impl<T: Copy> Backlog<T> {
     /// Counts the cost of a request that starts now.
     fn started(&mut self, call: &Call) {
         self.spent += cost(&call.request);
-        self.last = Some(call.account.id());
+        self.last = Some(call.account.tenant());
     }
 
     fn end_throttles(&mut self, now: Instant) {
-        for (principal, (_, queue)) in self.throttled.extract_if(.., |_, (until, _)| *until <= now) {
+        for (tenant, (_, queue)) in self.throttled.extract_if(.., |_, (until, _)| *until <= now) {
             self.count += queue.len();
             if !queue.is_empty() {
-                self.queues.insert(principal, queue);
+                self.queues.insert(tenant, queue);
             }
         }
     }
@@ -203,7 +203,7 @@ impl<T: Copy> Backlog<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         ensure_count("requests of the backlog", self.count, self.queues.values().map(VecDeque::len).sum())?;
         let is_ready =
-            self.queues.iter().all(|(principal, queue)| !queue.is_empty() && !self.throttled.contains_key(principal));
+            self.queues.iter().all(|(tenant, queue)| !queue.is_empty() && !self.throttled.contains_key(tenant));
         ensure("each queue of the backlog can start a request", is_ready)
     }
 }
@@ -245,7 +245,7 @@ mod tests {
         };
         assert_eq!(broken(|backlog| backlog.count += 1), "requests of the backlog");
         assert_eq!(
-            broken(|backlog| _ = backlog.queues.insert(PrincipalId(1), VecDeque::new())),
+            broken(|backlog| _ = backlog.queues.insert(Tenant::of(1), VecDeque::new())),
             "each queue of the backlog can start a request"
         );
     }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::id::{PrincipalId, RequestId};
+use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::coordinator::{ClusterView, Coordinator, Effect, OVERLOADED};
 #[derive(Debug, Default)]
 pub(crate) struct DeferredResponses {
     /// The responses of each client that has any.
-    queues: BTreeMap<PrincipalId, VecDeque<DeferredResponse>>,
+    queues: BTreeMap<Tenant, VecDeque<DeferredResponse>>,
     served_at: Instant,
 }
 
@@ -55,8 +55,8 @@ impl<T: Copy> Coordinator<T> {
             && let work_bytes = entry.op.work_bytes(&response)
             && work_bytes > CHEAP_BYTES
             && matches!(entry.op, Op::Read(_) | Op::Scan(_) | Op::Watch(_))
-            && let principal = entry.reservation.account().id()
-            && (self.backlog.throttled_until(principal) > now || self.deferred.queues.contains_key(&principal))
+            && let tenant = entry.reservation.account().tenant()
+            && (self.backlog.throttled_until(tenant) > now || self.deferred.queues.contains_key(&tenant))
         {
             if !entry.reservation.grow_to(bytes) || entry.reservation.account().is_far_above_limit() {
                 return Some(PeerResponse::Refused(Refusal::Request(OVERLOADED)));
@@ -64,7 +64,7 @@ impl<T: Copy> Coordinator<T> {
             // This may exceed the share, because reads and scans have filled it with reserves for these very responses.
             let mut reservation = entry.reservation.account().reservation();
             reservation.set(bytes);
-            self.deferred.queues.entry(principal).or_default().push_back(DeferredResponse {
+            self.deferred.queues.entry(tenant).or_default().push_back(DeferredResponse {
                 arrived: now,
                 request_id,
                 response,
@@ -79,8 +79,8 @@ impl<T: Copy> Coordinator<T> {
     /// Handles a portion of the responses of a client whose throttle has ended.
     pub(crate) fn serve_deferred(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let now = around.now.instant;
-        let Some((_, principal)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
-        let Some(mut queue) = self.deferred.queues.remove(&principal) else { return };
+        let Some((_, tenant)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
+        let Some(mut queue) = self.deferred.queues.remove(&tenant) else { return };
         self.deferred.served_at = now;
         // The operations of some responses have ended meanwhile.
         queue.retain(|deferred| self.in_flight.get(&deferred.request_id).is_some());
@@ -93,7 +93,7 @@ impl<T: Copy> Coordinator<T> {
             drop(reservation);
             self.apply_response(around, request_id, response, out);
         }
-        self.deferred.queues.extend((!queue.is_empty()).then_some((principal, queue)));
+        self.deferred.queues.extend((!queue.is_empty()).then_some((tenant, queue)));
     }
 
     /// Returns whether responses wait only for the next loop iteration.
@@ -102,9 +102,9 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Returns when the next waiting response can be handled, and its client.
-    pub(crate) fn next_deferred(&self) -> Option<(Instant, PrincipalId)> {
-        let ends = self.deferred.queues.keys().map(|principal| (self.backlog.throttled_until(*principal), *principal));
-        ends.min().map(|(at, principal)| (at.max(self.deferred.served_at + Duration::from_micros(1)), principal))
+    pub(crate) fn next_deferred(&self) -> Option<(Instant, Tenant)> {
+        let ends = self.deferred.queues.keys().map(|tenant| (self.backlog.throttled_until(*tenant), *tenant));
+        ends.min().map(|(at, tenant)| (at.max(self.deferred.served_at + Duration::from_micros(1)), tenant))
     }
 }
 

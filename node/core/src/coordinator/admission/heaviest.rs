@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 
 use crate::coordinator::{Coordinator, OpId, PeerResponse};
 
 /// The bytes and the client of the largest request or response of an input. Of equal ones, the last counts.
 #[derive(Debug, Default)]
-pub(crate) struct HeaviestWork(Option<(usize, PrincipalId)>);
+pub(crate) struct HeaviestWork(Option<(usize, Tenant)>);
 
 impl HeaviestWork {
-    pub(crate) fn note(&mut self, principal: PrincipalId, bytes: usize) {
+    pub(crate) fn note(&mut self, tenant: Tenant, bytes: usize) {
         if self.0.is_none_or(|(most, _)| bytes >= most) {
-            self.0 = Some((bytes, principal));
+            self.0 = Some((bytes, tenant));
         }
     }
 }
@@ -24,7 +24,7 @@ impl HeaviestWork {
 impl<T: Copy> Coordinator<T> {
     /// Takes the time that the event loop has spent on the last input. Returns the bytes and the client of the largest
     /// request or response of that input.
-    pub fn took(&mut self, time: Duration) -> Option<(usize, PrincipalId)> {
+    pub fn took(&mut self, time: Duration) -> Option<(usize, Tenant)> {
         self.backlog.took(time);
         self.heaviest.0.take()
     }
@@ -34,7 +34,7 @@ impl<T: Copy> Coordinator<T> {
         if let Some(entry) = self.ops.get(&id)
             && let bytes @ 1.. = entry.op.work_bytes(response)
         {
-            self.heaviest.note(entry.reservation.account().id(), bytes);
+            self.heaviest.note(entry.reservation.account().tenant(), bytes);
         }
     }
 }

@@ -1,21 +1,21 @@
-//! Scans that wait for memory. The client that holds least memory comes first.
+//! Scans that wait for memory. The credential that holds least comes first, and of it the subject that holds least.
 //!
 //! Invariants: scans of one client start in the order in which they came, which is that of their ids. A scan that has
 //! ended does not stay here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use crate::admission::Account;
 use crate::coordinator::OpId;
 
-/// The waiting scans, by the name of the client's principal.
+/// The waiting scans, by tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    queues: BTreeMap<Arc<str>, (Account, BTreeSet<OpId>)>,
+    queues: BTreeMap<Tenant, (Account, BTreeSet<OpId>)>,
     /// When to check again whether there is memory; `None` if no scan waits.
     look_at: Option<Instant>,
 }
@@ -26,24 +26,24 @@ impl Waiting {
     }
 
     pub(crate) fn push(&mut self, now: Instant, account: &Account, op: OpId) {
-        let queue = self.queues.entry(Arc::clone(account.name())).or_insert_with(|| (account.clone(), BTreeSet::new()));
+        let queue = self.queues.entry(account.tenant()).or_insert_with(|| (account.clone(), BTreeSet::new()));
         queue.1.insert(op);
         self.look_at.get_or_insert(now + LOOK_AGAIN_AFTER);
     }
 
     /// Returns the scan that starts next.
     pub(crate) fn first(&self) -> Option<OpId> {
-        let least = self.queues.values().min_by_key(|(account, _)| account.held())?;
+        let least = self.queues.values().min_by_key(|(account, _)| account.memory())?;
         least.1.first().copied()
     }
 
     /// Removes a scan of `account`, if it waits.
     pub(crate) fn remove(&mut self, account: &Account, op: OpId) {
-        if let Some((_, queue)) = self.queues.get_mut(account.name())
+        if let Some((_, queue)) = self.queues.get_mut(&account.tenant())
             && queue.remove(&op)
             && queue.is_empty()
         {
-            self.queues.remove(account.name());
+            self.queues.remove(&account.tenant());
         }
     }
 

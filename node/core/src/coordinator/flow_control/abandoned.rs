@@ -65,7 +65,7 @@ impl<T: Copy> Coordinator<T> {
                     deadline: now,
                     request,
                     partition: None,
-                    principal: None,
+                    tenant: None,
                     horizon: sent.horizon,
                     caller: ended.caller,
                 });

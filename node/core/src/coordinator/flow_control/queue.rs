@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::id::{PrincipalId, RequestId};
+use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::time::Instant;
 
 use super::{OutgoingRequest, delta_bytes};
@@ -14,7 +14,7 @@ pub(super) struct RequestQueue<T> {
     /// Each request, with the number at which it is due.
     requests: BTreeMap<RequestId, (u64, OutgoingRequest<T>)>,
     /// The order of the requests of each client that has any.
-    orders: BTreeMap<Option<PrincipalId>, BTreeSet<(u64, RequestId)>>,
+    orders: BTreeMap<Option<Tenant>, BTreeSet<(u64, RequestId)>>,
     delta_bytes: usize,
 }
 
@@ -31,8 +31,8 @@ impl<T> RequestQueue<T> {
         self.requests.contains_key(&request_id)
     }
 
-    pub(super) fn has_client(&self, principal: Option<PrincipalId>) -> bool {
-        self.orders.contains_key(&principal)
+    pub(super) fn has_client(&self, tenant: Option<Tenant>) -> bool {
+        self.orders.contains_key(&tenant)
     }
 
     /// Returns the bytes of all deltas and operations in the requests.
@@ -42,7 +42,7 @@ impl<T> RequestQueue<T> {
 
     pub(super) fn push(&mut self, due: u64, request: OutgoingRequest<T>) {
         self.delta_bytes += delta_bytes(&request.request);
-        self.orders.entry(request.principal).or_default().insert((due, request.request_id));
+        self.orders.entry(request.tenant).or_default().insert((due, request.request_id));
         self.requests.insert(request.request_id, (due, request));
     }
 
@@ -58,11 +58,11 @@ impl<T> RequestQueue<T> {
     pub(super) fn remove(&mut self, id: RequestId) -> Option<OutgoingRequest<T>> {
         let (due, request) = self.requests.remove(&id)?;
         self.delta_bytes -= delta_bytes(&request.request);
-        if let Some(order) = self.orders.get_mut(&request.principal)
+        if let Some(order) = self.orders.get_mut(&request.tenant)
             && order.remove(&(due, id))
             && order.is_empty()
         {
-            self.orders.remove(&request.principal);
+            self.orders.remove(&request.tenant);
         }
         Some(request)
     }

@@ -21,7 +21,7 @@ fn reads_of_a_large_object_count_with_its_size_and_hold_up_no_small_read() {
     assert_eq!(scene.trace.matches("request 2 an object of up to 4500000 bytes").count(), 3, "the window has 16 MiB");
     assert_eq!(scene.coordinator.budget.held(), 40 * 4_500_000);
 
-    scene.principal = "other";
+    scene.tenant = "other";
     scene.start(get(None));
     [2, 3].into_iter().for_each(|node| scene.respond(node, scene.state(&put(1))));
     assert!(scene.trace.ends_with("response 9 got from 2\n"), "{}", scene.trace);
@@ -41,8 +41,8 @@ fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
 #[test]
 fn large_responses_wait_while_their_client_is_throttled() {
     let mut scene = flood();
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let large = Operation::Put { value: Value::json("1".repeat(100_000)) };
@@ -69,8 +69,8 @@ fn small_responses_that_complete_the_reads_of_a_large_object_wait_while_their_cl
         scene.respond(1, state.clone());
     }
 
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(1));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(1));
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, PeerResponse::Same, out));
     }

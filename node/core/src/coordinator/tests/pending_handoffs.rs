@@ -219,7 +219,7 @@ fn a_slow_primary_gets_a_fallback_after_the_hedge_delay_and_its_own_ack_still_co
 
 #[test]
 fn a_delta_that_a_primary_has_checked_and_refused_is_not_given_to_fallbacks() {
-    for refusal in [Refusal::Behind, Refusal::Overloaded] {
+    for refusal in [Refusal::Behind, Refusal::overloaded(Resource::Cpu)] {
         let mut scene = scene_of(5, QuorumMode::Sloppy);
         let (primaries, _) = scene.preference();
         scene.start(write(None));

@@ -93,8 +93,8 @@ fn a_small_response_begins_no_merge_of_large_rows_for_the_scan_of_a_throttled_cl
     let rows = vec![("c".into(), "k".into(), bind(&large, &mint, &Object::default()).unwrap().encode())];
     scene.respond(1, PeerResponse::Rows { rows, finished: true });
 
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(1));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(1));
     scene.respond(2, PeerResponse::Rows { rows: Vec::new(), finished: true });
     assert!(scene.response.is_none(), "{}", scene.trace);
     scene.wait(1);

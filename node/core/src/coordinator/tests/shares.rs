@@ -13,8 +13,8 @@ impl Scene {
         Self { coordinator: Coordinator::new(0, Budget::new(bytes)), ..Self::new() }
     }
 
-    fn request_as(&mut self, principal: &'static str, request: impl Into<DataRequest>) {
-        self.principal = principal;
+    fn request_as(&mut self, tenant: &'static str, request: impl Into<DataRequest>) {
+        self.tenant = tenant;
         self.start(request);
     }
 
@@ -215,8 +215,8 @@ fn a_batch_reads_no_more_than_a_response_carries() {
 fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
-    let mut refusal = |principal, count, watch: &watch::Watch| {
-        (0..count).for_each(|_| scene.request_as(principal, DataRequest::Watch(watch.clone())));
+    let mut refusal = |tenant, count, watch: &watch::Watch| {
+        (0..count).for_each(|_| scene.request_as(tenant, DataRequest::Watch(watch.clone())));
         scene.start_all();
         scene.refusal()
     };
@@ -234,7 +234,7 @@ fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on()
 #[test]
 fn a_client_that_requests_much_at_once_lets_others_wait_for_one_iteration_only() {
     let mut scene = Scene::new();
-    scene.principal = "hog";
+    scene.tenant = "hog";
     (0..3).for_each(|_| scene.start_batch(vec![get(Some(1)); 1_000]));
     let at_once = scene.requests.len();
     assert!((1..1_000).contains(&at_once), "{at_once}");
@@ -245,7 +245,7 @@ fn a_client_that_requests_much_at_once_lets_others_wait_for_one_iteration_only()
     scene.now.instant = scene.coordinator.next_deadline().unwrap();
     scene.run(Coordinator::tick);
     assert_eq!(scene.coordinator.in_flight(), waiting);
-    let bobs = scene.coordinator.ops.select(|_, entry| &**entry.reservation.account().name() == "bob").len();
+    let bobs = scene.coordinator.ops.select(|_, entry| entry.reservation.account().tenant() == "bob".into()).len();
     assert_eq!(bobs, 1, "bob's request has started");
 
     let now = scene.now.instant;
@@ -258,10 +258,10 @@ fn a_client_that_requests_much_at_once_lets_others_wait_for_one_iteration_only()
 fn the_requests_of_a_throttled_client_wait_and_those_of_others_start() {
     let mut scene = Scene::new();
     let end = scene.now.instant + Duration::from_millis(160);
-    scene.coordinator.throttle(scene.coordinator.budget.account("hog").id(), end);
-    for principal in ["hog", "bob"] {
-        (0..5).for_each(|_| scene.request_as(principal, get(Some(1))));
-        assert_eq!(scene.coordinator.backlog.len(), 5, "{principal}");
+    scene.coordinator.throttle(scene.coordinator.budget.account("hog").tenant(), end);
+    for tenant in ["hog", "bob"] {
+        (0..5).for_each(|_| scene.request_as(tenant, get(Some(1))));
+        assert_eq!(scene.coordinator.backlog.len(), 5, "{tenant}");
     }
     assert!(!scene.coordinator.has_backlog(), "the event loop can rest until the throttle ends");
 
@@ -274,10 +274,10 @@ fn the_requests_of_a_throttled_client_wait_and_those_of_others_start() {
 #[test]
 fn the_client_with_the_largest_request_or_response_pays_for_an_input() {
     let mut scene = Scene::new();
-    let hog = Some(scene.coordinator.budget.account("hog").id());
+    let hog = Some(scene.coordinator.budget.account("hog").tenant());
     let payer = |scene: &mut Scene| {
         scene.request_as("bob", get(Some(1)));
-        scene.coordinator.took(Duration::ZERO).map(|(_, principal)| principal)
+        scene.coordinator.took(Duration::ZERO).map(|(_, tenant)| tenant)
     };
     scene.request_as("hog", get(Some(1)));
     let (request_id, _) = scene.requests[0];
@@ -339,7 +339,9 @@ fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
 fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     let mut scene = Scene::new();
     let start = scene.now.instant;
-    scene.coordinator.throttle(scene.coordinator.budget.account(scene.principal).id(), start + Duration::from_secs(60));
+    scene
+        .coordinator
+        .throttle(scene.coordinator.budget.account(scene.tenant).tenant(), start + Duration::from_secs(60));
     // The first request has the later deadline.
     scene.now.instant = start + Duration::from_secs(30);
     scene.start(get(Some(1)));
@@ -348,7 +350,7 @@ fn an_expired_batch_leaves_no_items_behind_an_older_request() {
 
     scene.wait(2_000);
     let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("{}", scene.trace) };
-    assert_eq!(results, [Err(OVERLOADED), Err(OVERLOADED)]);
+    assert_eq!(results, [const { Err(RequestError::overloaded(Resource::Cpu)) }; 2]);
     assert_eq!(scene.coordinator.backlog.len(), 1);
 }
 

@@ -100,9 +100,9 @@ fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     let mut scene = Scene::new();
     let cursor = scene.cursor();
     scene.watch(cursor);
-    scene.respond(2, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(2, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     assert_eq!(scene.response, None);
-    scene.respond(3, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(3, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
 }
 
@@ -146,7 +146,7 @@ fn a_watch_is_overloaded_if_too_many_replicas_refuse_to_show_a_key() {
     scene.watch(cursor);
     (1..=3).for_each(|node| scene.respond(node, changed(&[("k", 11)], 11, false)));
     scene.wait(5);
-    scene.respond(1, PeerResponse::Refused(Refusal::Overloaded));
+    scene.respond(1, PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     assert!(matches!(scene.response, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.response);
 }
 
@@ -169,8 +169,8 @@ fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
 fn the_watches_of_a_throttled_client_merge_nothing_until_the_throttle_has_ended() {
     let mut scene = Scene::new();
     scene.watch_tenfold();
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let object = bind(&Operation::Put { value: Value::json("1".repeat(1_000)) }, &mint, &Object::default()).unwrap();
@@ -216,8 +216,8 @@ fn watches_that_share_no_row_merge_their_large_objects_in_different_iterations()
 fn a_small_response_begins_no_merge_of_large_objects_for_the_watches_of_a_throttled_client() {
     let mut scene = Scene::new();
     show_different_large_objects(&mut scene);
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
     assert_eq!(scene.respond_to_all(2, &shown(&put(1), 11)), []);
     scene.wait(10);
     assert_eq!(scene.trace.matches("response 9").count(), 1, "{}", scene.trace);
@@ -232,8 +232,8 @@ fn each_response_that_waits_for_the_end_of_a_throttle_counts_in_the_budget() {
     scene.respond(1, changed(&KEYS.map(|key| (key, 11)), 11, false));
     scene.requests.clear();
     scene.wait(5);
-    let principal = scene.coordinator.budget.account(scene.principal).id();
-    scene.coordinator.throttle(principal, scene.now.instant + Duration::from_millis(10));
+    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
+    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let object = bind(&Operation::Put { value: Value::json("1".repeat(10_000)) }, &mint, &Object::default()).unwrap();
@@ -335,8 +335,8 @@ fn a_watch_sends_its_own_request_if_the_principal_that_it_follows_is_refused_for
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();
     scene.requests.clear();
-    for principal in ["costly", "costly", "modest"] {
-        scene.principal = principal;
+    for tenant in ["costly", "costly", "modest"] {
+        scene.tenant = tenant;
         scene.watch(cursor.clone());
     }
     scene.respond_to_all(1, &changed(&[("k", 11)], 11, false));
@@ -344,7 +344,7 @@ fn a_watch_sends_its_own_request_if_the_principal_that_it_follows_is_refused_for
     scene.wait(5);
 
     for node in [1, 2] {
-        scene.respond_to_all(node, &PeerResponse::Refused(Refusal::Overloaded));
+        scene.respond_to_all(node, &PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
     }
     assert_eq!([1, 2].map(|node| scene.respond_to_all(node, &shown(&put(1), 11)).len()), [0, 1], "{}", scene.trace);
 }

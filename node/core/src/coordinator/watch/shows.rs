@@ -3,18 +3,18 @@
 //!
 //! Shape: the first request for an object is sent. While it has no response, further requests for the same
 //! object *follow* it: they are not sent, and get its response. If that response is older than the change that a
-//! watch has heard of, the watch asks again. A watch also asks again if the replica has refused another principal as overloaded.
+//! watch has heard of, the watch asks again. A watch also asks again if the replica has refused another tenant as overloaded.
 //! `shared_rows` merges the responses once for all watches.
 //! A response can have thousands of followers. So they get it in portions, over several iterations of the event loop.
 //! Invariant: a request never waits for one that may stay without a response. When the first request is
-//! close to its deadline, the next one with a later deadline is sent, and takes over the followers. A principal can delay its
-//! own requests at a replica, so the followers of other principals ask again after `PATIENCE`.
+//! close to its deadline, the next one with a later deadline is sent, and takes over the followers. A tenant can delay its
+//! own requests at a replica, so the followers of other tenants ask again after `PATIENCE`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
@@ -26,7 +26,7 @@ pub(crate) struct Shows {
     /// The request that others can follow, for each node and object.
     leading: BTreeMap<(NodeId, Place), RequestId>,
     open: BTreeMap<RequestId, OpenShow>,
-    /// The requests that other principals follow, by the time at which these ask again.
+    /// The requests that other tenants follow, by the time at which these ask again.
     followed: BTreeSet<(Instant, RequestId)>,
     /// The responses that some followers have not got yet. They are served round robin.
     due: VecDeque<(SharedResponse, VecDeque<RequestId>)>,
@@ -38,10 +38,10 @@ pub(crate) struct Shows {
 struct OpenShow {
     to: NodeId,
     place: Place,
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     deadline: Instant,
-    followers: Vec<(RequestId, Option<PrincipalId>)>,
-    /// When the followers of other principals ask again; `None` if there are none.
+    followers: Vec<(RequestId, Option<Tenant>)>,
+    /// When the followers of other tenants ask again; `None` if there are none.
     followed_until: Option<Instant>,
 }
 
@@ -49,15 +49,15 @@ struct OpenShow {
 #[derive(Clone, Debug)]
 struct SharedResponse {
     place: Place,
-    /// The principal that the replica has responded to.
-    principal: Option<PrincipalId>,
+    /// The tenant that the replica has responded to.
+    tenant: Option<Tenant>,
     /// `None` if the followers get no response, and must ask again.
     response: Option<PeerResponse>,
 }
 
 impl Shows {
     /// Returns whether a request for the object at `place` must be sent. If not, it follows a request that was sent
-    /// before. It follows none of another principal that `is_waiting` for capacity, because that can take long.
+    /// before. It follows none of another tenant that `is_waiting` for capacity, because that can take long.
     pub(crate) fn is_first<T>(
         &mut self,
         now: Instant,
@@ -65,19 +65,18 @@ impl Shows {
         place: &Place,
         is_waiting: impl Fn(RequestId) -> bool,
     ) -> bool {
-        let OutgoingRequest { to, request_id, deadline, principal, .. } = *outgoing;
+        let OutgoingRequest { to, request_id, deadline, tenant, .. } = *outgoing;
         let is_live = |open: &OpenShow| open.deadline >= now + TIME_LEFT_MIN;
         let first = self.leading.insert((to, place.clone()), request_id);
         let mut followers = Vec::new();
-        let is_stuck = |first: &RequestId| {
-            self.open.get(first).is_some_and(|open| open.principal != principal) && is_waiting(*first)
-        };
+        let is_stuck =
+            |first: &RequestId| self.open.get(first).is_some_and(|open| open.tenant != tenant) && is_waiting(*first);
         if let Some(first) = first.filter(|first| !is_stuck(first))
             && let Some(open) = self.open.get(&first)
         {
             if is_live(open) || (now < deadline && deadline <= open.deadline) {
                 self.leading.insert((to, place.clone()), first);
-                self.follow(now, first, (request_id, principal));
+                self.follow(now, first, (request_id, tenant));
                 return false;
             }
             followers = self.remove(first).map(|open| open.followers).unwrap_or_default();
@@ -89,17 +88,16 @@ impl Shows {
             self.leading.retain(|_, first| *first == request_id || self.open.contains_key(first));
         }
 
-        let open =
-            OpenShow { to, place: place.clone(), principal, deadline, followers: Vec::new(), followed_until: None };
+        let open = OpenShow { to, place: place.clone(), tenant, deadline, followers: Vec::new(), followed_until: None };
         self.open.insert(request_id, open);
         followers.into_iter().for_each(|follower| self.follow(now, request_id, follower));
         true
     }
 
-    fn follow(&mut self, now: Instant, first: RequestId, follower: (RequestId, Option<PrincipalId>)) {
+    fn follow(&mut self, now: Instant, first: RequestId, follower: (RequestId, Option<Tenant>)) {
         let Some(open) = self.open.get_mut(&first) else { return };
         open.followers.push(follower);
-        if follower.1 != open.principal && open.followed_until.is_none() {
+        if follower.1 != open.tenant && open.followed_until.is_none() {
             self.followed.insert((*open.followed_until.insert(now + PATIENCE), first));
         }
     }
@@ -112,15 +110,15 @@ impl Shows {
         Some(open)
     }
 
-    /// Lets the followers that have waited too long for another principal ask again.
+    /// Lets the followers that have waited too long for another tenant ask again.
     fn release_followers(&mut self, now: Instant) {
         while let Some(&(until, first)) = self.followed.first().filter(|(until, _)| *until <= now) {
             self.followed.remove(&(until, first));
             let Some(open) = self.open.get_mut(&first) else { continue };
             open.followed_until = None;
             self.leading.remove(&(open.to, open.place.clone()));
-            let others = open.followers.extract_if(.., |(_, principal)| *principal != open.principal);
-            let shared = SharedResponse { place: open.place.clone(), principal: open.principal, response: None };
+            let others = open.followers.extract_if(.., |(_, tenant)| *tenant != open.tenant);
+            let shared = SharedResponse { place: open.place.clone(), tenant: open.tenant, response: None };
             self.due.push_back((shared, others.map(|(request_id, _)| request_id).collect()));
         }
     }
@@ -142,7 +140,7 @@ impl Shows {
             self.leading.remove(&object);
         }
         if !open.followers.is_empty() {
-            let shared = SharedResponse { place: object.1, principal: open.principal, response: response.cloned() };
+            let shared = SharedResponse { place: object.1, tenant: open.tenant, response: response.cloned() };
             self.due.push_back((shared, open.followers.into_iter().map(|(request_id, _)| request_id).collect()));
         }
     }
@@ -209,9 +207,9 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let Some(sent) = self.in_flight.get(&follower).copied() else { return };
-        let principal = self.ops.get(&sent.op).map(|entry| entry.reservation.account().id());
+        let tenant = self.ops.get(&sent.op).map(|entry| entry.reservation.account().tenant());
         let is_meant = |response: &PeerResponse| {
-            *response != PeerResponse::Refused(Refusal::Overloaded) || principal == shared.principal
+            !matches!(response, PeerResponse::Refused(Refusal::Overloaded { .. })) || tenant == shared.tenant
         };
         let Some(response) = shared.response.clone().filter(is_meant) else {
             self.in_flight.remove(&follower);
@@ -231,7 +229,7 @@ const QUANTUM_BYTES: usize = 32 << 10;
 const PORTION_COUNT: usize = 64;
 /// Time that a request must have until its deadline so that others can follow it. Guess.
 const TIME_LEFT_MIN: Duration = Duration::from_secs(1);
-/// Longest time that a request follows that of another principal. Guess: more than a round trip around the world.
+/// Longest time that a request follows that of another tenant. Guess: more than a round trip around the world.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// Expired requests are removed only when at least this many requests are open.
 const OPEN_COUNT_MIN: usize = 1_024;
@@ -260,7 +258,7 @@ mod tests {
             horizon: Day::NONE,
             request: ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max: None }),
             partition: None,
-            principal: None,
+            tenant: None,
             caller: (),
         }
     }
@@ -286,9 +284,9 @@ mod tests {
     fn a_request_follows_that_of_another_principal_only_if_it_was_sent() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         let mut shows = Shows::default();
-        let mut send = |number, principal| {
+        let mut send = |number, tenant| {
             let outgoing = OutgoingRequest {
-                principal: Some(PrincipalId(principal)),
+                tenant: Some(Tenant::of(tenant)),
                 ..show(NodeId(1), RequestId(number), Instant(60_000_000))
             };
             shows.is_first(Instant(0), &outgoing, &place, |first| first == RequestId(1))
@@ -300,17 +298,12 @@ mod tests {
     #[test]
     fn a_request_follows_a_slow_one_of_another_principal_only_for_a_short_time() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let send = |shows: &mut Shows, now, number, principal| {
+        let send = |shows: &mut Shows, now, number, tenant| {
             let outgoing = show(NodeId(1), RequestId(number), Instant(60_000_000));
-            shows.is_first(
-                now,
-                &OutgoingRequest { principal: Some(PrincipalId(principal)), ..outgoing },
-                &place,
-                |_| false,
-            )
+            shows.is_first(now, &OutgoingRequest { tenant: Some(Tenant::of(tenant)), ..outgoing }, &place, |_| false)
         };
         let mut shows = Shows::default();
-        let sent = [(1, 7), (2, 7), (3, 8)].map(|(number, principal)| send(&mut shows, Instant(0), number, principal));
+        let sent = [(1, 7), (2, 7), (3, 8)].map(|(number, tenant)| send(&mut shows, Instant(0), number, tenant));
         assert_eq!(sent, [true, false, false]);
 
         let later = Instant(0) + PATIENCE;

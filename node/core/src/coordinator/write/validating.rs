@@ -85,7 +85,7 @@ impl Write {
             self.is_unfit = true;
         }
         self.is_unfit |=
-            matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded);
+            matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded { .. });
         if self.validators.close(from) {
             return Step::Pending;
         }
@@ -114,7 +114,7 @@ impl Write {
                 | Refusal::NotSynced
                 | Refusal::Behind
                 | Refusal::Storage
-                | Refusal::Overloaded
+                | Refusal::Overloaded { .. }
                 | Refusal::Malformed
                 | Refusal::Unsupported
                 | Refusal::Taken

@@ -3,19 +3,19 @@
 //! Source: docs/design/requests.md#overload.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::{Instant, Now};
 
 use super::WorkerRun;
-use crate::admission::{Account, Budget, admits, is_small};
+use crate::admission::{Account, Budget, is_small};
 use crate::coordinator::Call;
 use crate::decommission::DRAINING;
-use crate::node::clients::{RETRY_AFTER_MS, respond};
+use crate::node::clients::respond;
 use crate::node::work::{PassedWork, StepContext};
 use crate::node::{Caller, ClientTag, ConnectionId};
 
@@ -70,8 +70,8 @@ impl WorkerRun<'_> {
     fn admit_call(&mut self, now: Now, caller: &Caller, call: ClientCall) -> Result<Call<ClientRequest>, RequestError> {
         let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
         let refusal = self.node.permit(now, &caller.principal, &call.request).err();
-        let account = self.state.accounts.of(&self.node.budget, &caller.principal.name);
-        self.state.throttles.note_request(now.instant, account.id());
+        let account = self.state.accounts.of(&self.node.budget, caller.principal.tenant);
+        self.state.throttles.note_request(now.instant, account.tenant());
         let rights = caller.principal.rights.clone();
         let call = Call { session: caller.session, rights, account, deadline, request: call.request };
         refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
@@ -81,9 +81,9 @@ impl WorkerRun<'_> {
     fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
         let Call { account, request, rights, .. } = call;
         if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
-            && !self.state.quick_responses.admit(now.instant, account.name())
+            && !self.state.quick_responses.admit(now.instant, account.tenant())
         {
-            return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+            return Some(RequestError::overloaded(Resource::Cpu));
         }
         if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
             return None;
@@ -104,11 +104,11 @@ impl WorkerRun<'_> {
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }
-        if let Err(error) = self.node.cluster_work.admit(now.instant, account.id(), rights, request) {
+        if let Err(error) = self.node.cluster_work.admit(now.instant, account.tenant(), rights, request) {
             return Some(error);
         }
         let left = self.write_space();
-        writes.then(|| self.node.writers.admit(now.instant, account.id(), request, left).err()).flatten()
+        writes.then(|| self.node.writers.admit(now.instant, account.tenant(), request, left).err()).flatten()
     }
 
     /// Checks that a client may begin one more request.
@@ -116,47 +116,48 @@ impl WorkerRun<'_> {
         let node = self.node;
         let waiting = node.lookups.len() + node.gatherings.len() + node.routing.metadata_calls.changes.len();
         let in_flight = self.state.open_requests_count() + self.state.others.requests_count + waiting;
-        let (count_max, own) = (node.config.limits.requests_max, account.requests_count());
+        let (count_max, own) = (node.config.limits.requests_max, account.requests());
         // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
         // bounds the requests of many small clients.
-        let has_capacity = is_small(count_max, own + 1) || admits(count_max, in_flight, own, 1);
-        if has_capacity { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
+        let is_modest = is_small(count_max, own.subject + 1) && (own.subject == 0 || own.credential / 2 < count_max);
+        let has_capacity = is_modest || own.admits(count_max, in_flight, 1);
+        if has_capacity { Ok(()) } else { Err(RequestError::overloaded(Resource::Requests)) }
     }
 }
 
 /// The accounts that a worker has used lately. The budget finds one only behind a lock, which all workers share.
 #[derive(Debug, Default)]
-pub(super) struct Accounts(BTreeMap<Arc<str>, Account>);
+pub(super) struct Accounts(BTreeMap<Tenant, Account>);
 
 impl Accounts {
-    fn of(&mut self, budget: &Budget, name: &str) -> Account {
-        if let Some(account) = self.0.get(name) {
+    fn of(&mut self, budget: &Budget, tenant: Tenant) -> Account {
+        if let Some(account) = self.0.get(&tenant) {
             return account.clone();
         }
         if self.0.len() >= ACCOUNTS_COUNT_MAX {
             self.0.clear();
         }
-        let account = budget.account(name);
-        self.0.insert(Arc::clone(account.name()), account.clone());
+        let account = budget.account(tenant);
+        self.0.insert(tenant, account.clone());
         account
     }
 }
 
-/// The requests about the cluster that were admitted in this iteration of the event loop, by principal. They need a
+/// The requests about the cluster that were admitted in this iteration of the event loop, by tenant. They need a
 /// limit of their own, because they do not pass the coordinator, which shares the node's time between clients.
 #[derive(Debug, Default)]
 pub(super) struct QuickResponses {
     iteration: Instant,
-    counts: BTreeMap<Arc<str>, usize>,
+    counts: BTreeMap<Tenant, usize>,
 }
 
 impl QuickResponses {
     /// Counts a request, unless its client has sent too many in this loop iteration.
-    fn admit(&mut self, now: Instant, principal: &Arc<str>) -> bool {
+    fn admit(&mut self, now: Instant, tenant: Tenant) -> bool {
         if std::mem::replace(&mut self.iteration, now) != now {
             self.counts.clear();
         }
-        let count = self.counts.entry(Arc::clone(principal)).or_default();
+        let count = self.counts.entry(tenant).or_default();
         *count += 1;
         *count <= QUICK_RESPONSES_MAX
     }
@@ -172,6 +173,8 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, RequestId};
 
@@ -186,7 +189,7 @@ mod tests {
         let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
         // The rig reads no rows, so each request that is admitted stays open.
         let mut is_admitted = |name: &str, count| {
-            let principal = Arc::new(Principal { name: name.into(), ..Principal::operator() });
+            let principal = Arc::new(Principal::named(name, None));
             let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
             let call = ClientCall {
                 deadline_ms: 1_000,
@@ -201,10 +204,10 @@ mod tests {
     #[test]
     fn cluster_requests_are_limited_for_each_client_in_each_iteration() {
         let mut responses = QuickResponses::default();
-        let [ada, bob] = ["ada", "bob"].map(Arc::from);
-        let admitted = (0..1_000).filter(|_| responses.admit(Instant(5), &ada)).count();
+        let [ada, bob] = ["ada", "bob"].map(Tenant::from);
+        let admitted = (0..1_000).filter(|_| responses.admit(Instant(5), ada)).count();
         assert_eq!(admitted, QUICK_RESPONSES_MAX);
-        assert!(responses.admit(Instant(5), &bob));
-        assert!(responses.admit(Instant(6), &ada));
+        assert!(responses.admit(Instant(5), bob));
+        assert!(responses.admit(Instant(6), ada));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{Applied, PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_storage::hint_partition;
@@ -18,15 +18,15 @@ use crate::replica::{IncomingRequest, Replica};
 impl WorkerRun<'_> {
     /// Handles a request of another node.
     pub(super) fn peer_call(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
-        if !self.node.admits_call(cx, peer, &call, self.is_full_for(call.principal)) {
+        if !self.node.admits_call(cx, peer, &call, self.is_full_for(call.tenant)) {
             return;
         }
-        let (principal, requester) = (call.principal, peer.requester(&call));
+        let (tenant, requester) = (call.tenant, peer.requester(&call));
         let PeerRequest::Replica(request) = call.request else { return cx.pass(PassedWork::PeerCall(peer, call)) };
 
         let now = cx.now.instant;
         let left = self.write_space();
-        match principal.map(|of| self.node.writers.admit_replicated(now, of, &request, left)) {
+        match tenant.map(|of| self.node.writers.admit_replicated(now, of, &request, left)) {
             Some(Err(why)) => self.refuse(cx, requester, why),
             Some(Ok(())) | None => {
                 self.serve(cx, requester, now + Duration::from_millis(u64::from(call.deadline_ms)), request);
@@ -36,11 +36,11 @@ impl WorkerRun<'_> {
 
     /// Returns whether too many requests wait in the cells. A client with short queues can exceed the limit by a
     /// reserve.
-    fn is_full_for(&self, principal: Option<PrincipalId>) -> bool {
+    fn is_full_for(&self, tenant: Option<Tenant>) -> bool {
         let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
         let count_max = self.node.config.limits.replica_requests_max;
-        let own = |principal| self.cells.iter().map(|cell| cell.queued_count(principal)).sum();
-        count >= count_max && !principal.is_some_and(|principal| admits(count_max, count, own(principal), 1))
+        let own = |tenant| self.cells.iter().map(|cell| cell.queued_count(tenant)).sum();
+        count >= count_max && !tenant.is_some_and(|tenant| admits(count_max, count, own(tenant), 1))
     }
 
     /// Serves a request for data. Hints need the whole node, and so does a request for another worker's cell, whose keyspace
@@ -60,7 +60,7 @@ impl WorkerRun<'_> {
             {
                 self.dispatch_request(
                     cx,
-                    IncomingRequest { from, deadline, partition, principal: from.principal(), request },
+                    IncomingRequest { from, deadline, partition, tenant: from.tenant(), request },
                 );
             }
             Ok(_) => cx.pass(PassedWork::Serve { from, deadline, request }),
@@ -95,7 +95,7 @@ impl WorkerRun<'_> {
                 if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &response {
                     self.note_ack(from, applied);
                 }
-                self.respond_to(cx, Requester::Coordinator { request_id: request, principal: None }, response);
+                self.respond_to(cx, Requester::Coordinator { request_id: request, tenant: None }, response);
             }
             Some(CallId { owner: Owner::Proposer, number }) => {
                 if let PeerResponse::Voted(voted) = &response {
@@ -118,6 +118,7 @@ impl WorkerRun<'_> {
 #[cfg(test)]
 mod tests {
     use shoal_protocol::address::Place;
+    use shoal_protocol::error::Resource;
     use shoal_protocol::peer::Refusal;
 
     use super::*;
@@ -130,15 +131,15 @@ mod tests {
         let mut rig = Rig::with(config, 1);
         let place = place_in(rig.keyspace(), 0, 1);
         // The rig reads no rows, so each read waits.
-        let mut read = |principal, key: u32| {
+        let mut read = |tenant, key: u32| {
             let place = Place { key: key.to_string().into(), ..place.clone() };
             let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
-            rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
+            rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             std::mem::take(&mut rig.refusals)
         };
         assert!((0..4_000).all(|key| read(1, key).is_empty()));
-        assert_eq!(read(1, 4_000), [Refusal::Overloaded]);
+        assert_eq!(read(1, 4_000), [Refusal::overloaded(Resource::Disk)]);
         assert_eq!(read(2, 4_000), []);
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: only the worker with a key's cell proposes for the key, because two proposers of one node could use the same ballot.
 
 use shoal_protocol::conditional::Proposal;
-use shoal_protocol::id::{Partition, PrincipalId};
+use shoal_protocol::id::{Partition, Tenant};
 use shoal_protocol::peer::{PeerCall, PeerRequest};
 use shoal_protocol::time::Instant;
 
@@ -33,16 +33,16 @@ impl WorkerRun<'_> {
     }
 
     fn request_vote(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingVoteRequest) {
-        let OutgoingVoteRequest { to, request_id, deadline, partition, principal, request } = outgoing;
-        let principal = Some(principal);
+        let OutgoingVoteRequest { to, request_id, deadline, partition, tenant, request } = outgoing;
+        let tenant = Some(tenant);
         if to == self.node.config.node {
-            self.count_own_write(principal, &request);
-            let from = Requester::Proposer { request_id, principal };
-            self.serve_partition(cx, IncomingRequest { from, deadline, partition, principal, request });
+            self.count_own_write(tenant, &request);
+            let from = Requester::Proposer { request_id, tenant };
+            self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
         } else {
             let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             let request = CallId { owner: Owner::Proposer, number: request_id.0 }.into();
-            cx.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
+            cx.out.push(Effect::Call { to, request, call: PeerCall { tenant, ..call } });
         }
     }
 
@@ -54,10 +54,9 @@ impl WorkerRun<'_> {
         partition: Partition,
         proposal: Proposal,
     ) -> ProposerInput<Requester> {
-        let principal = from.principal().unwrap_or(PrincipalId(0));
-        let may_only_remove =
-            proposal.write.is_some() && self.node.writers.may_only_remove(principal, self.write_space());
-        ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal })
+        let tenant = from.tenant().unwrap_or(Tenant::BACKGROUND);
+        let may_only_remove = proposal.write.is_some() && self.node.writers.may_only_remove(tenant, self.write_space());
+        ProposerInput::Proposed(ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal })
     }
 }
 

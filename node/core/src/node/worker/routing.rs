@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_protocol::conditional::Voted;
-use shoal_protocol::id::{Partition, PrincipalId};
+use shoal_protocol::id::{Partition, Tenant};
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_storage::CellId;
 
@@ -73,7 +73,7 @@ impl WorkerRun<'_> {
     pub(in crate::node) fn send_to_cell(&mut self, cx: &mut StepContext<'_>, incoming: IncomingRequest<Requester>) {
         let now = cx.now;
         let cell = self.node.cells.id_of(incoming.partition);
-        self.state.requests_count += u64::from(incoming.principal.is_some());
+        self.state.requests_count += u64::from(incoming.tenant.is_some());
         self.run_cell(cx, cell, |replica, effects| replica.handle_request(now, incoming, effects));
     }
 
@@ -105,7 +105,7 @@ impl WorkerRun<'_> {
 
     /// Passes a request of the coordinator to a cell of this worker, or sends it.
     fn route_request(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingRequest<ClientTag>) {
-        let OutgoingRequest { to, request_id, deadline, request, partition, principal, horizon, caller } = outgoing;
+        let OutgoingRequest { to, request_id, deadline, request, partition, tenant, horizon, caller } = outgoing;
         let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
         if is_read_repair && horizon != self.node.cluster.metadata.calendar().horizon {
             return;
@@ -116,14 +116,14 @@ impl WorkerRun<'_> {
             cx.out.push(Effect::Traced(Traced::RequestSent { request_id, to, what, caller }));
         }
 
-        let from = Requester::Coordinator { request_id, principal };
+        let from = Requester::Coordinator { request_id, tenant };
         if to != self.node.config.node || self.is_for_other_worker(partition, &request) {
             let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
-            return cx.out.push(Effect::Call { to, request: request_id, call: PeerCall { principal, ..call } });
+            return cx.out.push(Effect::Call { to, request: request_id, call: PeerCall { tenant, ..call } });
         }
-        self.count_own_write(principal, &request);
+        self.count_own_write(tenant, &request);
         if let Some(partition) = partition {
-            self.serve_partition(cx, IncomingRequest { from, deadline, partition, principal, request });
+            self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
         } else {
             self.serve(cx, from, deadline, request);
         }
@@ -131,10 +131,10 @@ impl WorkerRun<'_> {
 
     /// Counts a write that this worker asks of its own cells. Other writes are counted when their replica requests
     /// arrive.
-    pub(super) fn count_own_write(&mut self, principal: Option<PrincipalId>, request: &ReplicaRequest) {
-        if let Some(principal) = principal.filter(|_| request.written_bytes().is_some()) {
+    pub(super) fn count_own_write(&mut self, tenant: Option<Tenant>, request: &ReplicaRequest) {
+        if let Some(tenant) = tenant.filter(|_| request.written_bytes().is_some()) {
             let left = self.write_space();
-            self.node.writers.count(principal, request, left);
+            self.node.writers.count(tenant, request, left);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Now;
 
@@ -17,19 +17,17 @@ impl WorkerState {
     pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Requester>], now: Now, time: Duration) {
         let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
         let coordinated = self.coordinator.took(time);
-        let is_outweighed = |bytes, principal| {
-            coordinated.is_some_and(|(other_bytes, other)| other != principal && other_bytes > bytes)
-        };
-        let heavy = heaviest.filter(|&(bytes, principal)| bytes >= HEAVY_BYTES && !is_outweighed(bytes, principal));
+        let is_outweighed =
+            |bytes, tenant| coordinated.is_some_and(|(other_bytes, other)| other != tenant && other_bytes > bytes);
+        let heavy = heaviest.filter(|&(bytes, tenant)| bytes >= HEAVY_BYTES && !is_outweighed(bytes, tenant));
         // A client also uses the node while its earlier requests go on.
-        coordinated.into_iter().for_each(|(_, principal)| self.throttles.note_request(now.instant, principal));
+        coordinated.into_iter().for_each(|(_, tenant)| self.throttles.note_request(now.instant, tenant));
         self.coordinator.set_shared(self.throttles.is_shared(now.instant));
-        if let Some((_, principal)) = heavy.or(coordinated).or(heaviest)
-            && let Some(until) =
-                self.throttles.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
+        if let Some((_, tenant)) = heavy.or(coordinated).or(heaviest)
+            && let Some(until) = self.throttles.took(now.instant, InputTime { time, tenant, is_heavy: heavy.is_some() })
         {
-            self.coordinator.throttle(principal, until);
-            cells.iter_mut().for_each(|cell| cell.throttle(now.instant, principal, until));
+            self.coordinator.throttle(tenant, until);
+            cells.iter_mut().for_each(|cell| cell.throttle(now.instant, tenant, until));
         }
     }
 }
@@ -38,9 +36,9 @@ impl WorkerRun<'_> {
     /// Handles a request of another node, or lets it wait while its client is throttled.
     pub(super) fn peer_called(&mut self, cx: &mut StepContext<'_>, peer: PeerTag, call: PeerCall) {
         let (now, throttles) = (cx.now.instant, &mut self.state.throttles);
-        call.principal.into_iter().for_each(|principal| throttles.note_request(now, principal));
-        match call.principal.filter(|principal| throttles.is_throttled(now, *principal) && may_wait(&call.request)) {
-            Some(principal) => cx.out.extend(throttles.push(now, principal, (peer, call)).err().map(|_| refuse(peer))),
+        call.tenant.into_iter().for_each(|tenant| throttles.note_request(now, tenant));
+        match call.tenant.filter(|tenant| throttles.is_throttled(now, *tenant) && may_wait(&call.request)) {
+            Some(tenant) => cx.out.extend(throttles.push(now, tenant, (peer, call)).err().map(|_| refuse(peer))),
             None => self.peer_call(cx, peer, call),
         }
     }
@@ -74,7 +72,10 @@ const fn may_wait(request: &PeerRequest) -> bool {
 }
 
 fn refuse(peer: PeerTag) -> Effect {
-    peer.respond(PeerResponse::Refused(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })))
+    peer.respond(PeerResponse::Refused(Refusal::Request(RequestError::Overloaded {
+        resource: Resource::Cpu,
+        retry_after_ms: RETRY_AFTER_MS,
+    })))
 }
 
 /// From this size of a request with its object on, the time of an input is taken for the request's own. Guess: four
@@ -86,7 +87,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 #[cfg(test)]
 mod tests {
     use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
-    use shoal_protocol::id::PrincipalId;
+    use shoal_protocol::id::Tenant;
 
     use super::*;
     use crate::node::rig::{Rig, now, place_in};
@@ -96,10 +97,10 @@ mod tests {
     fn a_costly_client_of_another_node_is_throttled_at_the_replica_and_others_are_served() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
-        let send = |rig: &mut Rig, principal, took| {
+        let send = |rig: &mut Rig, tenant, took| {
             let get = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
-            rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
+            rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             rig.node.took(WorkerId::FIRST, now(), took);
             // The rig reads no rows, so each request that has reached the replica waits there.
             rig.node.cells.waiting_count()
@@ -119,15 +120,15 @@ mod tests {
     fn the_vote_of_a_throttled_client_reaches_the_replica() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.consistent_keyspace(), 0, 1);
-        let send = |rig: &mut Rig, principal| {
+        let send = |rig: &mut Rig, tenant| {
             let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
             let vote = PeerRequest::Replica(ReplicaRequest::Vote { place: place.clone(), request });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), vote);
-            rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
+            rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             rig.node.took(WorkerId::FIRST, now(), Duration::from_millis(20));
             rig.node.cells.waiting_count()
         };
-        assert_eq!([1, 2, 2].map(|principal| send(&mut rig, principal)), [1, 2, 3]);
-        assert!(rig.node.workers.get_mut(WorkerId::FIRST).throttles.is_throttled(now().instant, PrincipalId(2)));
+        assert_eq!([1, 2, 2].map(|tenant| send(&mut rig, tenant)), [1, 2, 3]);
+        assert!(rig.node.workers.get_mut(WorkerId::FIRST).throttles.is_throttled(now().instant, Tenant::of(2)));
     }
 }

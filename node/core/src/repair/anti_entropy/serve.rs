@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use shoal_protocol::error::Resource;
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{PeerResponse, Refusal};
@@ -120,7 +121,7 @@ impl<T> RowServer<T> {
                 out.push(ServeEffect::Respond { to: from, response: PeerResponse::Same });
                 return out;
             }
-            _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::Overloaded)],
+            _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::overloaded(Resource::Disk))],
             RepairRequest::Page(_) if shown.shown.is_empty() => return vec![refuse(from, Refusal::NotSynced)],
             RepairRequest::Page(request) => {
                 self.cuts

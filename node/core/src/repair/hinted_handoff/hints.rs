@@ -4,11 +4,11 @@
 //! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
 //! take less.
 //! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits hold for
-//! each target and in total. Beyond them, principals with few hints have a reserve (`crate::admission::admits`).
+//! each target and in total. Beyond them, tenants with few hints have a reserve (`crate::admission::admits`).
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::id::{NodeId, Partition, PrincipalId};
+use shoal_protocol::id::{NodeId, Partition, Tenant};
 use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 
@@ -20,8 +20,8 @@ pub(crate) struct Hints {
     held: BTreeMap<(NodeId, Partition), HeldHints>,
     bytes_by_target: BTreeMap<NodeId, u64>,
     bytes: u64,
-    /// The bytes that each principal has brought since a target last had no hints.
-    shares: BTreeMap<NodeId, BTreeMap<Option<PrincipalId>, u64>>,
+    /// The bytes that each tenant has brought since a target last had no hints.
+    shares: BTreeMap<NodeId, BTreeMap<Option<Tenant>, u64>>,
     /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
     /// that a client cannot aim at the slot of another client's key.
     slots: BTreeMap<u128, usize>,
@@ -51,13 +51,7 @@ impl Hints {
     }
 
     /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
-    pub(crate) fn admit(
-        &mut self,
-        now: Instant,
-        to: (NodeId, Partition),
-        of: Option<PrincipalId>,
-        bytes: usize,
-    ) -> bool {
+    pub(crate) fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<Tenant>, bytes: usize) -> bool {
         let has_capacity = |max: usize, taken: u64, own: u64| {
             let [taken, own] = [taken, own].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
             bytes <= max && admits(max, taken, own, bytes)
@@ -214,7 +208,7 @@ mod tests {
     fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
         let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
         let to = (NodeId(1), Partition { class: ReplicationClass { n: 0x83, r: 0, w: 0 }, index: 1 });
-        let mut admit = |principal, bytes| hints.admit(Instant(1), to, Some(PrincipalId(principal)), bytes);
+        let mut admit = |tenant, bytes| hints.admit(Instant(1), to, Some(Tenant::of(tenant)), bytes);
         assert!(admit(1, 3_200) && !admit(1, 1));
         assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));
     }

@@ -2,14 +2,14 @@
 //!
 //! A removal contains its context, and a floor for each counter that it resets. So an operation of a few bytes
 //! can take long and write megabytes, which the coordinator has not counted for its client.
-//! Shape: each principal has a leaky bucket for this *write amplification*. A delta counts even if it is refused
+//! Shape: each tenant has a leaky bucket for this *write amplification*. A delta counts even if it is refused
 //! afterwards.
 //! Units: bytes of weight.
 //! Invariant: an operation with a small delta is never refused here.
 
 use std::time::Duration;
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::object::{Object, Operation, Patch};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
@@ -33,7 +33,7 @@ impl WriteAmplification {
     pub(crate) fn check(
         &self,
         now: Instant,
-        of: Option<PrincipalId>,
+        of: Option<Tenant>,
         operation: &Operation,
         object: &Object,
     ) -> Result<(), Refusal> {
@@ -54,7 +54,7 @@ impl WriteAmplification {
     ///
     /// # Errors
     /// `overloaded`: the delta must not be used.
-    pub(crate) fn add(&mut self, now: Instant, of: Option<PrincipalId>, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn add(&mut self, now: Instant, of: Option<Tenant>, bytes: usize) -> Result<(), Refusal> {
         if bytes > FREE_BYTES {
             self.0.add(now, of, Duration::from_micros(bytes as u64 / BYTES_PER_US)).map_err(Refusal::Request)?;
         }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn large_deltas_of_a_principal_wait_for_each_other_and_all_others_pass() {
-        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        let [hog, other] = [1, 2].map(|id| Some(Tenant::of(id)));
         let mut amplification = WriteAmplification::default();
         amplification.add(Instant(0), hog, 4 << 20).unwrap();
         assert!(

@@ -1,5 +1,5 @@
-//! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Small
-//! writes count only while the memtables are full. The same holds for the flush debt that a principal has caused.
+//! Counts by how much each tenant has grown the memtables, and refuses the tenants that have filled them. Small
+//! writes count only while the memtables are full. The same holds for the flush debt that a tenant has caused.
 //!
 //! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
 //! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.
@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::conditional::VoteRequest;
-use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::error::{RequestError, Resource};
+use shoal_protocol::id::{Lsn, Tenant};
 use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
 
 /// The growth since the last memtable was flushed.
@@ -17,7 +17,7 @@ use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
 pub(crate) struct Growth {
     flushed_through: Lsn,
     /// `None` stands for repair and handoff.
-    sums: BTreeMap<Option<PrincipalId>, Grown>,
+    sums: BTreeMap<Option<Tenant>, Grown>,
 }
 
 /// What requests have added to the memtables.
@@ -28,11 +28,11 @@ pub(crate) struct Grown {
 }
 
 impl Growth {
-    pub(crate) fn add(&mut self, flushed_through: Lsn, principal: Option<PrincipalId>, grown: Grown) {
+    pub(crate) fn add(&mut self, flushed_through: Lsn, tenant: Option<Tenant>, grown: Grown) {
         if std::mem::replace(&mut self.flushed_through, flushed_through) != flushed_through {
             self.sums.clear();
         }
-        let sum = self.sums.entry(principal).or_default();
+        let sum = self.sums.entry(tenant).or_default();
         sum.bytes += grown.bytes;
         sum.flush_debt += grown.flush_debt;
     }
@@ -42,7 +42,7 @@ impl Growth {
         &self,
         pressure: f32,
         is_flush_behind: bool,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
         request: &ReplicaRequest,
     ) -> Result<(), Refusal> {
         let is_validated = match request {
@@ -63,12 +63,15 @@ impl Growth {
             | ReplicaRequest::StoreHint { .. }
             | ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. } => true,
         };
-        let sum = || self.sums.get(&principal).copied().unwrap_or_default();
+        let sum = || self.sums.get(&tenant).copied().unwrap_or_default();
         let pressure_max = if is_validated { FULL_FOR_VALIDATED } else { FULL_FOR_LARGE };
         let fills_memory = pressure >= pressure_max && sum().bytes >= LARGE_BYTES;
         let delays_flush = is_flush_behind && !is_validated && sum().flush_debt >= LARGE_FLUSH_DEBT;
         if fills_memory || delays_flush {
-            return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
+            return Err(Refusal::Request(RequestError::Overloaded {
+                resource: Resource::Writes,
+                retry_after_ms: RETRY_AFTER_MS,
+            }));
         }
         Ok(())
     }
@@ -78,9 +81,9 @@ impl Growth {
 const FULL_FOR_LARGE: f32 = 1.25;
 /// The same for deltas that another replica has validated. It is higher, because a refused one must be repaired.
 const FULL_FOR_VALIDATED: f32 = 1.6;
-/// Growth from which a principal is a large writer: one object of the largest size.
+/// Growth from which a tenant is a large writer: one object of the largest size.
 const LARGE_BYTES: usize = 4 << 20;
-/// Flush debt from which a principal waits for a flush that is behind: four objects of the largest size.
+/// Flush debt from which a tenant waits for a flush that is behind: four objects of the largest size.
 const LARGE_FLUSH_DEBT: u64 = 16 << 20;
 /// Guess: a piece of a memtable is flushed in this time.
 const RETRY_AFTER_MS: u32 = 200;

@@ -1,12 +1,12 @@
 //! Decides which writes a disk takes when its space is scarce.
 //!
 //! A removal can make its row larger: it adds dots, resets of counters, and removals that wait for writes that never
-//! come. So each principal may add only a little in this way, until there is enough space again.
+//! come. So each tenant may add only a little in this way, until there is enough space again.
 //! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::id::PrincipalId;
+use shoal_protocol::id::Tenant;
 use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::Refusal;
 use shoal_storage::{DiskSpace, RowKey, Store};
@@ -14,36 +14,36 @@ use shoal_storage::{DiskSpace, RowKey, Store};
 /// A write to one row, with the state of the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowWrite<'a> {
-    principal: Option<PrincipalId>,
+    tenant: Option<Tenant>,
     key: &'a RowKey,
     free_space: DiskSpace,
 }
 
 impl<'a> RowWrite<'a> {
-    pub(crate) fn new(principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
-        Self { principal, key, free_space: store.free_space() }
+    pub(crate) fn new(tenant: Option<Tenant>, key: &'a RowKey, store: &Store) -> Self {
+        Self { tenant, key, free_space: store.free_space() }
     }
 }
 
-/// The bytes by which each principal has used the last space of the disk.
+/// The bytes by which each tenant has used the last space of the disk.
 #[derive(Debug, Default)]
 pub(crate) struct LastSpace {
     /// `None` stands for repair and handoff.
-    grown: BTreeMap<Option<PrincipalId>, usize>,
+    grown: BTreeMap<Option<Tenant>, usize>,
 }
 
 impl LastSpace {
     /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
     /// something as soon as space is scarce, because one of an absent key would add a row.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let RowWrite { principal, key, free_space } = write;
+        let RowWrite { tenant, key, free_space } = write;
         check_space(free_space, delta)?;
         if free_space == DiskSpace::Enough {
             self.grown.clear();
             Ok(())
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
-            self.remove(key, principal, current, delta)
+            self.remove(key, tenant, current, delta)
         } else {
             Ok(())
         }
@@ -54,32 +54,32 @@ impl LastSpace {
     pub(crate) fn remove(
         &mut self,
         key: &RowKey,
-        principal: Option<PrincipalId>,
+        tenant: Option<Tenant>,
         current: &Object,
         delta: &Object,
     ) -> Result<(), Refusal> {
         let merged = merge(current, delta);
         if merged == *current {
-            return self.grow(principal, WAL_BLOCK_BYTES + delta.encode().len());
+            return self.grow(tenant, WAL_BLOCK_BYTES + delta.encode().len());
         }
         let after = merged.encode().len();
         if current.context().is_empty() {
-            return self.grow(principal, ROW_BYTES + after);
+            return self.grow(tenant, ROW_BYTES + after);
         }
         let before = current.encode().len();
         // The row's entry in the table of expiries can move to another page.
         let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
         // Its entry for tombstone GC is paid first from what the removal frees.
         let noted = if merged.purge_day() == current.purge_day() { 0 } else { key.as_bytes().len() };
-        self.grow(principal, moved + (after + noted).saturating_sub(before))
+        self.grow(tenant, moved + (after + noted).saturating_sub(before))
     }
 
-    /// Counts the bytes by which a row becomes larger. Refuses them if the principal has added its share.
-    pub(crate) fn grow(&mut self, principal: Option<PrincipalId>, bytes: usize) -> Result<(), Refusal> {
+    /// Counts the bytes by which a row becomes larger. Refuses them if the tenant has added its share.
+    pub(crate) fn grow(&mut self, tenant: Option<Tenant>, bytes: usize) -> Result<(), Refusal> {
         if bytes == 0 {
             return Ok(());
         }
-        let grown = self.grown.entry(principal).or_default();
+        let grown = self.grown.entry(tenant).or_default();
         (*grown < GROWN_BYTES_MAX).then(|| *grown += bytes.max(GROWTH_BYTES_MIN)).ok_or(Refusal::Full)
     }
 }
@@ -95,7 +95,7 @@ pub(crate) const ROW_BYTES: usize = 256;
 const WAL_BLOCK_BYTES: usize = 4_096;
 /// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
 const GROWTH_BYTES_MIN: usize = 128;
-/// A principal's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
+/// A tenant's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
 const GROWN_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
@@ -113,8 +113,8 @@ mod tests {
         RowKey::new(Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 1 }, &place)
     }
 
-    const fn write_to(key: &RowKey, free_space: DiskSpace, principal: u64) -> RowWrite<'_> {
-        RowWrite { principal: Some(PrincipalId(principal)), key, free_space }
+    const fn write_to(key: &RowKey, free_space: DiskSpace, tenant: u64) -> RowWrite<'_> {
+        RowWrite { tenant: Some(Tenant::of(tenant)), key, free_space }
     }
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
@@ -180,8 +180,8 @@ mod tests {
             [Operation::CounterAdd { by: 1 }, Operation::Put { value: Value::json("1".repeat(100)) }]
                 .map(|write| delta(1, &write, &Object::default()));
         let mut space = LastSpace::default();
-        let mut deletes = |free_space, principal, live: &Object| {
-            space.admit(write_to(&key(), free_space, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
+        let mut deletes = |free_space, tenant, live: &Object| {
+            space.admit(write_to(&key(), free_space, tenant), live, &delta(2, &Operation::Delete, live)).is_ok()
         };
         assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");

@@ -6,14 +6,14 @@ use super::*;
 
 impl Bench {
     /// Writes a small field into a map of 3 MB.
-    fn touch(&mut self, principal: u64, key: u32, large: &Object) {
-        self.write(principal, key, 1);
+    fn touch(&mut self, tenant: u64, key: u32, large: &Object) {
+        self.write(tenant, key, 1);
         self.complete(large);
         self.now.instant = self.now.instant + PAST;
     }
 
-    fn refusals_count(&self, principal: u64) -> usize {
-        self.responses(principal).iter().filter(|response| matches!(response, PeerResponse::Refused(_))).count()
+    fn refusals_count(&self, tenant: u64) -> usize {
+        self.responses(tenant).iter().filter(|response| matches!(response, PeerResponse::Refused(_))).count()
     }
 }
 
@@ -33,10 +33,10 @@ fn a_principal_cannot_queue_more_flush_debt_than_two_memtables_hold() {
 #[test]
 fn the_deltas_of_one_key_cannot_fill_a_memtable() {
     let mut bench = Bench::new();
-    let mut is_taken = |principal, key, n| {
+    let mut is_taken = |tenant, key, n| {
         let delta = field(n, 1 << 20).encode();
-        bench.request(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
-        bench.refusals_count(principal) == 0
+        bench.request(tenant, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
+        bench.refusals_count(tenant) == 0
     };
     // The first six deltas begin a flush, which does not end here.
     assert_eq!((1..100).take_while(|n| is_taken(HOG, 1, *n)).count(), 12);

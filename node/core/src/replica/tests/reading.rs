@@ -1,4 +1,4 @@
-//! Reads of rows and pages: what they cost their principal, and how long others wait behind them.
+//! Reads of rows and pages: what they cost their tenant, and how long others wait behind them.
 
 use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
 
@@ -28,7 +28,7 @@ fn a_principal_with_large_rows_reads_one_at_a_time_while_another_one_reads() {
         bench.now.instant = bench.now.instant + PAST;
         loaded_count += bench.complete(&large).len();
     }
-    assert!(loaded_count <= 110, "each row is fetched once before the other principal's: {loaded_count}");
+    assert!(loaded_count <= 110, "each row is fetched once before the other tenant's: {loaded_count}");
 
     bench.now.instant = bench.now.instant + PAST;
     bench.get(OTHER, 1_000);
@@ -43,8 +43,8 @@ fn a_principal_has_few_pages_in_flight_and_each_joins_few_large_objects() {
     }
     (0..36).for_each(|_| bench.scan(HOG));
     bench.complete(&Object::default());
-    let (bytes, principal) = bench.replica.take_heaviest().unwrap();
-    assert_eq!((bytes / 3_000_000, principal), (2, PrincipalId(HOG)));
+    let (bytes, tenant) = bench.replica.take_heaviest().unwrap();
+    assert_eq!((bytes / 3_000_000, tenant), (2, Tenant::of(HOG)));
 
     bench.scan(OTHER);
     assert_eq!((bench.replica.scheduler.len(), bench.reads().len()), (32, 1));
@@ -89,7 +89,7 @@ fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_throttle() {
     let read = |key| ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } };
     bench.get(OTHER, 0);
     bench.complete(&Object::default());
-    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
 
     (1..=1_000).for_each(|key| bench.request(HOG, read(key)));
     assert_eq!(bench.replica.parked.len(), 128);
@@ -102,7 +102,7 @@ fn a_vote_does_not_wait_for_a_throttle() {
     let mut bench = Bench::new();
     bench.get(OTHER, 0);
     bench.complete(&Object::default());
-    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
 
     let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
     bench.request(HOG, ReplicaRequest::Vote { place: place(0), request });
@@ -113,7 +113,7 @@ fn a_vote_does_not_wait_for_a_throttle() {
 fn a_watch_loads_no_row_during_a_throttle_and_holds_up_no_vote() {
     let mut bench = Bench::new();
     let until = bench.now.instant + Duration::from_millis(100);
-    bench.replica.throttle(bench.now.instant, PrincipalId(HOG), until);
+    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), until);
 
     bench.request(HOG, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
     (1..=200).for_each(|key| {

@@ -94,7 +94,7 @@ impl EventLoop<'_> {
         right: Option<Right>,
     ) -> Result<Account, RequestError> {
         let known = self.recognize(now, credentials)?;
-        let account = self.node.read().budget().account(&known.name);
+        let account = self.node.read().budget().account(known.tenant);
         // An authentication-only check is followed by the real request, and that one is rate-limited.
         let Some(right) = right else { return Ok(account) };
         self.common.rates.admit_one(now.instant, &known)?;

@@ -128,7 +128,7 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
     one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
     other.say(FrameKind::Request, 1, &large).await;
-    assert!(matches!(other.response().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.. }))));
+    assert!(matches!(other.response().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.., .. }))));
     assert_eq!(other.status().await.node, node.facts().node);
 
     // When its client disconnects, the memory is released.

@@ -10,9 +10,7 @@ use shoal_protocol::conditional::{
     Voted,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{
-    Actor, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ReplicationClass, ViewId,
-};
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, Partition, RefillCount, ReplicationClass, Tenant, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Value, Versioned};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
@@ -22,20 +20,20 @@ use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
 use crate::paxos::{OutgoingVoteRequest, ProposalRequest, Proposer, ProposerEffect, ProposerInput, StoredResultLimits};
 
-const WRITER: PrincipalId = PrincipalId(1);
-const READER: PrincipalId = PrincipalId(2);
+const WRITER: Tenant = Tenant::of(1);
+const READER: Tenant = Tenant::of(2);
 const WALL: WallTime = WallTime(1_000_000);
 
 /// A proposer on node 1 of three, whose requests are for one key. `vote` is the response of a replica, if it gives one.
 struct Scene {
-    proposer: Proposer<PrincipalId>,
+    proposer: Proposer<Tenant>,
     now: Instant,
     vote: fn(&OutgoingVoteRequest) -> Option<PeerResponse>,
     /// The stamp of the writer's idempotency key.
     stamp: Stamp,
-    /// The principals in whose names replicas were asked to accept a state.
-    accepts: Vec<PrincipalId>,
-    responses: BTreeMap<PrincipalId, PeerResponse>,
+    /// The tenants in whose names replicas were asked to accept a state.
+    accepts: Vec<Tenant>,
+    responses: BTreeMap<Tenant, PeerResponse>,
 }
 
 impl Scene {
@@ -51,17 +49,17 @@ impl Scene {
         }
     }
 
-    /// Sends a put of `WRITER`, or a read of another principal.
-    fn request(&mut self, principal: PrincipalId) {
+    /// Sends a put of `WRITER`, or a read of another tenant.
+    fn request(&mut self, tenant: Tenant) {
         let change = Change::Put { value: Value::json("1"), condition: Condition::Always };
         let idempotency_key = IdempotencyKey { slot: 1, stamp: self.stamp };
-        let write = (principal == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
+        let write = (tenant == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
         self.handle(ProposerInput::Proposed(ProposalRequest {
-            from: principal,
+            from: tenant,
             deadline: self.now + Duration::from_secs(60),
             partition: Partition { class: ReplicationClass { n: 3, r: 2, w: 2 }, index: 0 },
-            principal,
+            tenant,
             may_only_remove: false,
             proposal: Proposal { place, write, is_failover: false },
         }));
@@ -76,7 +74,7 @@ impl Scene {
         self.now = end;
     }
 
-    fn handle(&mut self, input: ProposerInput<PrincipalId>) {
+    fn handle(&mut self, input: ProposerInput<Tenant>) {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
         let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let around = ClusterView {
@@ -107,7 +105,7 @@ impl Scene {
                 self.responses.insert(to, response);
             } else if let ProposerEffect::Request(outgoing) = effect {
                 if matches!(outgoing.request, ReplicaRequest::Vote { request: VoteRequest::Accept { .. }, .. }) {
-                    self.accepts.push(outgoing.principal);
+                    self.accepts.push(outgoing.tenant);
                 }
                 if let Some(response) = (self.vote)(&outgoing) {
                     self.proposer.handle(
@@ -164,7 +162,7 @@ fn a_round_counts_for_a_writer_whose_idempotency_key_was_refused() {
 #[test]
 fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
     for reader_after_ms in (0..20_000).step_by(130) {
-        let mut scene = Scene::new(|outgoing| (outgoing.principal != WRITER).then(|| granted(Epoch(1))));
+        let mut scene = Scene::new(|outgoing| (outgoing.tenant != WRITER).then(|| granted(Epoch(1))));
         scene.request(WRITER);
         scene.pass(Duration::from_millis(reader_after_ms));
         scene.request(READER);

@@ -1,0 +1,129 @@
+//! The rule by which tenants share a pool of bytes or places, which cannot be taken back once they are granted.
+//!
+//! Shape: one tenant can use the whole pool. A further quarter is a reserve for tenants that hold little. Its second half
+//! is only for those whose whole credential holds little, so no number of subjects can lock another credential out.
+//! Source: docs/design/admission.md. Units: those of the pool.
+
+use shoal_protocol::id::Tenant;
+use shoal_storage::table::Table;
+
+/// What a tenant holds of a pool. The tenant that should be served first is the least.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Held {
+    /// By all subjects of its credential.
+    pub credential: usize,
+    /// By the tenant itself.
+    pub subject: usize,
+}
+
+impl Held {
+    /// Whether the tenant may take `more`, when `taken` is in use in total.
+    ///
+    /// An empty pool admits any size, so that a limit below the size of one request delays the request but never
+    /// blocks it.
+    #[must_use]
+    pub const fn admits(self, pool_max: usize, taken: usize, more: usize) -> bool {
+        let after = taken.saturating_add(more);
+        let with_reserve = pool_max.saturating_add(pool_max / RESERVE_PART);
+        after <= pool_max
+            || taken == 0
+            || (is_small(pool_max, self.subject.saturating_add(more)) && after <= credential_max(pool_max))
+            || (is_small(pool_max, self.credential.saturating_add(more)) && after <= with_reserve)
+    }
+}
+
+/// What each tenant holds of one pool. A tenant that holds nothing has no entry.
+#[derive(Debug, Default)]
+pub struct Shares {
+    total: usize,
+    credentials: Table<Tenant, usize>,
+    /// A tenant without a subject holds what its credential holds, and has no entry here.
+    subjects: Table<Tenant, usize>,
+}
+
+impl Shares {
+    #[must_use]
+    pub const fn total(&self) -> usize {
+        self.total
+    }
+
+    #[must_use]
+    pub fn of(&self, tenant: impl Into<Tenant>) -> Held {
+        let tenant = tenant.into();
+        let credential = self.credentials.get(&Tenant::of(tenant.credential)).copied().unwrap_or(0);
+        let subject = if tenant.subject == 0 { credential } else { self.subjects.get(&tenant).copied().unwrap_or(0) };
+        Held { credential, subject }
+    }
+
+    /// Whether a tenant may take `more` of a pool of size `pool_max`.
+    #[must_use]
+    pub fn admits(&self, pool_max: usize, tenant: impl Into<Tenant>, more: usize) -> bool {
+        self.total.saturating_add(more) <= pool_max || self.of(tenant).admits(pool_max, self.total, more)
+    }
+
+    pub fn add(&mut self, tenant: impl Into<Tenant>, amount: usize) {
+        self.change(tenant.into(), |held| held + amount);
+    }
+
+    /// Gives back an amount that was added for this tenant.
+    pub fn remove(&mut self, tenant: impl Into<Tenant>, amount: usize) {
+        self.change(tenant.into(), |held| held - amount);
+    }
+
+    fn change(&mut self, tenant: Tenant, change: impl Fn(usize) -> usize) {
+        let change_in = |table: &mut Table<Tenant, usize>, key| match table.get_mut(&key) {
+            Some(held) if change(*held) > 0 => *held = change(*held),
+            Some(_) => _ = table.remove(&key),
+            None if change(0) > 0 => _ = table.insert(key, change(0)),
+            None => {}
+        };
+        change_in(&mut self.credentials, Tenant::of(tenant.credential));
+        if tenant.subject != 0 {
+            change_in(&mut self.subjects, tenant);
+        }
+        self.total = change(self.total);
+    }
+}
+
+/// `Held::admits` for a holder of `own` that has no subjects.
+#[must_use]
+pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> bool {
+    Held { credential: own, subject: own }.admits(pool_max, taken, more)
+}
+
+/// Whether a holder with `own` of a pool may use its reserve.
+#[must_use]
+pub const fn is_small(pool_max: usize, own: usize) -> bool {
+    own <= pool_max / RESERVE_PART / SMALL_PART
+}
+
+/// Returns the most that the subjects of one credential can take together.
+pub(super) const fn credential_max(pool_max: usize) -> usize {
+    pool_max.saturating_add(pool_max / RESERVE_PART / 2)
+}
+
+/// The reserve for small holders is the pool divided by this.
+pub(super) const RESERVE_PART: usize = 4;
+/// A holder counts as small up to the reserve divided by this, so that four small holders fit into each half.
+pub(super) const SMALL_PART: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_cannot_lock_out_its_fellows_and_a_crowd_cannot_lock_out_other_credentials() {
+        let mut shares = Shares::default();
+        let mut take = |credential, subject, amount| {
+            let tenant = Tenant { subject, ..Tenant::of(credential) };
+            shares.admits(3_200, tenant, amount).then(|| shares.add(tenant, amount)).is_some()
+        };
+        assert!(take(1, 1, 3_200) && !take(1, 1, 1));
+        assert_eq!((2..1_000).filter(|subject| take(1, *subject, 100)).count(), 4);
+        assert_eq!((1..1_000).filter(|subject| take(2, *subject, 100)).count(), 1);
+        assert!(take(3, 0, 100) && !take(3, 0, 1));
+
+        shares.remove(Tenant { subject: 1, ..Tenant::of(2) }, 100);
+        assert_eq!((shares.total(), shares.credentials.len(), shares.subjects.len()), (3_700, 2, 5));
+    }
+}
