@@ -8,6 +8,7 @@
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
+mod fair_queue;
 mod invariants;
 mod shares;
 mod throttle;
@@ -21,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use shoal_protocol::id::Tenant;
 
 pub(crate) use self::buckets::LeakyBuckets;
+pub use self::fair_queue::FairQueue;
 pub(crate) use self::invariants::Audit;
 pub use self::shares::{Held, Shares, admits, is_small};
 use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
