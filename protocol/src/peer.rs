@@ -27,7 +27,7 @@ use crate::id::{
 use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
-use crate::object::{Digest, Operation};
+use crate::object::{Digest, Footprint, Operation};
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
@@ -118,6 +118,9 @@ pub enum ReplicaRequest {
         have: Option<Digest>,
         /// The largest object that the sender has capacity for; `None` for any.
         bytes_max: Option<u32>,
+        /// If set, the excerpt for this footprint stands in place of the object, also in digests.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        footprint: Option<Footprint>,
     },
     /// Read rows of one partition in order. Response: `Rows` or `Summaries`. Only synced data is returned, including
     /// vacant objects.

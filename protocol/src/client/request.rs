@@ -61,6 +61,11 @@ pub enum DataRequest {
     /// Read or count a page of the rows that match a query. Response: `Page`. Browsers use the JSON API for it.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Find(Box<super::Find>),
+    /// Read what the binding of an operation needs. Response: `Got`, with an excerpt or the whole object. Only a node's own
+    /// HTTP API makes this request, so it has no encoding.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[serde(skip)]
+    GetPart(Box<Get>, crate::object::Footprint),
 }
 
 /// A request that may stand in a batch. It has the same response as the `DataRequest` of this name.

@@ -46,7 +46,7 @@ impl ClientRequest {
             | Self::Cluster(_)
             | Self::Access(_) => false,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Data(DataRequest::Backup(_) | DataRequest::Find(_)) => false,
+            Self::Data(DataRequest::Backup(_) | DataRequest::Find(_) | DataRequest::GetPart(..)) => false,
         }
     }
 }
@@ -62,7 +62,7 @@ impl DataRequest {
             Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(_) | Self::Find(_) => 0,
+            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => 0,
         }
     }
 
@@ -87,6 +87,8 @@ impl DataRequest {
             | Self::OperateOnCopy(_)
             | Self::Watch(_)
             | Self::Propose(_) => None,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::GetPart(..) => None,
         }
     }
 
@@ -101,6 +103,8 @@ impl DataRequest {
             Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Backup(_) | Self::Find(_) => 0,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::GetPart(get, _) => bytes_of(get.min_ctx.as_slice()),
         }
     }
 
@@ -120,6 +124,8 @@ impl DataRequest {
             Self::Scan(scan) => scope_of(scan),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Find(find) => scope_of(&find.scan),
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::GetPart(get, _) => at(Right::Read, &get.place),
         }
     }
 }

@@ -3,10 +3,10 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Numbered, Object, Operation, floors_known, merge};
+use shoal_protocol::object::{Conflict, Footprint, Numbered, Object, Operation, floors_known, merge};
 use shoal_protocol::time::{Day, WallTime};
 
-use super::history::{config, operation, shown};
+use super::history::{config, history_and_parts, operation, shown};
 
 const SESSION: Actor = Actor::session(20_000, 1);
 
@@ -71,6 +71,24 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #![proptest_config(config())]
+
+    #[test]
+    fn an_operation_binds_to_its_excerpt_as_to_the_object((_, parts) in history_and_parts(2), operations in vec(operation(), 8)) {
+        let (object, wall) = (merge(&parts[0], &parts[1]), WallTime(5));
+        for operation in &operations {
+            let Some(footprint) = Footprint::of(operation) else { continue };
+            let outcome = |found: &Object| {
+                let write = |seen| Numbered { session: Actor::session(20_000, 9), number: 1, operation, seen };
+                let checks = [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins].map(|conflict| {
+                    let depends = matches!(operation, Operation::Patch(patch) if patch.depends_on(found, conflict));
+                    (found.check_target(operation, conflict, wall), depends)
+                });
+                ([None, Some(parts[0].context())].map(|seen| write(seen).bind(found, wall)), checks, found.hlc_before(operation))
+            };
+            let excerpt = Object::decode(&object.excerpt(&footprint).encode()).expect("an excerpt is canonical");
+            prop_assert_eq!(outcome(&excerpt), outcome(&object));
+        }
+    }
 
     #[test]
     fn numbered_writes_have_the_same_result_as_if_each_was_sent_once(steps in vec(step(), 1..10)) {

@@ -484,7 +484,7 @@ mod tests {
         (1..=9).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(9)), 0, &mut out));
         for number in 10..=11 {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-            let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(1 << 20) };
+            let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(1 << 20), footprint: None };
             let other = OutgoingRequest { request, tenant: Some(Tenant::of(2)), ..scan(number, NODES[0], Instant(9)) };
             flow.send(Instant(0), other, 16 << 20, &mut out);
         }
@@ -508,7 +508,8 @@ mod tests {
         flow.set_shared(true);
         for (number, tenant) in (1..).zip([1, 1, 1, 1, 1, 2]) {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-            let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SHARE_BYTES as u32 / 2) };
+            let request =
+                ReplicaRequest::Get { place, have: None, bytes_max: Some(SHARE_BYTES as u32 / 2), footprint: None };
             let tenant = Some(Tenant::of(tenant));
             flow.send(
                 Instant(0),
@@ -579,7 +580,7 @@ mod tests {
             flow.set_shared(true);
             let read = |number, tenant| {
                 let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
-                let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SMALL_BYTES) };
+                let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SMALL_BYTES), footprint: None };
                 OutgoingRequest { request, tenant: Some(Tenant::of(tenant)), ..scan(number, NODES[0], Instant(9)) }
             };
             flow.send(Instant(0), read(1, 1), 0, &mut out);

@@ -48,6 +48,9 @@ impl Op {
             }
             DataRequest::Propose(proposal) => Proposing::new(around, proposal).map(|op| Self::Proposing(Box::new(op))),
             DataRequest::Get(get) => Read::new(around, get).map(|read| Self::Read(Box::new(read))),
+            DataRequest::GetPart(get, footprint) => {
+                Read::partial(around, *get, Some(footprint)).map(|read| Self::Read(Box::new(read)))
+            }
             DataRequest::Write(write) => Write::bound(around, session, write).map(|write| Self::Write(Box::new(write))),
             DataRequest::Operate(operate) => Write::minted(around, operate).map(|write| Self::Write(Box::new(write))),
             DataRequest::OperateOnCopy(operate) => {
@@ -72,7 +75,7 @@ impl Op {
     /// Returns the read that this operation waits for, if it needs one and enough replicas can be reached.
     pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Self> {
         let Self::Write(write) = self else { return None };
-        Some(Self::Read(Box::new(Read::new(around, write.read_before(around)?).ok()?)))
+        Some(Self::Read(Box::new(Read::partial(around, write.read_before(around)?, write.footprint()).ok()?)))
     }
 
     /// Returns the partition of a read or a write.

@@ -8,6 +8,7 @@
 //! replicas, or says that it does not.
 
 pub(crate) mod hedge;
+mod partial;
 mod read_repair;
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{ClientResponse, Get, Got, Page, Row};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
-use shoal_protocol::object::{Conflict, DecodeError, Digest, Object};
+use shoal_protocol::object::{Conflict, DecodeError, Digest, Footprint, Object};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
@@ -50,6 +51,10 @@ pub(crate) struct Read {
     have: Option<Digest>,
     /// The bytes to ask for, once a replica has reported that its object is large.
     bytes_max: Option<u32>,
+    /// Set while replicas are asked for excerpts (`partial`).
+    footprint: Option<Footprint>,
+    /// Replicas that were asked for an excerpt which is no longer wanted.
+    late_excerpts: SortedSet<NodeId>,
     /// The horizon at which the replies were given.
     horizon: Day,
     merged: Merged,
@@ -126,6 +131,8 @@ impl Read {
             replies: SortedMap::new(),
             have: None,
             bytes_max: None,
+            footprint: None,
+            late_excerpts: SortedSet::new(),
             horizon: around.calendar.horizon,
             merged: Merged::Same(Bytes::new()),
             is_pinned: false,
@@ -178,6 +185,13 @@ impl Read {
 
     pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         let requested_with = self.waiting.remove(&from).flatten();
+        if self.late_excerpts.contains(&from) {
+            self.late_excerpts.remove(&from);
+            if !self.responded {
+                self.send_request(cx, from);
+            }
+            return Step::Pending;
+        }
         match (response, requested_with) {
             (PeerResponse::State { object, digest }, _) => {
                 // The object of this node's own replica was decoded there, and need not be checked again.
@@ -318,6 +332,7 @@ impl Read {
                 let (replied, needed) = (self.tally.responses_count(), self.tally.needed());
                 self.respond(Err(RequestError::Unavailable { replied, needed }))
             }
+            QuorumVerdict::Reached if self.footprint.is_some() && !self.excerpts_suffice() => self.read_whole(cx),
             QuorumVerdict::Reached if !self.covers_min_ctx() => {
                 // Any of the other replicas may have what the client has seen.
                 while self.send_to_next(cx) {}
@@ -425,7 +440,8 @@ impl Read {
         // If this node holds the object, the usual response is `Same`.
         let usual_bytes = if self.have.is_some() { SMALL_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.bytes_max.unwrap_or(usual_bytes));
-        cx.send_request(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
+        let (place, footprint) = (self.place.clone(), self.footprint.clone());
+        cx.send_request(node, ReplicaRequest::Get { place, have: self.have, bytes_max, footprint });
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {

@@ -30,6 +30,7 @@ mod invariants;
 mod large_objects;
 mod lasting_values;
 mod nearest;
+mod partial_reads;
 mod pending_handoffs;
 mod queries;
 mod scanning;

@@ -269,7 +269,11 @@ mod tests {
             }
             DataRequest::Backup(_) => find(ScanScope::Collection(place.collection)),
             DataRequest::Find(last) if last.scan.scope != ScanScope::Keyspace => find(ScanScope::Keyspace),
-            DataRequest::Find(_) => return None,
+            DataRequest::Find(_) => {
+                let footprint = shoal_protocol::object::Footprint::of(&Operation::MapRemove { field: "f".into() })?;
+                DataRequest::GetPart(Box::new(Get { place, r: None, min_ctx: None }), footprint)
+            }
+            DataRequest::GetPart(..) => return None,
         })
     }
 

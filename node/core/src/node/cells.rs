@@ -277,6 +277,7 @@ mod tests {
             place: place_in(keyspace, cell, COUNT),
             have: None,
             bytes_max: None,
+            footprint: None,
         }));
     }
 
@@ -357,7 +358,12 @@ mod tests {
             dated_after: Default::default(),
             is_blind: true,
         }));
-        rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }));
+        rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get {
+            place,
+            have: None,
+            bytes_max: None,
+            footprint: None,
+        }));
         assert_eq!((rig.refusals.len(), rig.node.cells.waiting_count()), (0, 2));
 
         let role = RoleChange { weight: Some(50), ..RoleChange::default() };

@@ -79,7 +79,7 @@ impl Node {
 
 /// Returns whether a request is one of those that restore a row or a range.
 const fn is_refill(read: &ReplicaRequest) -> bool {
-    matches!(read, ReplicaRequest::Get { have: None, bytes_max: None, .. } | ReplicaRequest::Scan(_))
+    matches!(read, ReplicaRequest::Get { have: None, bytes_max: None, footprint: None, .. } | ReplicaRequest::Scan(_))
 }
 
 /// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
@@ -99,7 +99,12 @@ mod tests {
         let mut rig = Rig::start(1);
         let [usual, consistent] = [rig.keyspace(), rig.consistent_keyspace()].map(|keyspace| place_in(keyspace, 0, 1));
         let get = |place: &Place| {
-            PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None })
+            PeerRequest::Replica(ReplicaRequest::Get {
+                place: place.clone(),
+                have: None,
+                bytes_max: None,
+                footprint: None,
+            })
         };
         assert_eq!(rig.node.naming_loss(get(&consistent)), get(&consistent));
 

@@ -51,8 +51,12 @@ impl Repair {
     pub(super) fn heal(&mut self, step: HealStep, out: &mut Vec<RepairEffect>) {
         match step {
             HealStep::Request { to, key } => {
-                let request =
-                    PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
+                let request = PeerRequest::Replica(ReplicaRequest::Get {
+                    place: key.place(),
+                    have: None,
+                    bytes_max: None,
+                    footprint: None,
+                });
                 self.send_request(to, CallPurpose::Fetch(key), request, out);
             }
             HealStep::List { to, scan } => {

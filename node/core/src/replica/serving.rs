@@ -12,7 +12,7 @@ use rand_core::Rng;
 use shoal_protocol::address::Place;
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::{Partition, Tenant};
-use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::object::{Digest, Footprint, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now};
 use shoal_protocol::watch::{WatchRequest, WatchResponse};
@@ -35,6 +35,14 @@ pub(super) struct RequestContext<'a, T> {
     pub(super) partition: Partition,
     pub(super) tenant: Option<Tenant>,
     pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
+}
+
+/// The terms of a read; see `ReplicaRequest::Get`.
+#[derive(Clone, Copy, Default)]
+struct WantedCopy<'a> {
+    have: Option<Digest>,
+    bytes_max: Option<u32>,
+    footprint: Option<&'a Footprint>,
 }
 
 /// Why a request was not served.
@@ -212,7 +220,11 @@ impl<T: Clone> Replica<T> {
         let key = |place: &Place| RowKey::new(partition, place);
 
         match &mut incoming.request {
-            ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),
+            ReplicaRequest::Get { place, have, bytes_max, footprint } => self.read(
+                cx,
+                &key(place),
+                WantedCopy { have: *have, bytes_max: *bytes_max, footprint: footprint.as_ref() },
+            ),
             ReplicaRequest::Validate { place, delta, visitor, must_win } => {
                 self.validate(cx, &key(place), delta, WriterTerms { visitor: *visitor, must_win: *must_win })
             }
@@ -234,7 +246,7 @@ impl<T: Clone> Replica<T> {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
             }
             ReplicaRequest::Held { target, place } => {
-                self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
+                self.read(cx, &HintKey { target: *target, place }.row_key(partition), WantedCopy::default())
             }
             ReplicaRequest::Watch(WatchRequest::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
             ReplicaRequest::Watch(
@@ -267,20 +279,21 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Responds with the object, or with `Same` if the caller has its digest.
+    /// Responds with the object or its excerpt, or with `Same` if the caller has its digest.
     fn read(
         &mut self,
         cx: RequestContext<'_, T>,
         key: &RowKey,
-        have: Option<Digest>,
-        bytes_max: Option<u32>,
+        WantedCopy { have, bytes_max, footprint }: WantedCopy<'_>,
     ) -> Result<(), Unserved> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let response = match visible.digest() {
+        let excerpt = footprint.map(|footprint| visible.object().excerpt(footprint).encode());
+        let digest = if let Some(excerpt) = &excerpt { visible.digest_of(excerpt) } else { visible.digest() };
+        let response = match digest {
             None => PeerResponse::Refused(Refusal::NotSynced),
             Some(digest) if have == Some(digest) => PeerResponse::Same,
             Some(digest) => {
-                let object = visible.bytes();
+                let object = excerpt.unwrap_or_else(|| visible.bytes());
                 too_large(key, &object, bytes_max).unwrap_or(PeerResponse::State { object, digest })
             }
         };

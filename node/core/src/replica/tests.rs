@@ -58,7 +58,7 @@ impl Bench {
     }
 
     fn get(&mut self, tenant: u64, key: u32) {
-        self.request(tenant, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None });
+        self.request(tenant, ReplicaRequest::Get { place: place(key), have: None, bytes_max: None, footprint: None });
     }
 
     /// Writes a field of `bytes` into a map.

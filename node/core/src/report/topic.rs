@@ -77,7 +77,7 @@ impl Respondent {
     fn request(&self, place: &Place) -> ReplicaRequest {
         let place = place.clone();
         match self.kept_for {
-            None => ReplicaRequest::Get { place, have: None, bytes_max: None },
+            None => ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None },
             Some(target) => ReplicaRequest::Held { target, place },
         }
     }

@@ -111,7 +111,7 @@ impl Meter {
 /// Returns the name of a request's operation in metrics, logs and traces.
 pub(crate) const fn operation(request: &ClientRequest) -> &'static str {
     match request {
-        ClientRequest::Data(DataRequest::Get(_)) => "get",
+        ClientRequest::Data(DataRequest::Get(_) | DataRequest::GetPart(..)) => "get",
         ClientRequest::Data(DataRequest::Write(_)) => "write",
         ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
         ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",

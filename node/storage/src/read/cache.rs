@@ -156,6 +156,12 @@ impl ObjectRef<'_> {
         self.visible.digest
     }
 
+    /// Returns the digest of other canonical bytes at the object's place; `None` until the digest key is set.
+    #[must_use]
+    pub fn digest_of(&self, bytes: &[u8]) -> Option<Digest> {
+        Some(Digest::of_encoded(self.digest_key?, &self.key.place(), bytes))
+    }
+
     /// Lets `change` add or drop a form of the object, and counts the difference.
     fn counted<T>(&mut self, change: impl FnOnce(&mut CachedForms) -> T) -> T {
         let held = &mut self.visible.held;

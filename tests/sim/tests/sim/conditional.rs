@@ -89,7 +89,7 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
 
     // Node 1 itself knows of no loss, so each of its votes is like one that was in flight.
     let store = StoreGeneration { refill: RefillCount(1), ..voted.applied.store };
-    let read = Box::new(ReplicaRequest::Get { place, have: None, bytes_max: None });
+    let read = Box::new(ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None });
     let refill = PeerRequest::Node(NodeRequest::Refill { read, store });
     assert_eq!(stage.request_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
     assert!(matches!(stage.request_as(1, 0, refill), PeerResponse::State { .. }));

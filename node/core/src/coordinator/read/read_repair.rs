@@ -12,7 +12,8 @@ impl Read {
     /// Sends each replica that showed less than the merged object what it lacks.
     pub(super) fn repair(&mut self, cx: &mut OpContext<'_>) {
         let first = self.replies.values().next().copied();
-        if self.replies.values().all(|digest| Some(*digest) == first) {
+        // The context of an excerpt would remove all content that the excerpt leaves out.
+        if self.footprint.is_some() || self.replies.values().all(|digest| Some(*digest) == first) {
             return;
         }
 

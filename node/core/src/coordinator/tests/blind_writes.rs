@@ -50,7 +50,7 @@ fn a_whole_write_ends_when_the_read_before_it_fails() {
 
 #[test]
 fn a_removal_takes_content_that_only_other_replicas_hold() {
-    for operation in [Operation::Delete, Operation::SetClear, Operation::MapRemove { field: "f".into() }] {
+    for operation in [Operation::Delete, Operation::SetClear] {
         let mut scene = Scene::new();
         let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
         scene.start(DataRequest::Operate(operate));

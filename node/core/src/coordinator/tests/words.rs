@@ -11,6 +11,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         {
             format!("an object of up to {bytes} bytes")
         }
+        ReplicaRequest::Get { footprint: Some(_), .. } => "get part".into(),
         ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
         ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
         ReplicaRequest::Validate { .. } => "validate".into(),

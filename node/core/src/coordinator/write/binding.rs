@@ -12,7 +12,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::{Conflict, Object, Operation};
+use shoal_protocol::object::{Conflict, Footprint, Object, Operation};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Hlc, WallTime};
 use shoal_storage::rules::Rule;
@@ -84,6 +84,11 @@ impl Write {
             Payload::Sent => false,
         };
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
+    }
+
+    /// Returns the part of the object that its `read_before` must show; `None` for all of it.
+    pub(crate) fn footprint(&self) -> Option<Footprint> {
+        if let Payload::Unbound { operation, .. } = &self.payload { Footprint::of(operation) } else { None }
     }
 
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.

@@ -133,7 +133,7 @@ mod tests {
         // The rig reads no rows, so each read waits.
         let mut read = |tenant, key: u32| {
             let place = Place { key: key.to_string().into(), ..place.clone() };
-            let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None });
+            let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None, footprint: None });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
             rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             std::mem::take(&mut rig.refusals)

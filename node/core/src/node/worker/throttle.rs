@@ -98,7 +98,12 @@ mod tests {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
         let send = |rig: &mut Rig, tenant, took| {
-            let get = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
+            let get = PeerRequest::Replica(ReplicaRequest::Get {
+                place: place.clone(),
+                have: None,
+                bytes_max: None,
+                footprint: None,
+            });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
             rig.called(PeerCall { tenant: Some(Tenant::of(tenant)), ..call });
             rig.node.took(WorkerId::FIRST, now(), took);

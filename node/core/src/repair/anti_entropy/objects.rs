@@ -156,7 +156,11 @@ impl Objects {
     }
 
     fn read_own(&mut self, key: RowKey, theirs: Option<Bytes>) {
-        self.ask(Here, self.cases_count, ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
+        self.ask(
+            Here,
+            self.cases_count,
+            ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None, footprint: None },
+        );
         self.cases.insert(self.cases_count, Case::Reading { key, theirs });
     }
 

@@ -2,7 +2,7 @@
 //! sent.
 //!
 //! Shape: `POST /v1/sessions` grants a session, and the header `Shoal-Session: SESSION:NUMBER` numbers a
-//! write in it. Nodes store nothing about sessions. The node that receives the write reads the key from a
+//! write in it. Nodes store nothing about sessions. The node that receives the write reads its footprint from a
 //! quorum, which shows the last number of the session there, and binds the operation in place of the client.
 //! Source: `shoal_protocol::object::Numbered`.
 
@@ -59,6 +59,12 @@ impl WriteNumber {
             Some(Self { session, number: number.parse().ok().filter(|number| *number > 0)? })
         });
         numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
+    }
+
+    /// Returns whether the key of this context has the write already, or a later one of its session.
+    pub(super) fn is_repetition(self, context: &EncodedContext, operation: &Operation) -> bool {
+        let numbered = Numbered { session: self.session.actor, number: self.number, operation, seen: None };
+        context.claim().map_or(true, |context| numbered.is_repetition(&Object::of_context(context)))
     }
 
     /// Checks that a new write can change the fields of `found`. A repetition is acknowledged even if its document was deleted since.

@@ -16,7 +16,7 @@ use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode,
 };
 use shoal_protocol::conditional::Version;
-use shoal_protocol::object::{Object, Operation, View};
+use shoal_protocol::object::{Footprint, Object, Operation, View};
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
@@ -95,7 +95,7 @@ impl AddressedObject {
         reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
     ) -> Result<FoundRecord, Problem> {
-        let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx).await?;
+        let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
         let object_bytes = object.len();
         let address = self.address.clone();
         let conflict = self.info.spec.conflict;
@@ -188,7 +188,13 @@ impl AddressedObject {
             return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
         }
         let reading = ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
-        let got = self.get(caller, &reading, change.seen.clone()).await?;
+        let footprint = Footprint::of(&change.operation);
+        let is_partial = footprint.is_some();
+        let mut got = self.get(caller, &reading, change.seen.clone(), footprint).await?;
+        // The delta of a repetition removes all that the object lacks, so it needs the whole object.
+        if is_partial && numbered.is_repetition(&got.context, &change.operation) {
+            got = self.get(caller, &reading, change.seen.clone(), None).await?;
+        }
         let (place, w) = (self.place.clone(), writing.w);
         // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
         let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
@@ -252,9 +258,14 @@ impl AddressedObject {
         caller: &HttpCaller,
         reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
+        footprint: Option<Footprint>,
     ) -> Result<Got, Problem> {
         let get = Get { place: self.place.clone(), r: reading.r, min_ctx };
-        let response = caller.request(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
+        let get = match footprint {
+            Some(footprint) => DataRequest::GetPart(Box::new(get), footprint),
+            None => DataRequest::Get(get),
+        };
+        let response = caller.request(reading.timeout_ms, ClientRequest::Data(get)).await?;
         if let ClientResponse::Got(got) = response { Ok(got) } else { Err(Problem::senseless()) }
     }
 }

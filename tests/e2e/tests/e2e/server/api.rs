@@ -365,3 +365,15 @@ async fn a_crowded_key_takes_numbered_writes_at_least_once_and_is_deleted_with_i
     assert_eq!(document(&api.send("DELETE /v1/data/app/likes", &headers, "").await)["at_least_once"], true);
     assert_eq!(api.send("GET /v1/data/app/likes", &[], "").await.status, 404);
 }
+
+#[tokio::test]
+async fn a_repeated_numbered_write_keeps_the_content_outside_its_footprint() {
+    let api = Api::start().await;
+    let granted = document(&api.send("POST /v1/sessions", &[], "").await);
+    for number in [1, 2, 3, 3, 1] {
+        let session = format!("{}:{number}", granted["session"].as_str().unwrap());
+        let addition = json!({ "set_add": number }).to_string();
+        assert_eq!(api.send("POST /v1/data/kv/set", &[("shoal-session", &session)], addition).await.status, 200);
+    }
+    assert_eq!(api.read("kv/set").await["value"]["json"], json!([1, 2, 3]));
+}

@@ -23,7 +23,7 @@ use crate::cluster::mutant::Mutant;
 impl World {
     /// Asks a node's replica for an object, without a coordinator.
     pub fn probe(&mut self, node: usize, place: &Place) -> RequestId {
-        let get = ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None };
+        let get = ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None, footprint: None };
         self.probe_as(NodeId(0), node, PeerRequest::Replica(get))
     }
 
