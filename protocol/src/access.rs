@@ -186,6 +186,12 @@ impl Rights {
         self.0.as_ref().is_none_or(|grants| grants.iter().any(is_there))
     }
 
+    /// Returns the number of grants; 0 for `ALL`.
+    #[must_use]
+    pub fn grants_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |grants| grants.len())
+    }
+
     /// Returns whether the rights include all of these grants.
     #[must_use]
     pub fn cover(&self, others: &[Grant]) -> bool {

@@ -16,18 +16,23 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
     // Some programs on Windows begin a text with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     serde_json::from_str::<IgnoredAny>(text)?;
-    let mut in_string = false;
-    let mut escaped = false;
-    let keep = |c: &char| {
-        let ends = in_string && *c == '"' && !escaped;
-        let begins = !in_string && *c == '"';
-        escaped = in_string && *c == '\\' && !escaped;
-        if ends || begins {
-            in_string = begins;
+
+    // The text between white space is copied in runs.
+    let (mut compact, mut run_start) = (String::with_capacity(text.len()), 0);
+    let mut bytes = text.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        if byte == b'"' {
+            while let Some((_, b'\\')) = bytes.find(|(_, byte)| matches!(byte, b'"' | b'\\')) {
+                bytes.next();
+            }
+        } else if byte.is_ascii_whitespace() {
+            compact.push_str(text.get(run_start..at).unwrap_or_default());
+            run_start = at + 1;
         }
-        in_string || !c.is_ascii_whitespace()
-    };
-    Ok(text.chars().filter(keep).collect())
+    }
+    compact.push_str(text.get(run_start..).unwrap_or_default());
+    compact.shrink_to_fit();
+    Ok(compact)
 }
 
 /// Returns the members of an object in the order of the text, with duplicates. Fails beyond `count_max` of them.

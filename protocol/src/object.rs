@@ -65,7 +65,7 @@ pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};
 pub use projection::{Conflict, View};
 pub(crate) use validate::{CROWDED_GAPS_MAX, PATH_BYTES_MAX};
 pub use validate::{Limits, ValidationError, validate};
-pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError, json_depth};
+pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError};
 pub use versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
 
 pub use crate::msgpack::DecodeError;

@@ -6,9 +6,10 @@
 //! principal may do.
 //! Source: docs/design/security.md#access.
 //! Invariants: tokens are never logged. Without access control a node listens on loopback only. Each
-//! connection's or HTTP request's token is verified once. A token larger than `TOKEN_BYTES_MAX` is refused
+//! connection's or HTTP request's token is verified at most once (`cache`). A token larger than `TOKEN_BYTES_MAX` is refused
 //! without being verified.
 
+pub(crate) mod cache;
 pub(crate) mod origins;
 pub mod secret;
 mod signed;

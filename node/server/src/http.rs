@@ -21,6 +21,7 @@ mod history;
 mod memory;
 mod messages;
 mod metrics;
+mod middleware;
 mod problem;
 mod request_id;
 mod routes;
@@ -37,7 +38,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
 use shoal_protocol::object::Limits;
@@ -49,6 +49,7 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use crate::auth::AccessConfig;
+use crate::auth::cache::MetadataCache;
 use crate::auth::origins::Origins;
 use crate::config::ServerConfig;
 use crate::connection::event::{Event, EventSender};
@@ -63,8 +64,9 @@ use commands::{CommandSender, RouteCommand};
 pub(crate) use files::Files;
 pub(crate) use health::PREFIX;
 use messages::Messages;
+use middleware::Middleware;
 pub(crate) use routes::WEBTRANSPORT_PATH;
-use routes::{HttpConnection, Site, routes};
+use routes::{HttpConnection, Site};
 pub(crate) use secure::Secure;
 use shoal_core::node::WorkerId;
 
@@ -74,6 +76,7 @@ pub(crate) struct Web {
     pub(crate) origins: Arc<Origins>,
     pub(crate) certificates: Arc<WebCertificates>,
     pub(crate) time: NodeTime,
+    pub(crate) cache: Arc<MetadataCache>,
     /// The limits of objects.
     pub(crate) limits: Limits,
 }
@@ -85,6 +88,7 @@ impl Web {
             origins: Arc::new(Origins::new(config.web.origins.clone(), own)),
             certificates,
             time: NodeTime::default(),
+            cache: Arc::default(),
             limits: config.limits.node.objects,
         }
     }
@@ -151,7 +155,8 @@ impl HttpServer {
         let shares = Rc::clone(&sender.shares);
         spawn_local(receive(receiver, sender));
         let (secure, access, limit) = (self.secure.clone(), Arc::clone(&self.access), self.limit.clone());
-        let acceptor = HttpAcceptor { secure, access, routes: routes(site), limit, shares: Rc::clone(&shares) };
+        let acceptor =
+            HttpAcceptor { secure, access, routes: Rc::new(Middleware::new(site)), limit, shares: Rc::clone(&shares) };
         shares.spawn(Payer::Listeners, accept(listener, acceptor));
     }
 }
@@ -160,7 +165,7 @@ impl HttpServer {
 struct HttpAcceptor {
     secure: Secure,
     access: Arc<AccessConfig>,
-    routes: Router,
+    routes: Rc<Middleware>,
     limit: ConnectionLimit,
     shares: Rc<TimeShares>,
 }
@@ -176,7 +181,7 @@ async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
                 let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
                 let is_private = access.is_private(from.ip());
                 let link = HttpConnection { is_private, is_tls: false, proxies, permit: Arc::clone(&permit) };
-                let (secure, routes, shares) = (secure.clone(), routes.clone(), Rc::clone(&shares));
+                let (secure, routes, shares) = (secure.clone(), Rc::clone(&routes), Rc::clone(&shares));
                 spawn_local(async move {
                     let conversation = pin!(converse(stream, link, &secure, routes));
                     let is_known = || permit.principal().is_some() || permit.address().is_some();
@@ -200,11 +205,11 @@ async fn converse(
     stream: TcpStream,
     link: HttpConnection,
     secure: &Secure,
-    routes: Router,
+    routes: Rc<Middleware>,
 ) -> Result<(), Box<dyn Error>> {
     set_options(&SockRef::from(&stream));
     let (stream, link) = secure.open(stream, link).await?;
-    connection::serve(stream, link, routes).await
+    connection::serve(stream, |request| routes.respond(&link, request)).await
 }
 
 fn set_options(socket: &SockRef<'_>) {

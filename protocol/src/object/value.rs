@@ -72,7 +72,12 @@ impl Value {
     pub fn excess_depth(&self) -> Option<usize> {
         // Each level takes one byte to open and one to close, so smaller values cannot be too deep.
         let may_be_deep = self.content_type == ContentType::Json && self.bytes.len() > 2 * JSON_DEPTH_MAX;
-        let depth = if may_be_deep { json_depth(&self.bytes) } else { 0 };
+        // Counting brackets is far cheaper than following them. Sums of one byte compile to vector instructions.
+        let opened =
+            |chunk: &[u8]| chunk.iter().fold(0_u8, |sum, byte| sum.wrapping_add(matches!(byte, b'[' | b'{').into()));
+        let has_many =
+            || self.bytes.chunks(128).map(|chunk| usize::from(opened(chunk))).sum::<usize>() > JSON_DEPTH_MAX;
+        let depth = if may_be_deep && has_many() { json_depth(&self.bytes) } else { 0 };
         (depth > JSON_DEPTH_MAX).then_some(depth)
     }
 
@@ -84,8 +89,7 @@ impl Value {
 }
 
 /// Returns the deepest nesting of lists and objects in a JSON text. Brackets inside strings do not count.
-#[must_use]
-pub fn json_depth(text: &[u8]) -> usize {
+fn json_depth(text: &[u8]) -> usize {
     let mut depth = 0_usize;
     let mut deepest = 0;
     let mut in_string = false;

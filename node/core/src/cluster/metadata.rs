@@ -256,6 +256,12 @@ impl ClusterMetadata {
         self.met.values().filter(|version| **version <= self.copies.durable_version).count()
     }
 
+    /// Returns a number that changes whenever the durable copy does.
+    #[must_use]
+    pub const fn durable_version(&self) -> u64 {
+        self.copies.durable_version
+    }
+
     /// Returns whether the durable copy has everything that was joined.
     #[must_use]
     pub const fn is_settled(&self) -> bool {

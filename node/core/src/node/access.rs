@@ -10,6 +10,7 @@ use core::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_protocol::access::{Credential, Right, Rights};
+use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -124,6 +125,18 @@ impl Node {
         self.cluster.metadata.state().credentials().get(&id)
     }
 
+    /// Returns a number that changes whenever credentials or keyspaces do.
+    #[must_use]
+    pub const fn metadata_version(&self) -> u64 {
+        self.cluster.metadata.durable_version()
+    }
+
+    /// Returns a keyspace that clients can use.
+    #[must_use]
+    pub fn established_keyspace(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
+        self.cluster.metadata.show_keyspace(name.clone()).ok()
+    }
+
     /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
     /// of the members must have told it their cluster metadata since the process started. Otherwise a node that
     /// is new, was away or was wiped would refuse valid tokens, and clients would give up.
@@ -179,7 +192,7 @@ impl Node {
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::access::{Grant, Proof};
-    use shoal_protocol::address::{KeyspaceName, Place};
+    use shoal_protocol::address::Place;
     use shoal_protocol::backup::BackupRequest;
     use shoal_protocol::client::{
         AccessRequest, BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope,

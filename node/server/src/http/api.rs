@@ -31,11 +31,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Bytes, HttpBody, to_bytes};
-use axum::extract::{DefaultBodyLimit, Request};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::Request;
 use axum::http::header::{ALLOW, CONTENT_TYPE};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, patch, post, put};
 use shoal_protocol::address::decode_part;
@@ -45,7 +45,7 @@ use shoal_protocol::object::Operation;
 use super::caller::HttpCaller;
 use super::problem::Problem;
 use super::routes::Site;
-use super::upload;
+use super::upload::{self, Upload};
 use crate::connection::load::{is_large, take_large};
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
@@ -54,10 +54,9 @@ use parameters::{DeleteParameters, ReadParameters, Representation, WriteParamete
 use sessions::WriteNumber;
 use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
-/// Returns all routes of the API.
-pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
-    let routes = table().into_iter().fold(Router::new(), |routes, (_, path, response)| routes.route(path, response));
-    routes.layer(DefaultBodyLimit::disable()).layer(from_fn_with_state(Arc::clone(site), take_body))
+/// Returns all routes of the API. Each handler must take an `HttpCaller`, which fails if `take_body` has failed.
+pub(super) fn routes() -> Router<Arc<Site>> {
+    table().into_iter().fold(Router::new(), |routes, (_, path, response)| routes.route(path, response))
 }
 
 /// Refuses a method that a path does not support. The router sets the header `Allow`, except for collections,
@@ -74,15 +73,22 @@ fn is_collection(uri: &Uri) -> bool {
     uri.path().starts_with(DATA) && uri.path().ends_with('/')
 }
 
-/// Reads the body of a request. A large one is read only if its caller is authenticated and has enough memory
-/// left in its share. The response counts in the caller's share until the client has read it.
-async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<Response, Problem> {
-    if is_collection(request.uri()) && !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return Ok(refuse_method(request.uri().clone()).await);
-    }
-    unsupported::check(request.method(), request.uri(), request.headers())?;
+/// Returns whether a request for a collection has a method that only keys support.
+pub(super) fn writes_collection(request: &Parts) -> bool {
+    !matches!(request.method, Method::GET | Method::HEAD) && is_collection(&request.uri) && request.uri.path() != DATA
+}
 
-    let (parts, body) = request.into_parts();
+/// Checks the headers of a request to the API, and reads its body. A large one is read only if its caller is authenticated
+/// and has enough memory left in its share. Other paths take no body.
+pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload) -> Result<Bytes, Problem> {
+    if !request.uri.path().starts_with("/v1/") {
+        return Ok(Bytes::new());
+    }
+    unsupported::check(&request.method, &request.uri, &request.headers)?;
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
+
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= UNAUTHENTICATED_BODY_BYTES_MAX);
     let account = if is_small { None } else { Some(caller.authorize(None).await?) };
     let max = BODY_BYTES_MAX as u64;
@@ -95,7 +101,7 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
-    let whole = upload::collect(body, BODY_BYTES_MAX);
+    let whole = upload::collect(Body::new(body), BODY_BYTES_MAX);
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
             let (body, reservation) = take_large(&account, bytes, whole).await?;
@@ -107,14 +113,7 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
 
     // If the client has disconnected, it reads no response. So the only error that matters here is a body that
     // is too large.
-    let response = next.run(Request::from_parts(parts, body.ok_or(too_large)?.into())).await;
-    let (parts, body) = response.into_parts();
-    // A stream of events counts each event separately.
-    let body = match body.size_hint().exact() {
-        Some(_) => caller.held.keep(to_bytes(body, usize::MAX).await.map_err(Problem::damaged)?)?.into(),
-        None => body,
-    };
-    Ok(Response::from_parts(parts, body))
+    Ok(body.ok_or(too_large)?)
 }
 
 /// Lists all routes: method, path and handler.
@@ -144,13 +143,15 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/repair", get(cluster::repair)),
         ("get", "/v1/collections", get(cluster::collections)),
         ("get", "/v1/explain/{*address}", get(cluster::explain)),
-        ("get", "/v1/openapi.json", get(async || ([(CONTENT_TYPE, JSON)], DESCRIPTION))),
+        ("get", "/v1/openapi.json", get(async |_: HttpCaller| ([(CONTENT_TYPE, JSON)], DESCRIPTION))),
     ]
 }
 
-async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+async fn read(caller: HttpCaller, request: Request) -> Result<Response, Problem> {
+    let Parts { uri, headers, .. } = request.into_parts().0;
     if is_collection(&uri) {
-        return listing::show(caller, &uri, &headers).await;
+        // Otherwise each get would carry the large state of a listing.
+        return Box::pin(listing::show(caller, &uri, &headers)).await;
     }
     accept::check_no_events(&headers)?;
     let reading: ReadParameters = parameters::read(&uri)?;
@@ -166,9 +167,14 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
         return Ok(response);
     }
     // The context is returned for an absent key, too, because the next write needs it.
-    let headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
+    let mut headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
     Ok(match record {
-        Ok(record) => (headers, [(CONTENT_TYPE, JSON)], Box::<str>::from(record)).into_response(),
+        Ok(record) => {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+            let mut response = Response::new(Box::<str>::from(record).into_string().into());
+            *response.headers_mut() = headers;
+            response
+        }
         Err(problem) => (headers, problem).into_response(),
     })
 }

@@ -2,18 +2,19 @@
 //!
 //! Shape: the token comes from the header `Authorization: Bearer TOKEN`. Each request to the node carries it,
 //! and the event loop checks it. All requests that belong to the same HTTP request share one `PresentedCredentials`, so
-//! the token is verified once.
+//! the token is verified once, or not at all if the node has it in its cache.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
+use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use shoal_core::admission::Account;
 use shoal_protocol::access::Right;
+use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest, SessionGrant,
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::index::IndexRequest;
@@ -29,6 +30,7 @@ use crate::limits::connection_limit::ClientKey;
 use crate::telemetry::tracer::RequestName;
 
 /// The caller of an HTTP request.
+#[derive(Clone)]
 pub(super) struct HttpCaller {
     pub(super) site: Arc<Site>,
     credentials: PresentedCredentials,
@@ -38,6 +40,18 @@ pub(super) struct HttpCaller {
 }
 
 impl HttpCaller {
+    pub(super) fn new(site: &Arc<Site>, link: &HttpConnection, headers: &HeaderMap, name: RequestName) -> Self {
+        let credentials =
+            PresentedCredentials::on(Some(Arc::clone(&link.permit)), bearer_token(headers), link.is_private);
+        site.web.cache.recall(&credentials, site.web.time.now());
+        Self { site: Arc::clone(site), credentials, name, held: RequestMemory::default() }
+    }
+
+    /// Returns a keyspace, if it is known without a request to the node that the caller may see it.
+    pub(super) fn cached_keyspace(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
+        self.site.web.cache.keyspace(self.credentials.principal()?, name)
+    }
+
     /// Returns the same caller with a session.
     pub(super) fn in_session(&self, session: SessionGrant) -> Self {
         let credentials = self.credentials.in_session(Some(session));
@@ -113,16 +127,11 @@ impl HttpCaller {
 }
 
 impl FromRequestParts<Arc<Site>> for HttpCaller {
-    type Rejection = Infallible;
+    type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Infallible> {
-        let credentials = parts.extensions.get().cloned().unwrap_or_else(|| credentials(parts));
-        // This function runs twice for each request: to read the body, and for the handler of the route.
-        parts.extensions.insert(credentials.clone());
-        let name = parts.extensions.get::<RequestName>().cloned().unwrap_or_default();
-        let held: RequestMemory = parts.extensions.get().cloned().unwrap_or_default();
-        parts.extensions.insert(held.clone());
-        Ok(Self { site: Arc::clone(site), credentials, name, held })
+    /// Takes the caller from the middleware, or the reason for which that has refused the request.
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<Site>) -> Result<Self, Problem> {
+        parts.extensions.remove::<Result<Self, Problem>>().unwrap_or_else(|| Err(Problem::senseless()))
     }
 }
 
@@ -146,13 +155,9 @@ fn may_write(request: &ClientRequest) -> bool {
     }
 }
 
-fn credentials(parts: &Parts) -> PresentedCredentials {
-    let said = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let token = said.and_then(|said| said.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let link = parts.extensions.get::<HttpConnection>();
-    let permit = link.map(|link| Arc::clone(&link.permit));
-    let is_private = link.is_some_and(|link| link.is_private);
-    PresentedCredentials::on(permit, token.map(|(_, token)| token.trim().to_owned()), is_private)
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
 }
 
 /// Deadline of requests that do not set one, in ms.

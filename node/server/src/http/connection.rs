@@ -4,43 +4,33 @@
 //! the last one. Otherwise a client could send a request while the connection is being closed, and would not know
 //! whether the request was handled.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
-use futures_util::TryFutureExt as _;
+use futures_util::FutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use tokio::time::{Instant, timeout};
 
-use super::routes::HttpConnection;
 use super::secure::HttpStream;
-use super::{forwarded, upload};
 
 /// Responds to requests until the connection ends or becomes a WebSocket.
-pub(super) async fn serve(
+pub(super) async fn serve<F: Future<Output = Response>>(
     stream: Box<dyn HttpStream>,
-    link: HttpConnection,
-    routes: Router,
+    respond: impl Fn(Request<Incoming>) -> F,
 ) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(HEADERS_BYTES_MAX);
-    let routes = TowerToHyperService::new(routes);
     let begun = Instant::now();
-    let routes = service_fn(move |request: Request<Incoming>| {
-        if let Some(access) = &link.proxies {
-            link.permit.forwards_for(forwarded::client(request.headers(), access));
-        }
-        let mut request = upload::receive(request);
-        request.extensions_mut().insert(link.clone());
-        routes.call(request).map_ok(move |response| announce(response, begun.elapsed()))
+    let routes = service_fn(|request| {
+        respond(request).map(move |response| Ok::<_, Infallible>(announce(response, begun.elapsed())))
     });
     let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
     Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
@@ -71,21 +61,15 @@ const FINISH_WITHIN: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
     use tokio::time::advance;
 
     use super::*;
-    use crate::limits::connection_limit::ConnectionLimit;
 
     /// Returns a client, and the task that serves its connection. Time passes only while both wait.
     fn connected() -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
         let (client, server) = duplex(HEADERS_BYTES_MAX);
-        let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
-        let link = HttpConnection { is_private: true, is_tls: false, proxies: None, permit };
-        (client, serve(Box::new(server), link, Router::new().route("/", get(async || "responded"))))
+        (client, serve(Box::new(server), |_| async { Response::new("responded".into()) }))
     }
 
     async fn send_request(client: &mut DuplexStream) -> String {

@@ -8,7 +8,7 @@ use serde_json::json;
 use shoal_protocol::error::RequestError;
 
 /// A response that is an error.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Problem {
     status: StatusCode,
     code: &'static str,

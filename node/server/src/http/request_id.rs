@@ -5,28 +5,32 @@
 //! Invariant: an id consists of at most `BYTES_MAX` visible characters without spaces, so that a client
 //! cannot insert lines into the log.
 
-use std::sync::Arc;
+use std::cell::RefCell;
 
-use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::middleware::Next;
-use axum::response::Response;
-use tracing::debug;
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
 
 use crate::telemetry::tracer::RequestName;
 
-/// Determines the id of a request and adds it to the response.
-pub(super) async fn name(mut request: Request, next: Next) -> Response {
-    let name = given(request.headers()).unwrap_or_else(made);
-    let text: Arc<str> = name.to_str().unwrap_or_default().into();
-    let trace = request.headers().get(TRACE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    request.extensions_mut().insert(RequestName { id: Arc::clone(&text), trace });
-    let method = request.method().clone();
-    let mut response = next.run(request).await;
-    // The path is not logged, because it contains keys.
-    debug!(request = &*text, %method, status = response.status().as_u16(), "responded");
-    response.headers_mut().insert(HEADER, name);
-    response
+/// The source of new ids, which are random numbers.
+pub(super) struct RequestIds(RefCell<ChaCha8Rng>);
+
+impl RequestIds {
+    pub(super) fn new() -> Self {
+        Self(RefCell::new(ChaCha8Rng::seed_from_u64(getrandom::u64().unwrap_or_default())))
+    }
+
+    /// Returns the id in the headers of a request, or a new one.
+    pub(super) fn of(&self, headers: &HeaderMap) -> HeaderValue {
+        given(headers).unwrap_or_else(|| self.0.borrow_mut().next_u64().into())
+    }
+}
+
+/// Returns the name of a request in logs and traces.
+pub(super) fn name(id: &HeaderValue, headers: &HeaderMap) -> RequestName {
+    let trace = headers.get(TRACE_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    RequestName { id: id.to_str().unwrap_or_default().into(), trace }
 }
 
 fn given(headers: &HeaderMap) -> Option<HeaderValue> {
@@ -35,13 +39,8 @@ fn given(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(HEADER).filter(is_good).cloned()
 }
 
-/// Creates an id: a random number.
-fn made() -> HeaderValue {
-    HeaderValue::from(getrandom::u64().unwrap_or_default())
-}
-
 /// The header that most proxies use.
-const HEADER: HeaderName = HeaderName::from_static("x-request-id");
+pub(super) const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// The header of W3C Trace Context.
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 /// Largest id accepted, in bytes. Proxies create ids of up to 60.
@@ -59,6 +58,7 @@ mod tests {
         };
         assert!(taken(b"1-67891233-abcdef012345678912345678") && taken(&[b'a'; BYTES_MAX]));
         assert!(!taken(b"") && !taken(b"two words") && !taken("é".as_bytes()) && !taken(&[b'a'; BYTES_MAX + 1]));
-        assert!(given(&HeaderMap::new()).is_none() && made() != made());
+        let ids = RequestIds::new();
+        assert_ne!(ids.of(&HeaderMap::new()), ids.of(&HeaderMap::new()));
     }
 }

@@ -1,17 +1,11 @@
-//! The paths of the HTTP server, and the check of a request's origin.
-//!
-//! Invariant: every request passes `check_origin` before its handler.
+//! The paths of the HTTP server, and the state that their handlers share.
 
 use std::sync::Arc;
 
 use axum::extract::ws::WebSocketUpgrade;
-use axum::extract::{Path, Request, State};
-use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, CACHE_CONTROL, HOST, ORIGIN, VARY,
-};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::http::header::{CACHE_CONTROL, HOST};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
@@ -27,7 +21,7 @@ use super::files::Files;
 use super::history::RecentSamples;
 use super::messages::MESSAGE_BYTES_MAX;
 use super::problem::Problem;
-use super::{Web, api, console, health, request_id};
+use super::{Web, api, console, health};
 use crate::auth::AccessConfig;
 use crate::limits::connection_limit::{ClientKey, ConnectionLimit, ConnectionPermit};
 use crate::limits::slots::FairSlots;
@@ -66,7 +60,7 @@ pub(super) struct Site {
 
 pub(super) fn routes(site: Arc<Site>) -> Router {
     Router::new()
-        .merge(api::routes(&site))
+        .merge(api::routes())
         .merge(console::routes())
         .route(HEALTH_PATHS[0], get(async || "ok\n"))
         .route(HEALTH_PATHS[1], get(health::ready))
@@ -79,59 +73,7 @@ pub(super) fn routes(site: Arc<Site>) -> Router {
         .route("/demo/worker.js", get(demo_worker))
         .fallback(async || Problem::no_path())
         .method_not_allowed_fallback(api::refuse_method)
-        .layer(from_fn_with_state(Arc::clone(&site), check_origin))
-        .layer(from_fn(request_id::name))
         .with_state(site)
-}
-
-/// Refuses requests of pages that are not allowed to use this node, and lets browsers show the responses to all
-/// others.
-async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let origin = request.headers().get(ORIGIN).cloned();
-    let requested = authority(request.headers());
-    // Load balancers use any name for the node, and these responses contain no data.
-    let is_health = HEALTH_PATHS.contains(&request.uri().path());
-    let refused = match (&origin, requested) {
-        (Some(origin), _) => {
-            let origin = origin.to_str().unwrap_or_default();
-            let is_allowed = site.web.origins.allow(origin, requested.unwrap_or_default());
-            (!is_allowed).then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
-        }
-        (None, Some(request)) if !is_health => {
-            let is_allowed = site.web.origins.allow_unnamed(request);
-            (!is_allowed).then(|| format!("{request} is not a name of this node (`advertise_client`, `web_origins`)"))
-        }
-        // Browsers always send a host name.
-        (None, _) => None,
-    };
-    if let Some(reason) = refused {
-        return Problem::origin(reason).into_response();
-    }
-
-    // Before a page can write, the browser asks for permission with an `OPTIONS` request.
-    let is_query = request.method() == Method::OPTIONS && origin.is_some();
-    let mut response = if is_query { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
-
-    let headers = response.headers_mut();
-    headers.append(VARY, HeaderValue::from_static("origin"));
-    if let Some(origin) = origin {
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(
-            ACCESS_CONTROL_EXPOSE_HEADERS,
-            HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
-        );
-    }
-    if is_query {
-        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH"));
-        headers.insert(
-            ACCESS_CONTROL_ALLOW_HEADERS,
-            HeaderValue::from_static(
-                "authorization, content-type, if-match, if-none-match, last-event-id, shoal-context, shoal-fence, shoal-session, \
-                 shoal-idempotency-key, traceparent, x-request-id",
-            ),
-        );
-    }
-    response
 }
 
 impl Site {
@@ -209,12 +151,12 @@ async fn demo_worker(State(site): State<Arc<Site>>, headers: HeaderMap) -> Respo
 }
 
 /// Returns the `host[:port]` that the request was sent to.
-fn authority(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn authority(headers: &HeaderMap) -> Option<&str> {
     headers.get(HOST).map(|host| host.to_str().unwrap_or_default())
 }
 
 /// Paths that tell whether the node is alive, and whether it accepts requests.
-const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
+pub(super) const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 /// Header in which a proxy says whether the client uses HTTP or HTTPS.
 const FORWARDED_PROTO: &str = "x-forwarded-proto";
 /// Path for frames over a WebSocket.

@@ -22,9 +22,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use shoal_protocol::object::{
-    ContentType, DEPTH_MAX, DocumentLifetime, Element, JSON_DEPTH_MAX, Value, View, json_depth,
-};
+use shoal_protocol::object::{ContentType, DEPTH_MAX, DocumentLifetime, Element, Value, View};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
@@ -96,7 +94,7 @@ pub struct Typed<'a> {
     #[serde(rename = "type")]
     kind: RecordType,
     #[serde(skip_serializing_if = "Option::is_none")]
-    values: Option<Vec<PrintedValue>>,
+    values: Option<Vec<PrintedValue<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Natural<'a>>,
 }
@@ -193,9 +191,9 @@ impl<'a> PrintedElement<'a> {
 }
 
 #[derive(Serialize)]
-struct PrintedValue {
+struct PrintedValue<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    json: Option<Box<RawValue>>,
+    json: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,10 +202,10 @@ struct PrintedValue {
     expires_at: Option<u64>,
 }
 
-impl PrintedValue {
-    fn of(value: &Value) -> Self {
+impl<'a> PrintedValue<'a> {
+    fn of(value: &'a Value) -> Self {
         let is_json = value.content_type == ContentType::Json;
-        let json = if is_json { inline_json(&value.bytes) } else { None };
+        let json = if is_json { inline_json(value) } else { None };
         let base64 = json.is_none().then(|| STANDARD.encode(&value.bytes));
         let content_type = base64.is_some().then(|| value.content_type.name().to_owned());
         Self { json, base64, content_type, expires_at: value.expires_at.map(|at| at.0) }
@@ -216,14 +214,12 @@ impl PrintedValue {
 
 /// Returns JSON that can be part of a line without changes: it is valid, on one line, without white space around
 /// it, and not nested so deeply that parsers would refuse the whole page.
-fn inline_json(bytes: &Bytes) -> Option<Box<RawValue>> {
-    // Counting brackets is far cheaper than following them, and most values have few.
-    let has_many = bytes.iter().filter(|byte| matches!(byte, b'[' | b'{')).count() > JSON_DEPTH_MAX;
-    if has_many && json_depth(bytes) > JSON_DEPTH_MAX || bytes.contains(&b'\n') || bytes.contains(&b'\r') {
+fn inline_json(value: &Value) -> Option<&RawValue> {
+    let Value { bytes, .. } = value;
+    if value.excess_depth().is_some() || bytes.contains(&b'\n') || bytes.contains(&b'\r') {
         return None;
     }
-    let text = str::from_utf8(bytes).ok().filter(|text| text.trim() == *text)?;
-    RawValue::from_string(text.to_owned()).ok()
+    serde_json::from_slice::<&RawValue>(bytes).ok().filter(|json| json.get().len() == bytes.len())
 }
 
 /// The name of a collection or key, as text or, if it is not UTF-8, as base64.

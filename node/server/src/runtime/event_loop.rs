@@ -27,7 +27,6 @@ use shoal_protocol::time::Now;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, sleep_until};
-use tracing::info_span;
 
 pub(crate) use self::orders::Control;
 use self::orders::next_control;
@@ -161,6 +160,7 @@ impl EventLoop<'_> {
                 self.continue_stop();
                 self.perform();
             }
+            self.common.web.cache.follow(self.node.read().metadata_version());
             next_iteration = self.node.end_iteration();
 
             if self.has_parted() {
@@ -236,8 +236,8 @@ impl EventLoop<'_> {
             Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
                     let (connection, request) = self.connections.expect(reply_to);
-                    // Log lines that the node writes while it handles the request contain the request's id.
-                    let _named = info_span!("request", id = &*name.id).entered();
+                    self.cache_keyspace(&call.request);
+                    let _named = name.enter_span(&call.request);
                     self.input(now, Input::ClientCall { connection, request, caller, call }, Some(&name));
                 }
                 Err(error) => _ = reply_to.send((Err(error), None)),

@@ -60,7 +60,7 @@ pub(crate) struct Common {
     /// The loops that have responded to their last client during a stop.
     pub(crate) drained_count: AtomicUsize,
     config: ServerConfig,
-    web: Web,
+    pub(crate) web: Web,
     http: HttpServer,
     acceptor: AcceptorLimits,
     resources: LinkResources,

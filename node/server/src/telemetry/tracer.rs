@@ -16,6 +16,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
 use shoal_core::node::{ConnectionId, LinkId, Traced};
+use shoal_protocol::client::ClientRequest;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Instant, Now};
@@ -23,6 +24,9 @@ use shoal_protocol::trace::TraceParent;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tracing::info_span;
+use tracing::level_filters::LevelFilter;
+use tracing::span::EnteredSpan;
 
 use crate::config::traces::TraceConfig;
 use crate::os::clock::Clock;
@@ -37,6 +41,14 @@ pub(crate) struct RequestName {
     pub(crate) id: Arc<str>,
     /// The span that the request belongs to, from the header `traceparent`.
     pub(crate) trace: Option<TraceParent>,
+}
+
+impl RequestName {
+    /// Adds the id to the following log lines. A span is costly, so a request for data gets one only in a debug log.
+    pub(crate) fn enter_span(&self, request: &ClientRequest) -> Option<EnteredSpan> {
+        let is_wanted = !matches!(request, ClientRequest::Data(_)) || LevelFilter::current() >= LevelFilter::DEBUG;
+        is_wanted.then(|| info_span!("request", id = &*self.id).entered())
+    }
 }
 
 #[derive(Debug)]

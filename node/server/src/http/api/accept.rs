@@ -12,6 +12,10 @@ use super::Problem;
 /// Whether the client prefers events. A client that has no preference gets a document.
 pub(super) fn prefers_events(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    // Most clients send one of these, which need no parsing.
+    if headers.get_all(ACCEPT).iter().all(|list| list == "*/*" || list == super::JSON) {
+        return false;
+    }
     let ranges: Vec<Mime> =
         accepted.flat_map(|list| list.split(',')).filter_map(|range| range.trim().parse().ok()).collect();
     weight(&ranges, &TEXT_EVENT_STREAM) > weight(&ranges, &APPLICATION_JSON)

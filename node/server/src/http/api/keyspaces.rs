@@ -16,7 +16,10 @@ use crate::json::reports::{KeyspaceDocument, KeyspaceSettings};
 
 /// Returns the keyspace with this name.
 pub(super) async fn find(caller: &HttpCaller, name: KeyspaceName) -> Result<KeyspaceInfo, Problem> {
-    one(caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name })).await
+    match caller.cached_keyspace(&name) {
+        Some(info) => Ok(info),
+        None => one(caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name })).await,
+    }
 }
 
 /// Checks that an address names a collection if, and only if, the keyspace has collections.
@@ -38,7 +41,7 @@ pub(super) async fn list(caller: HttpCaller) -> Result<Response, Problem> {
 }
 
 pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result<Response, Problem> {
-    let info = find(&caller, named(name)?).await?;
+    let info = one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name: named(name)? })).await?;
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 

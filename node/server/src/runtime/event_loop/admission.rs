@@ -9,7 +9,7 @@ use std::sync::Arc;
 use shoal_core::admission::Account;
 use shoal_core::node::{Caller, Input, LinkId, Principal};
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{ClientHello, SessionGrant, Welcome};
+use shoal_protocol::client::{ClientHello, ClientRequest, KeyspaceRequest, SessionGrant, Welcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, NodeId};
@@ -52,6 +52,15 @@ impl EventLoop<'_> {
         Ok(Caller { session, principal, features: Features::OWN })
     }
 
+    /// Keeps the keyspace that an HTTP request looks up, so that later ones need not ask.
+    pub(super) fn cache_keyspace(&self, request: &ClientRequest) {
+        if let ClientRequest::Keyspace(KeyspaceRequest::Show { name }) = request
+            && let Some(info) = self.node.read().established_keyspace(name)
+        {
+            self.common.web.cache.keep_keyspace(info);
+        }
+    }
+
     /// Grants a session to an HTTP caller.
     pub(super) fn grant(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<SessionGrant, RequestError> {
         let principal = self.recognize(now, credentials)?;
@@ -65,6 +74,7 @@ impl EventLoop<'_> {
         now: Now,
         credentials: &PresentedCredentials,
     ) -> Result<Arc<Principal>, RequestError> {
+        let is_new = credentials.principal().is_none();
         let mut is_unknown = false;
         let found = self.common.authenticator.recognize(
             credentials,
@@ -75,6 +85,9 @@ impl EventLoop<'_> {
             },
             now.wall,
         );
+        if is_new {
+            self.common.web.cache.keep_principal(credentials);
+        }
         if is_unknown && let Err(not_serving) = self.node.read().knows_credentials() {
             return Err(not_serving);
         }

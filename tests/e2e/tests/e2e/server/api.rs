@@ -377,3 +377,13 @@ async fn a_repeated_numbered_write_keeps_the_content_outside_its_footprint() {
     }
     assert_eq!(api.read("kv/set").await["value"]["json"], json!([1, 2, 3]));
 }
+
+#[tokio::test]
+async fn a_keyspace_that_is_created_again_is_used_with_its_new_settings_at_once() {
+    let api = Api::start().await;
+    assert_eq!(api.send("PUT /v1/data/kv/a", &[], "1").await.status, 200);
+    assert_eq!(api.send("DELETE /v1/keyspaces/kv", &[], "").await.status, 200);
+    assert_eq!(api.read("kv/a").await["code"], "unknown_keyspace");
+    assert_eq!(api.send("PUT /v1/keyspaces/kv", &[], r#"{"conflict": "lww"}"#).await.status, 201);
+    assert_eq!(api.send("PUT /v1/data/kv/users/a", &[], "1").await.status, 200);
+}

@@ -1,0 +1,156 @@
+//! Keeps what HTTP requests would otherwise derive from the cluster metadata again and again: the principals of verified
+//! tokens, and keyspaces by name.
+//!
+//! Shape: the whole node has one cache, because a proxy sends the requests of any user on any connection. HTTP tasks read
+//! it. Event loops fill it while they hold the node, and empty it when the metadata has changed.
+//! Source: docs/decisions/0082.
+//! Invariants: only successes are kept. The event loop still checks each request for expiry and revocation.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use shoal_core::node::Principal;
+use shoal_protocol::access::{Grant, token_hash};
+use shoal_protocol::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
+use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::time::WallTime;
+use shoal_storage::table::Table;
+
+use super::{PresentedCredentials, PresentedToken};
+
+/// The results that hold for one version of the cluster metadata.
+#[derive(Default)]
+pub(crate) struct MetadataCache {
+    /// Changes only while one loop has the whole node.
+    version: AtomicU64,
+    entries: RwLock<CacheEntries>,
+}
+
+#[derive(Default)]
+struct CacheEntries {
+    principals: Table<TokenKey, Arc<Principal>>,
+    principals_bytes: usize,
+    keyspaces: Table<KeyspaceName, KeyspaceInfo>,
+}
+
+/// All of a request that its principal depends on.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct TokenKey {
+    hash: Option<[u8; 32]>,
+    is_private: bool,
+    address: Option<IpAddr>,
+}
+
+impl MetadataCache {
+    /// Empties the cache if the metadata has another version. A loop calls this before it releases the node.
+    pub(crate) fn follow(&self, version: u64) {
+        if self.version.load(Relaxed) != version {
+            self.version.store(version, Relaxed);
+            *self.write() = CacheEntries::default();
+        }
+    }
+
+    /// Marks credentials as verified, if the same ones were verified before and have not expired.
+    pub(crate) fn recall(&self, credentials: &PresentedCredentials, now: WallTime) {
+        let key = TokenKey::of(&credentials.shown);
+        if let Some(principal) = self.read().principals.get(&key)
+            && principal.expires_at.is_none_or(|end| now < end)
+        {
+            let _ = credentials.shown.verdict.set(Ok(Arc::clone(principal)));
+        }
+    }
+
+    /// Keeps the principal of an HTTP request that was verified just now. A full cache starts again.
+    pub(crate) fn keep_principal(&self, credentials: &PresentedCredentials) {
+        let shown = &*credentials.shown;
+        let (Some(_), Some(Ok(principal))) = (&shown.permit, shown.verdict.get()) else { return };
+        // Hash tables can be half empty. The collections of a user's grants are shorter than its token.
+        let bytes = 2 * size_of::<(TokenKey, Principal)>()
+            + principal.name.len()
+            + principal.rights.grants_count() * (size_of::<Grant>() + KEYSPACE_BYTES_MAX)
+            + shown.token.as_ref().map_or(0, String::len);
+
+        let (key, mut entries) = (TokenKey::of(shown), self.write());
+        if entries.principals_bytes + bytes > PRINCIPALS_BYTES_MAX {
+            (entries.principals, entries.principals_bytes) = Default::default();
+        }
+        entries.principals_bytes += bytes;
+        entries.principals.insert(key, Arc::clone(principal));
+    }
+
+    /// Returns a keyspace, if it is known and the principal may see it.
+    pub(crate) fn keyspace(&self, principal: &Principal, name: &KeyspaceName) -> Option<KeyspaceInfo> {
+        self.read().keyspaces.get(name).filter(|_| principal.rights.reach(name)).cloned()
+    }
+
+    pub(crate) fn keep_keyspace(&self, info: KeyspaceInfo) {
+        self.write().keyspaces.insert(info.name.clone(), info);
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, CacheEntries> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, CacheEntries> {
+        self.entries.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TokenKey {
+    fn of(shown: &PresentedToken) -> Self {
+        Self { hash: shown.token.as_deref().map(token_hash), is_private: shown.is_private, address: shown.address }
+    }
+}
+
+/// Most memory for principals. Guess: the tokens of ten thousand users.
+const PRINCIPALS_BYTES_MAX: usize = 8 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::TOKEN_BYTES_MAX;
+    use crate::limits::connection_limit::ConnectionLimit;
+
+    const END: WallTime = WallTime(9);
+
+    fn presented(token: &str, host: u8, is_private: bool) -> PresentedCredentials {
+        let permit = ConnectionLimit::new(1).enter(Some([10, 0, 0, host].into())).map(Arc::new);
+        PresentedCredentials::on(permit, Some(token.to_owned()), is_private)
+    }
+
+    fn keep(cache: &MetadataCache, token: &str) {
+        let credentials = presented(token, 1, true);
+        let principal = Principal { name: token.to_owned(), expires_at: Some(END), ..Principal::operator() };
+        credentials.shown.verdict.set(Ok(Arc::new(principal))).unwrap();
+        cache.keep_principal(&credentials);
+    }
+
+    #[test]
+    fn a_token_is_recalled_on_any_connection_until_it_expires_or_the_metadata_changes() {
+        let cache = MetadataCache::default();
+        let recalled = |credentials: PresentedCredentials, now| {
+            cache.recall(&credentials, now);
+            credentials.principal().map(|principal| principal.name.clone())
+        };
+        keep(&cache, "ada");
+        keep(&cache, "bob");
+        cache.follow(0);
+        for name in ["ada", "bob"] {
+            assert_eq!(recalled(presented(name, 1, true), WallTime(0)).as_deref(), Some(name));
+        }
+        for other in [presented("eve", 1, true), presented("ada", 2, true), presented("ada", 1, false)] {
+            assert_eq!(recalled(other, WallTime(0)), None);
+        }
+        assert_eq!(recalled(presented("ada", 1, true), END), None);
+        cache.follow(1);
+        assert_eq!(recalled(presented("ada", 1, true), WallTime(0)), None);
+    }
+
+    #[test]
+    fn many_tokens_take_bounded_memory() {
+        let (cache, count) = (MetadataCache::default(), PRINCIPALS_BYTES_MAX / TOKEN_BYTES_MAX);
+        (0..count).for_each(|number| keep(&cache, &format!("{number}{}", "a".repeat(TOKEN_BYTES_MAX))));
+        assert!(cache.read().principals.len() < count / 2);
+    }
+}

@@ -1,0 +1,143 @@
+//! What every HTTP request passes around its handler: its id, the check of its origin, and the accounting of its body.
+//!
+//! Shape: one function in front of the router. Layers inside of the router would be cloned and boxed for each request.
+//! Invariant: every request passes `check_origin` before its handler.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::DefaultBodyLimit;
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ORIGIN, VARY,
+};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tracing::debug;
+
+use super::caller::HttpCaller;
+use super::problem::Problem;
+use super::request_id::{self, RequestIds};
+use super::routes::{HEALTH_PATHS, HttpConnection, Site, authority, routes};
+use super::upload::{self, Upload};
+use super::{api, forwarded};
+
+/// The routes of one event loop, and the work around them.
+pub(super) struct Middleware {
+    site: Arc<Site>,
+    routes: TowerToHyperService<Router>,
+    ids: RequestIds,
+}
+
+impl Middleware {
+    pub(super) fn new(site: Arc<Site>) -> Self {
+        Self { routes: TowerToHyperService::new(routes(Arc::clone(&site))), site, ids: RequestIds::new() }
+    }
+
+    pub(super) async fn respond(&self, link: &HttpConnection, request: Request<Incoming>) -> Response {
+        if let Some(access) = &link.proxies {
+            link.permit.forwards_for(forwarded::client(request.headers(), access));
+        }
+        let (mut request, body) = upload::receive(request).into_parts();
+        let id = self.ids.of(&request.headers);
+        let (method, origin) = (request.method.clone(), request.headers.get(ORIGIN).cloned());
+        // Before a page can write, the browser asks for permission with an `OPTIONS` request.
+        let is_preflight = method == Method::OPTIONS && origin.is_some();
+
+        let checked = check_origin(&self.site, &request);
+        let is_allowed = checked.is_ok();
+        let mut response = match checked {
+            Err(problem) => problem.into_response(),
+            Ok(()) if is_preflight => StatusCode::NO_CONTENT.into_response(),
+            Ok(()) => {
+                let caller =
+                    HttpCaller::new(&self.site, link, &request.headers, request_id::name(&id, &request.headers));
+                request.extensions.insert(link.clone());
+                self.route(caller, request, body).await.into_response()
+            }
+        };
+        if is_allowed {
+            allow_origin(response.headers_mut(), origin, is_preflight);
+        }
+
+        // The path is not logged, because it contains keys.
+        debug!(request = id.to_str().ok(), %method, status = response.status().as_u16(), "responded");
+        response.headers_mut().insert(request_id::HEADER, id);
+        response
+    }
+
+    /// Runs the handler of a request. Its response counts in the caller's share until the client has read it.
+    async fn route(&self, caller: HttpCaller, request: Parts, body: Upload) -> Result<Response, Problem> {
+        if api::writes_collection(&request) {
+            return Ok(api::refuse_method(request.uri).await);
+        }
+        let held = caller.held.clone();
+        let body = api::take_body(&caller, &request, body).await;
+        let mut request = Request::from_parts(request, Body::empty());
+        // A handler gets a refusal in place of its caller. So an unknown path or method is reported first.
+        let admitted: Result<HttpCaller, Problem> = body.map(|body| {
+            if !body.is_empty() {
+                *request.body_mut() = body.into();
+                DefaultBodyLimit::disable().apply(&mut request);
+            }
+            caller
+        });
+        request.extensions_mut().insert(admitted);
+
+        let Ok(mut response) = self.routes.call(request).await;
+        // A stream of events counts each event separately.
+        if response.body().size_hint().exact().is_some() {
+            let text = to_bytes(std::mem::take(response.body_mut()), usize::MAX).await.map_err(Problem::damaged)?;
+            *response.body_mut() = held.keep(text)?.into();
+        }
+        Ok(response)
+    }
+}
+
+/// Refuses the requests of pages that are not allowed to use this node.
+fn check_origin(site: &Site, request: &Parts) -> Result<(), Problem> {
+    let requested = authority(&request.headers);
+    // Load balancers use any name for the node, and these responses contain no data.
+    let is_health = HEALTH_PATHS.contains(&request.uri.path());
+    let refused = match (request.headers.get(ORIGIN), requested) {
+        (Some(origin), _) => {
+            let origin = origin.to_str().unwrap_or_default();
+            let is_allowed = site.web.origins.allow(origin, requested.unwrap_or_default());
+            (!is_allowed).then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
+        }
+        (None, Some(request)) if !is_health => {
+            let is_allowed = site.web.origins.allow_unnamed(request);
+            (!is_allowed).then(|| format!("{request} is not a name of this node (`advertise_client`, `web_origins`)"))
+        }
+        // Browsers always send a host name.
+        (None, _) => None,
+    };
+    refused.map(Problem::origin).map_or(Ok(()), Err)
+}
+
+/// Adds the headers with which a browser shows a response to the page.
+fn allow_origin(headers: &mut HeaderMap, origin: Option<HeaderValue>, is_preflight: bool) {
+    headers.append(VARY, HeaderValue::from_static("origin"));
+    if let Some(origin) = origin {
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(
+            ACCESS_CONTROL_EXPOSE_HEADERS,
+            HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
+        );
+    }
+    if is_preflight {
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH"));
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            HeaderValue::from_static(
+                "authorization, content-type, if-match, if-none-match, last-event-id, shoal-context, shoal-fence, shoal-session, \
+                 shoal-idempotency-key, traceparent, x-request-id",
+            ),
+        );
+    }
+}
