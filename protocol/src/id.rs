@@ -328,12 +328,30 @@ impl fmt::Display for ReplicationClass {
 }
 
 /// One part of a replication class's hash space. `index` is in `0..PARTITIONS_COUNT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Partition {
     /// The replication class.
     pub class: ReplicationClass,
     /// Number of the part.
     pub index: u16,
+}
+
+/// Orders by class, and then by index. Comparing one number needs no branches.
+impl Ord for Partition {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let number = |&Self { class, index }: &Self| {
+            u64::from(u32::from_be_bytes([0, class.n, class.r, class.w])) << u16::BITS | u64::from(index)
+        };
+        number(self).cmp(&number(other))
+    }
+}
+
+impl PartialOrd for Partition {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// Partitions per class: a power of two, which never changes (docs/design/layouts.md#partitions).

@@ -77,10 +77,14 @@ impl ClusterView<'_> {
     /// Source: docs/design/requests.md#nearest-replicas.
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         let is_replica = replicas.contains(&self.me);
+        let after_me = |node: &NodeId| if is_replica { node.0.wrapping_sub(self.me.0) } else { 0 };
+        if self.replaced.is_empty() && self.suspects.is_empty() && self.far.is_empty() && self.in_other_zones.is_empty()
+        {
+            return replicas.sort_by_key(after_me);
+        }
         replicas.sort_by_key(|node| {
-            let after_me = is_replica.then(|| node.0.wrapping_sub(self.me.0));
             let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
-            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node), after_me)
+            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node), after_me(node))
         });
     }
 }

@@ -98,23 +98,16 @@ impl Tally {
     }
 
     pub(crate) fn verdict(&self) -> QuorumVerdict {
-        if self.counts().all(|(responded, _, needed)| responded >= needed) {
-            QuorumVerdict::Reached
-        } else if self.counts().any(|(_, possible, needed)| possible < needed) {
-            QuorumVerdict::Impossible
-        } else {
-            QuorumVerdict::Pending
+        let mut verdict = QuorumVerdict::Reached;
+        for (members, needed) in &self.layouts {
+            let among = |nodes: &Nodes| nodes.iter().filter(|node| members.contains(node)).count();
+            if members.len() - among(&self.lost) < usize::from(*needed) {
+                return QuorumVerdict::Impossible;
+            } else if among(&self.responded) < usize::from(*needed) {
+                verdict = QuorumVerdict::Pending;
+            }
         }
-    }
-
-    /// Returns for each layout how many replicas have responded, how many have responded or still can, and how
-    /// many are needed.
-    fn counts(&self) -> impl Iterator<Item = (u8, u8, u8)> + '_ {
-        self.layouts.iter().map(move |(members, needed)| {
-            let responded = members.iter().filter(|m| self.responded.contains(m)).count();
-            let possible = members.iter().filter(|m| !self.lost.contains(m)).count();
-            (saturating_u8(responded), saturating_u8(possible), *needed)
-        })
+        verdict
     }
 
     /// Returns the nodes whose responses count.

@@ -5,7 +5,7 @@
 //! Invariant: the form of a partition changes only the cost of a function, never its result. No partition is empty.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use shoal_protocol::id::Partition;
 
@@ -18,7 +18,8 @@ pub(crate) type KeyBounds = (Bound<RowKey>, Bound<RowKey>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct RowMap<V> {
-    partitions: BTreeMap<Partition, PartitionMap<V>>,
+    /// In the order of the partitions.
+    partitions: Vec<(Partition, PartitionMap<V>)>,
     len: usize,
 }
 
@@ -30,7 +31,7 @@ enum PartitionMap<V> {
 
 impl<V> Default for RowMap<V> {
     fn default() -> Self {
-        Self { partitions: BTreeMap::new(), len: 0 }
+        Self { partitions: Vec::new(), len: 0 }
     }
 }
 
@@ -41,12 +42,12 @@ impl<V> RowMap<V> {
 
     /// Returns whether any key of a partition has a value.
     pub(crate) fn has(&self, partition: Partition) -> bool {
-        self.partitions.contains_key(&partition)
+        self.position(partition).is_ok()
     }
 
     /// Returns the number of values in a partition.
     pub(crate) fn len_of(&self, partition: Partition) -> usize {
-        self.partitions.get(&partition).map_or(0, PartitionMap::len)
+        self.position(partition).map_or(0, |at| self.partitions[at].1.len())
     }
 
     pub(crate) fn get(&self, key: &RowKey) -> Option<&V> {
@@ -54,14 +55,15 @@ impl<V> RowMap<V> {
     }
 
     pub(crate) fn entry(&self, key: &RowKey) -> Option<(&RowKey, &V)> {
-        match self.partitions.get(&key.partition())? {
+        match &self.partitions[self.position(key.partition()).ok()?].1 {
             PartitionMap::Hashed(table) => table.entry(key),
             PartitionMap::Ordered(tree) => tree.get_key_value(key),
         }
     }
 
     pub(crate) fn get_mut(&mut self, key: &RowKey) -> Option<&mut V> {
-        match self.partitions.get_mut(&key.partition())? {
+        let at = self.position(key.partition()).ok()?;
+        match &mut self.partitions[at].1 {
             PartitionMap::Hashed(table) => table.get_mut(key),
             PartitionMap::Ordered(tree) => tree.get_mut(key),
         }
@@ -69,7 +71,11 @@ impl<V> RowMap<V> {
 
     /// Sets the value of `key`, and returns the old one.
     pub(crate) fn insert(&mut self, key: RowKey, value: V) -> Option<V> {
-        let map = self.partitions.entry(key.partition()).or_insert_with(|| PartitionMap::Hashed(Table::default()));
+        let at = self.position(key.partition()).unwrap_or_else(|at| {
+            self.partitions.insert(at, (key.partition(), PartitionMap::Hashed(Table::default())));
+            at
+        });
+        let (_, map) = &mut self.partitions[at];
         let old = match map {
             PartitionMap::Hashed(table) if table.len() < HASHED_COUNT_MAX => table.insert(key, value),
             PartitionMap::Hashed(_) | PartitionMap::Ordered(_) => map.tree().insert(key, value),
@@ -79,13 +85,14 @@ impl<V> RowMap<V> {
     }
 
     pub(crate) fn remove(&mut self, key: &RowKey) -> Option<V> {
-        let map = self.partitions.get_mut(&key.partition())?;
+        let at = self.position(key.partition()).ok()?;
+        let (_, map) = &mut self.partitions[at];
         let value = match map {
             PartitionMap::Hashed(table) => table.remove(key),
             PartitionMap::Ordered(tree) => tree.remove(key),
         }?;
         if map.len() == 0 {
-            self.partitions.remove(&key.partition());
+            self.partitions.remove(at);
         }
         self.len -= 1;
         Some(value)
@@ -93,13 +100,14 @@ impl<V> RowMap<V> {
 
     /// Prepares `range` for these bounds.
     pub(crate) fn put_in_order(&mut self, bounds: &KeyBounds) {
-        let maps = self.partitions.range_mut(partitions_between(bounds));
-        maps.filter(|(partition, _)| begins_before(**partition, &bounds.1)).for_each(|(_, map)| _ = map.tree());
+        let positions = self.positions(bounds);
+        let maps = self.partitions[positions].iter_mut();
+        maps.filter(|(partition, _)| begins_before(*partition, &bounds.1)).for_each(|(_, map)| _ = map.tree());
     }
 
     /// Iterates over the entries between two bounds. Partitions that were not put in order are sorted on the way.
     pub(crate) fn range(&self, bounds: KeyBounds) -> impl DoubleEndedIterator<Item = (&RowKey, &V)> {
-        self.partitions.range(partitions_between(&bounds)).flat_map(move |(partition, map)| {
+        self.partitions[self.positions(&bounds)].iter().flat_map(move |(partition, map)| {
             let (sorted, tree) = match map {
                 _ if !begins_before(*partition, &bounds.1) => (Vec::new(), None),
                 PartitionMap::Hashed(table) => (table.select(|key, _| bounds.contains(key)), None),
@@ -116,12 +124,12 @@ impl<V> RowMap<V> {
         is_selected: impl Fn(&V) -> bool,
         size: impl Fn(&RowKey, &V) -> usize,
     ) -> usize {
-        let mut bytes = 0;
+        let (positions, mut bytes) = (self.positions(bounds), 0);
         let mut count = |(key, value): (RowKey, V)| {
             bytes += size(&key, &value);
             self.len -= 1;
         };
-        let emptied = self.partitions.extract_if(partitions_between(bounds), |_, map| {
+        let emptied = self.partitions.extract_if(positions, |(_, map)| {
             match map {
                 PartitionMap::Hashed(table) => {
                     let removed = table.extract(|key, value| bounds.contains(key) && is_selected(value));
@@ -147,7 +155,7 @@ impl<V> RowMap<V> {
     ) -> (Self, usize) {
         let (mut end, mut bytes) = (Self::default(), 0);
         while (end.len == 0 || end.len < count_max && bytes < bytes_max)
-            && let Some((partition, mut map)) = self.partitions.pop_last()
+            && let Some((partition, mut map)) = self.partitions.pop()
         {
             let count_left = count_max.max(1) - end.len;
             let whole_bytes = match &map {
@@ -170,24 +178,43 @@ impl<V> RowMap<V> {
                 self.partitions.extend((rest.len() > 0).then_some((partition, rest)));
             }
             end.len += map.len();
-            end.partitions.insert(partition, map);
+            end.partitions.push((partition, map));
         }
+        end.partitions.reverse();
         self.len -= end.len;
         (end, bytes)
     }
 
     /// Adds up a size of all entries.
     pub(crate) fn sum(&self, size: impl Fn(&RowKey, &V) -> usize) -> usize {
-        let of_partition = |map: &PartitionMap<V>| match map {
+        let of_partition = |(_, map): &(Partition, PartitionMap<V>)| match map {
             PartitionMap::Hashed(table) => table.sum(&size),
             PartitionMap::Ordered(tree) => tree.iter().map(|(key, value)| size(key, value)).sum(),
         };
-        self.partitions.values().map(of_partition).sum()
+        self.partitions.iter().map(of_partition).sum()
+    }
+
+    /// Returns where a partition is, or else where it belongs.
+    fn position(&self, partition: Partition) -> Result<usize, usize> {
+        // If the first class has all its partitions here, none of them needs a search.
+        let usual = usize::from(partition.index);
+        if self.partitions.get(usual).is_some_and(|(found, _)| *found == partition) {
+            return Ok(usual);
+        }
+        self.partitions.binary_search_by_key(&partition, |(found, _)| *found)
+    }
+
+    /// Returns the positions of the partitions that can have keys between two bounds.
+    fn positions(&self, bounds: &KeyBounds) -> Range<usize> {
+        let start = partition_of(&bounds.0).map_or(0, |first| self.position(first).unwrap_or_else(|at| at));
+        let after = |last| self.position(last).map_or_else(|at| at, |at| at + 1);
+        start..partition_of(&bounds.1).map_or(self.partitions.len(), after)
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure("a row map has no empty partition", self.partitions.values().all(|map| map.len() > 0))?;
-        ensure_count("entries of a row map", self.len, self.partitions.values().map(PartitionMap::len).sum())
+        ensure("a row map has no empty partition", self.partitions.iter().all(|(_, map)| map.len() > 0))?;
+        ensure("a row map has its partitions in order", self.partitions.is_sorted_by(|a, b| a.0 < b.0))?;
+        ensure_count("entries of a row map", self.len, self.partitions.iter().map(|(_, map)| map.len()).sum())
     }
 }
 
@@ -211,16 +238,11 @@ impl<V> PartitionMap<V> {
     }
 }
 
-/// Returns the partitions that can have keys between two bounds. A bound need not be a valid key, and can be shorter than a partition.
-fn partitions_between(bounds: &KeyBounds) -> (Bound<Partition>, Bound<Partition>) {
-    let partition = |bound: &Bound<RowKey>| match bound {
-        Bound::Included(key) | Bound::Excluded(key) => {
-            let byte = |at: usize| key.as_bytes().get(at).copied().unwrap_or(0);
-            Bound::Included(decode_partition(std::array::from_fn::<_, PARTITION_BYTES, _>(byte)))
-        }
-        Bound::Unbounded => Bound::Unbounded,
-    };
-    (partition(&bounds.0), partition(&bounds.1))
+/// Returns the partition of a bound, which need not be a valid key, and can be shorter than a partition.
+fn partition_of(bound: &Bound<RowKey>) -> Option<Partition> {
+    let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return None };
+    let byte = |at: usize| key.as_bytes().get(at).copied().unwrap_or(0);
+    Some(decode_partition(std::array::from_fn::<_, PARTITION_BYTES, _>(byte)))
 }
 
 /// Returns whether a partition can have keys before `to`. The range of one partition ends with the prefix of the next one.
@@ -262,7 +284,7 @@ mod tests {
         let mut map = RowMap::default();
         (0..=HASHED_COUNT_MAX).for_each(|number| _ = map.insert(key(4 * number), number));
 
-        assert!(matches!(map.partitions[&partition(0)], PartitionMap::Ordered(_)));
+        assert!(matches!(map.partitions[0].1, PartitionMap::Ordered(_)));
         assert!((0..=HASHED_COUNT_MAX).all(|number| map.get(&key(4 * number)) == Some(&number)));
     }
 
@@ -312,7 +334,7 @@ mod tests {
         };
         assert_eq!(broken(|map| map.len += 1), "entries of a row map");
         assert_eq!(
-            broken(|map| map.partitions.values_mut().for_each(|map| map.tree().clear())),
+            broken(|map| map.partitions.iter_mut().for_each(|(_, map)| map.tree().clear())),
             "a row map has no empty partition"
         );
     }

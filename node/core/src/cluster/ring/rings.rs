@@ -56,7 +56,11 @@ impl Rings {
     /// Returns the owners of a partition under any of the layouts, those under the target first.
     #[must_use]
     pub fn owners(&self, partition: Partition) -> Vec<NodeId> {
-        self.each_owner(partition).collect()
+        if let [ring] = &self.rings[..] {
+            ring.preference(partition).primaries.to_vec()
+        } else {
+            self.each_owner(partition).collect()
+        }
     }
 
     /// Like `owners`, without allocating.
