@@ -148,7 +148,7 @@ pub enum ReplicaRequest {
         /// Expiry for register values without their own.
         expires_at: Option<WallTime>,
         /// Context of the read that the operation is based on; `None` for the state of this replica.
-        observed: Option<Context>,
+        observed: Option<Box<Context>>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
         /// Whether the client has named no context. The operation then resets counters as this replica has them.
@@ -164,7 +164,7 @@ pub enum ReplicaRequest {
         /// The expiry that the keyspace gives to register values without one.
         expires_at: Option<WallTime>,
         /// The context that the caller had read; `None` for the content of this replica.
-        observed: Option<Context>,
+        observed: Option<Box<Context>>,
         /// The date of a value that other replicas hold. A new value gets a later one.
         dated_after: Hlc,
         /// Whether the client has named no context. The operation then resets counters as this replica has them.
@@ -254,7 +254,7 @@ impl ReplicaRequest {
                 Some(delta.len())
             }
             Self::Mint { operation, observed, .. } | Self::Bind { operation, observed, .. } => {
-                Some(operation.bytes_count() + observed.as_ref().map_or(0, Context::weight))
+                Some(operation.bytes_count() + observed.as_deref().map_or(0, Context::weight))
             }
             Self::Vote { request: VoteRequest::Accept { object }, .. } => Some(object.len()),
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),

@@ -337,7 +337,7 @@ impl Node {
             | Input::Stored { .. } => {
                 self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
             }
-            Input::PeerUp { hello } => self.peer_up(now, hello, out),
+            Input::PeerUp { hello } => self.peer_up(now, *hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),
             Input::Gossip { from, parcel: Parcel::Packet(bytes) } => {
                 self.gossip(now, GossipInput::Packet { from, bytes }, out);

@@ -451,7 +451,7 @@ mod tests {
             place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() },
             operation: Box::new(Operation::SetClear),
             expires_at: None,
-            observed: Some(observed),
+            observed: Some(observed.into()),
             dated_after: Hlc::default(),
             is_blind: true,
         };

@@ -214,7 +214,7 @@ mod tests {
         let mut hello = rig.node.hello();
         hello.member.node = NodeId(2);
         hello.member.name = "b".into();
-        rig.handle(Input::PeerUp { hello });
+        rig.handle(Input::PeerUp { hello: Box::new(hello) });
 
         let mut is_confirmed = |connection| {
             let caller = Caller::operator(Actor::session(30_000, 1));
@@ -240,7 +240,7 @@ mod tests {
         let mut hello = rig.node.hello();
         hello.member.node = NodeId(2);
         hello.member.name = "b".into();
-        rig.handle(Input::PeerUp { hello });
+        rig.handle(Input::PeerUp { hello: Box::new(hello) });
         assert!(rig.status().members[1].linked);
 
         let call = ClientCall { deadline_ms: 60_000, request: ClientRequest::Cluster(ClusterRequest::Status) };

@@ -48,7 +48,7 @@ pub enum Input {
     /// A connection to another node was opened. Requests can be sent to it from now on.
     PeerUp {
         /// The node's description of itself.
-        hello: PeerHello,
+        hello: Box<PeerHello>,
     },
     /// The connection to another node has ended. Requests that it has not responded to will get no response.
     PeerDown {

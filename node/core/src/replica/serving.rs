@@ -234,12 +234,12 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
             ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind } => {
                 operation.expire_by_default(*expires_at);
-                let basis = Basis { observed: observed.as_ref(), dated_after: *dated_after, is_blind: *is_blind };
+                let basis = Basis { observed: observed.as_deref(), dated_after: *dated_after, is_blind: *is_blind };
                 self.mint(cx, &key(place), operation, basis)
             }
             ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind } => {
                 operation.expire_by_default(*expires_at);
-                let basis = Basis { observed: observed.as_ref(), dated_after: *dated_after, is_blind: *is_blind };
+                let basis = Basis { observed: observed.as_deref(), dated_after: *dated_after, is_blind: *is_blind };
                 self.bind(cx, &key(place), operation, basis)
             }
             ReplicaRequest::StoreHint { target, place, delta } => {

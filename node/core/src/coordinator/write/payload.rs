@@ -72,7 +72,7 @@ impl Payload {
                 let operation = operation.clone();
                 let expires_at = *expires_at;
                 let (dated_after, is_blind) = (*dated_after, *is_blind);
-                let observed = observed.clone();
+                let observed = observed.clone().map(Box::new);
                 Some(match role {
                     WriteRole::Bind => {
                         ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind }

@@ -156,7 +156,7 @@ impl EventLoop<'_> {
         self.learn(hello.member.clone(), None);
         if self.common.links.add(node, self.node.id(), boot_nonce) {
             info!(%node, name = hello.member.name, "linked");
-            self.node.handle(Input::PeerUp { hello });
+            self.node.handle(Input::PeerUp { hello: Box::new(hello) });
         }
         Ok(())
     }

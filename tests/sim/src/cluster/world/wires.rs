@@ -105,7 +105,7 @@ impl World {
 
         self.network.connect((from, to), boot);
         self.trace_event(from, "peer up", &to.to_le_bytes(), || to.to_string());
-        self.feed(from, Input::PeerUp { hello });
+        self.feed(from, Input::PeerUp { hello: Box::new(hello) });
         self.find_seed(from, to);
     }
 
