@@ -36,7 +36,6 @@ pub mod stage;
 pub mod stories;
 pub mod story;
 mod sweeps;
-mod tenants;
 pub mod trace;
 mod watcher;
 mod workload;
@@ -82,6 +81,8 @@ pub struct Options {
     pub watches: bool,
     /// Whether each node has several workers, whose messages to each other take time.
     pub workers: bool,
+    /// Whether requests belong to several tenants and take time, so that they wait in queues.
+    pub tenants: bool,
 }
 
 /// The result of a history.
@@ -163,6 +164,7 @@ impl Sim {
         }
         let mut world = World::new(&scenario, dice, Trace::new(options.trace));
         world.mutant = options.mutant;
+        (world.is_timed, world.draws_tenants) = (options.tenants, options.tenants);
         let share = scenario.steps / scenario.clients;
         let clients = (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
         let admin = Admin::new(scenario.clients);

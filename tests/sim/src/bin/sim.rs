@@ -63,6 +63,9 @@ struct Arguments {
     /// Give each node several workers, as `--processors` does.
     #[arg(long)]
     workers: bool,
+    /// Let requests belong to several tenants and take time, so that they wait in queues.
+    #[arg(long)]
+    tenants: bool,
     /// Run this story instead of a random history.
     #[arg(long, value_parser = story)]
     story: Option<&'static Story>,
@@ -125,10 +128,11 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         documents,
         watches,
         workers,
+        tenants,
         story,
     } = *arguments;
     let seed = seed.unwrap_or_default();
-    let options = Options { steps, trace, mutant, mix, days, consistent, documents, watches, workers, story };
+    let options = Options { steps, trace, mutant, mix, days, consistent, documents, watches, workers, tenants, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

@@ -14,6 +14,8 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use shoal_protocol::id::Tenant;
+
 use self::driver::Driver;
 use self::workloads::{LIGHT, Load};
 pub use self::workloads::{WORKLOADS, Workload};
@@ -71,14 +73,27 @@ impl Workload {
         let mut driver = Driver::new(self.hostile, self.honest);
         driver.start_hostile(self.hostile);
         let alone = driver.measure(self.period);
-        driver.start_honest(LIGHT);
+        driver.start_honest(LIGHT, Tenant::WEIGHT);
         let beside_light = driver.measure(self.period);
-        driver.start_honest(self.honest);
+        driver.start_honest(self.honest, Tenant::WEIGHT);
         let beside_busy = driver.measure(self.period);
         let findings = driver.finish();
 
         let share = beside_busy.honest.per_s / (self.honest_alone_per_s() / 2.0);
         Figures { name: self.name, alone, beside_light, beside_busy, share, findings }
+    }
+
+    /// Returns `Figures::share` for an honest credential of this weight. The hostile one has the default weight.
+    ///
+    /// # Panics
+    /// As `measure`.
+    #[must_use]
+    pub fn share_with(&self, weight: u16) -> f64 {
+        let mut driver = Driver::new(self.hostile, self.honest);
+        driver.start_hostile(self.hostile);
+        driver.start_honest(self.honest, weight);
+        let due = f64::from(weight) / (f64::from(weight) + f64::from(Tenant::WEIGHT));
+        driver.measure(self.period).honest.per_s / (self.honest_alone_per_s() * due)
     }
 
     /// Returns the throughput of the honest tenant in a cluster of its own. Most workloads have the same one.

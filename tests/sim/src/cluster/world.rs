@@ -20,6 +20,7 @@ mod open_calls;
 mod overheard;
 mod stale;
 mod storage;
+mod tenants;
 mod wires;
 mod work;
 
@@ -76,6 +77,8 @@ pub struct World {
     pub principals: BTreeMap<usize, Arc<Principal>>,
     /// Whether inputs take processor time, and disks and links have a finite bandwidth. Once set, it must stay so.
     pub is_timed: bool,
+    /// Whether each request counts for a random tenant.
+    pub draws_tenants: bool,
     devices: bandwidth::Devices,
     profile: Scenario,
     agenda: Agenda<Event>,
@@ -198,6 +201,7 @@ impl World {
             overheard: None,
             principals: BTreeMap::new(),
             is_timed: false,
+            draws_tenants: false,
             devices: Default::default(),
             profile: scenario.clone(),
             agenda: Agenda::new(),
@@ -339,31 +343,6 @@ impl World {
         // Under load, hashing all messages would take a third of the time.
         let bytes = if self.profile.is_loaded { &[] } else { bytes };
         self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
-    }
-
-    /// Checks all nodes: none may have an overdue response, and all originals must name the same first layout.
-    pub fn inspect(&mut self) {
-        self.check_invariants();
-        for node in 0..self.hosts.len() {
-            let Some(process) = &self.hosts[node].process else { continue };
-            let is_still = self.hosts[node].still_until >= self.now;
-            let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
-            // Second processes with empty disks that meet each other before any original form a cluster of their own.
-            // No original may ever belong to it (decision 40).
-            let formed = process.node.founding().filter(|_| node < self.profile.machines());
-            if overdue > 0 {
-                self.find("one response by the deadline", format!("node {node} has {overdue} overdue responses"));
-            }
-            if let Some(formed) = formed {
-                let first = *self.layout.get_or_insert(formed);
-                if first != formed {
-                    self.find(
-                        "one formed layout",
-                        format!("node {node} says {formed} founded the cluster, others {first}"),
-                    );
-                }
-            }
-        }
     }
 
     /// Returns until when an event has to wait, if its process is suspended.

@@ -21,6 +21,7 @@ const MIX: Options = Options {
     documents: false,
     watches: false,
     workers: false,
+    tenants: false,
     story: None,
 };
 
@@ -38,9 +39,9 @@ fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'st
 }
 
 fn flags(options: Options) -> String {
-    let Options { mix, days, consistent, documents, watches, workers, .. } = options;
-    let names = [" --mix", " --days", " --consistent", " --documents", " --watches", " --workers"];
-    let flags = names.into_iter().zip([mix, days, consistent, documents, watches, workers]);
+    let Options { mix, days, consistent, documents, watches, workers, tenants, .. } = options;
+    let names = [" --mix", " --days", " --consistent", " --documents", " --watches", " --workers", " --tenants"];
+    let flags = names.into_iter().zip([mix, days, consistent, documents, watches, workers, tenants]);
     flags.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
 }
 
@@ -121,6 +122,15 @@ fn nodes_with_several_workers_keep_their_promises() {
     play(60..60 + count, Options { watches: true, ..several });
     play(75..75 + count, Options { consistent: true, ..several });
     play(90..90 + count, Options { days: true, ..several });
+}
+
+#[test]
+fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
+    let busy = Options { tenants: true, ..MIX };
+    let count = tier::count("seeds of each kind", [1, 1, 25]);
+    cover(0..200, [1, 5, 200], busy, &["iterations that left work waiting", "crashes"]);
+    play(200..200 + count, Options { watches: true, workers: true, ..busy });
+    play(225..225 + count, Options { consistent: true, ..busy });
 }
 
 /// In every tenth history, one session crowds a key.

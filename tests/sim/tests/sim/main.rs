@@ -17,6 +17,7 @@ mod histories;
 mod lost_votes;
 mod operating;
 mod oracle;
+mod overload;
 mod patches;
 mod queries;
 mod ranges;

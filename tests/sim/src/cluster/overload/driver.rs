@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_protocol::access::Credential;
+use shoal_core::node::Principal;
+use shoal_protocol::access::{Credential, Grant, Proof, Right, Rights, token_hash};
 use shoal_protocol::causality::Dot;
-use shoal_protocol::client::{ClientCall, ClientResponse, SessionGrant};
+use shoal_protocol::client::{AccessRequest, ClientCall, ClientRequest, ClientResponse, SessionGrant};
+use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use super::requests::{Dataset, Occasion, RequestKind};
@@ -17,7 +19,6 @@ use super::workloads::Load;
 use super::{Phase, Served};
 use crate::cluster::Sim;
 use crate::cluster::paper::{is_at_rest, quiet_with};
-use crate::cluster::tenants::user;
 use crate::cluster::world::{ClientMessage, Outcome, Outside, Wake, client_clock};
 
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub(super) struct Driver {
 #[derive(Debug)]
 struct Party {
     credential: Credential,
+    weight: u16,
     latencies: Vec<Duration>,
     errors: BTreeMap<&'static str, u64>,
 }
@@ -67,15 +69,11 @@ impl Driver {
         }
 
         let dataset = Dataset::create(&mut sim);
-        let sides = ["hostile", "honest"].map(|name| Party {
-            credential: sim.register(name).expect("a credential"),
-            latencies: Vec::new(),
-            errors: BTreeMap::new(),
-        });
+        let sides = ["hostile", "honest"].map(|name| Party::register(&mut sim, name));
 
         // The hostile tenant writes the data, so that no node has seen another one lately.
         sim.run_for(Duration::from_secs(2));
-        sim.world.principals.insert(0, Arc::new(user(&sides[0].credential, 0)));
+        sim.world.principals.insert(0, sides[0].user(0));
         sim.leave_session();
         let kinds: BTreeSet<_> = hostile.tasks.iter().chain(honest.tasks).map(|(_, kind)| *kind).collect();
         for request in kinds.into_iter().flat_map(|kind| dataset.preparations(kind)) {
@@ -91,7 +89,8 @@ impl Driver {
     }
 
     /// Replaces the honest load.
-    pub(super) fn start_honest(&mut self, load: Load) {
+    pub(super) fn start_honest(&mut self, load: Load, weight: u16) {
+        self.sides[1].weight = weight;
         self.start(1, load);
     }
 
@@ -127,7 +126,7 @@ impl Driver {
         let world = &mut self.sim.world;
         let connect = |subject| {
             let client = world.principals.len();
-            world.principals.insert(client, Arc::new(user(&self.sides[side].credential, subject)));
+            world.principals.insert(client, self.sides[side].user(subject));
             (client, world.grant_session(client, 0).expect("a session"))
         };
         let clients: Vec<_> = (0..load.subjects_count).map(connect).collect();
@@ -212,6 +211,27 @@ impl Driver {
             latency_max,
             errors: errors.clone(),
         }
+    }
+}
+
+impl Party {
+    /// Registers a signing key whose users may read and write everything.
+    fn register(sim: &mut Sim, name: &str) -> Self {
+        let (proof, grants) = (Proof::SigningKey(token_hash(name)), vec![Grant::everywhere(Right::Write)]);
+        let credential = Credential { name: name.into(), proof, grants, expires_at: None };
+        let add = ClientRequest::Access(AccessRequest::Add(credential.clone()));
+        sim.insist(0, &add).expect("a response").expect("the credential is stored");
+        Self { credential, weight: Tenant::WEIGHT, latencies: Vec::new(), errors: BTreeMap::new() }
+    }
+
+    fn user(&self, subject: usize) -> Arc<Principal> {
+        let named = Principal::named(&self.credential.name, Some(&subject.to_string()));
+        Arc::new(Principal {
+            tenant: Tenant { weight: self.weight, ..named.tenant },
+            rights: Rights::of(&self.credential.grants),
+            credential: Some(self.credential.id()),
+            ..named
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::RequestId;
 
+use super::tenants::NEIGHBOUR;
 use super::{ClientMessage, Event, Letter, Outcome, Outside, World};
 use crate::cluster::mutant::Mutant;
 
@@ -63,6 +64,9 @@ impl World {
 
     /// Plans the end of an attempt.
     fn tell(&mut self, after: Duration, client: usize, attempt: u64, outcome: Outcome) {
+        if client == NEIGHBOUR {
+            return;
+        }
         let outcome = Box::new(outcome);
         self.agenda.plan(self.now + after, Event::Outside(Outside::Response { client, attempt, outcome }));
     }
@@ -113,6 +117,9 @@ impl World {
 
     fn deliver_call(&mut self, link: ClientLink, attempt: u64, call: &ClientCall) {
         let ClientLink { client, node, connection, session } = link;
+        if self.draws_tenants {
+            self.make_noise(node, session, &call.request);
+        }
         let bytes = codec::encode(call);
         self.trace_event(node, "request", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
         let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
@@ -129,7 +136,8 @@ impl World {
         if self.mutant == Some(Mutant::NeverRespond) && self.dice.permille(20) {
             return;
         }
-        let caller = Caller { session: session.actor, principal: self.principal(client), features: Features::OWN };
+        let principal = if self.draws_tenants { self.draw_principal() } else { self.principal(client) };
+        let caller = Caller { session: session.actor, principal, features: Features::OWN };
         self.feed(node, Input::ClientCall { connection, request, caller, call });
     }
 

@@ -68,6 +68,9 @@ impl World {
             }
         }
         process.event_loop.effects = Some(effects);
+        if process.node.is_behind() {
+            self.count("iterations that left work waiting");
+        }
         let end = self.occupy(Device::Cpu(node), time);
         self.agenda.plan(end, Event::Iterate { node, boot });
         self.trace_event(node, "works", &[], || format!("{time:?}"));

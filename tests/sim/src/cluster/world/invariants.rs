@@ -7,6 +7,31 @@
 use super::World;
 
 impl World {
+    /// Checks all nodes: none may have an overdue response, and all originals must name the same first layout.
+    pub fn inspect(&mut self) {
+        self.check_invariants();
+        for node in 0..self.hosts.len() {
+            let Some(process) = &self.hosts[node].process else { continue };
+            let is_still = self.hosts[node].still_until >= self.now;
+            let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
+            // Second processes with empty disks that meet each other before any original form a cluster of their own.
+            // No original may ever belong to it (decision 40).
+            let formed = process.node.founding().filter(|_| node < self.profile.machines());
+            if overdue > 0 {
+                self.find("one response by the deadline", format!("node {node} has {overdue} overdue responses"));
+            }
+            if let Some(formed) = formed {
+                let first = *self.layout.get_or_insert(formed);
+                if first != formed {
+                    self.find(
+                        "one formed layout",
+                        format!("node {node} says {formed} founded the cluster, others {first}"),
+                    );
+                }
+            }
+        }
+    }
+
     /// Checks the nodes if that is due. `before` is the length of the trace before the last event.
     pub(super) fn sample_invariants(&mut self, before: u64) {
         // A check takes as long as the queues are.

@@ -1,0 +1,30 @@
+//! Fairness under overload, in virtual time. `cargo run --bin sim -- --overload NAME` shows the details of a workload.
+
+use std::time::Duration;
+
+use shoal_sim::cluster::overload::{WORKLOADS, Workload};
+use shoal_testkit::tier;
+
+/// The workloads that lower tiers run, too. They cover each queue, and take little real time.
+const FIRST: [&str; 8] =
+    ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches", "hang-ups"];
+
+#[test]
+fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {
+    let others = WORKLOADS.iter().map(|workload| workload.name).filter(|name| !FIRST.contains(name));
+    for name in FIRST.into_iter().chain(others).take(tier::count("workloads", [2, FIRST.len(), WORKLOADS.len()])) {
+        let figures = Workload::named(name).unwrap().measure();
+        assert!(figures.findings.is_empty() && figures.share >= 0.5, "{figures:#?}");
+        assert!(figures.beside_light.honest.latency_max < Duration::from_millis(500), "{figures:#?}");
+        assert!(figures.alone.idle <= 0.05 && figures.beside_light.idle <= 0.05, "{figures:#?}");
+    }
+}
+
+/// If weights had no effect, the tenant would get 2.5 and 0.63 of its shares.
+#[test]
+fn credentials_share_processors_links_and_disks_by_their_weights() {
+    for name in ["subjects", "two-readers", "two-writers"].into_iter().take(tier::count("workloads", [1, 2, 3])) {
+        let [light, heavy] = [25, 400].map(|weight| Workload::named(name).unwrap().share_with(weight));
+        assert!((0.5..2.0).contains(&light) && heavy >= 0.7, "{name}: {light:.2} and {heavy:.2} of the shares");
+    }
+}
