@@ -52,6 +52,7 @@ pub use shoal_protocol::object::{
     Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View,
 };
 pub use shoal_protocol::query::{FieldPath, Term};
+pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
 
 #[cfg(feature = "quic")]
 pub use client::signing;

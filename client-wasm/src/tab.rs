@@ -255,7 +255,8 @@ impl Tab {
             Some(purpose) => self.on_response(now, purpose, response, out),
             None => {
                 if let Err(error) = &response
-                    && (error.is_retryable() || matches!(error, RequestError::DiskFull))
+                    && (error.is_retryable()
+                        || matches!(error, RequestError::DiskFull | RequestError::QuotaExceeded { .. }))
                 {
                     out.push(Action::Delayed(error.clone()));
                 }

@@ -54,6 +54,9 @@ enum Command {
     /// Create, list, show, change or drop keyspaces.
     #[command(subcommand)]
     Keyspace(cluster::keyspace::Command),
+    /// Set, list or remove limits on the stored bytes of keyspaces and collections.
+    #[command(subcommand)]
+    Quota(cluster::quota::Command),
     /// Read a key of any type.
     Get(data::keys::GetArgs),
     /// Write a value or a document.
@@ -197,6 +200,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Server(args) => server::run(args).await,
         Command::Dev(args) => dev::run(args, out).await,
         Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
+        Command::Quota(command) => cluster::quota::run(command, &connect, out).await,
         Command::Get(args) => data::keys::get(args, &connect, out).await,
         Command::Put(args) => data::keys::put(args, &connect, out).await,
         Command::Patch(args) => data::patch::run(args, &connect, out).await,

@@ -32,8 +32,7 @@ use crate::watch::Changes;
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};
-pub(crate) use subject::brings_content;
-pub use subject::{Subject, check_batch, check_contexts, decode_seen};
+pub use subject::{Subject, brings_content, check_batch, check_contexts, decode_seen};
 
 /// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of the
 /// connection.
@@ -206,6 +205,9 @@ pub enum ClientResponse {
     /// The indexes of a keyspace, by name.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Indexes(Vec<crate::index::IndexInfo>),
+    /// All storage quotas, by scope.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Quotas(Vec<crate::quota::QuotaInfo>),
 }
 
 impl ClientResponse {

@@ -30,6 +30,7 @@ mod msgpack;
 pub mod object;
 pub mod peer;
 pub mod query;
+pub mod quota;
 pub mod repair;
 pub mod sorted;
 pub mod time;

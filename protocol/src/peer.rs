@@ -28,6 +28,7 @@ use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
 use crate::object::{Digest, Footprint, Operation};
+use crate::quota::UsageRequest;
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
@@ -375,6 +376,8 @@ pub enum NodeRequest {
     },
     /// Return how far the receiver has built the indexes of a keyspace. Response: `Indexes`.
     Indexes(KeyspaceId),
+    /// Measure stored bytes, for quotas. Response: `Usage`.
+    Usage(Box<UsageRequest>),
 }
 
 /// Why a delta is applied. Metrics count each cause separately.
@@ -495,6 +498,8 @@ pub enum PeerResponse {
     Entries(IndexPage),
     /// The progress of each index that the receiver knows.
     Indexes(Vec<(IndexId, IndexProgress)>),
+    /// The bytes of each requested subtree in the requested partitions; empty if there were none.
+    Usage(Vec<u64>),
 }
 
 impl PeerResponse {

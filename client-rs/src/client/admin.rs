@@ -12,6 +12,7 @@ use shoal_protocol::cluster::{LayoutChange, Layouts};
 use shoal_protocol::healing::{Explanation, RateOverride, RepairView};
 use shoal_protocol::id::{CredentialId, KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
+use shoal_protocol::quota::{QuotaInfo, QuotaRequest, QuotaScope};
 use shoal_protocol::time::WallTime;
 
 use super::engine::{Call, Engine};
@@ -138,6 +139,38 @@ impl Client {
         let request = ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate));
         let response = self.engine.cluster_request(request, Repeat::CountsAgain).await?;
         if let ClientResponse::RepairRate(rate) = response { Ok(rate) } else { Err(not_a("rate")) }
+    }
+
+    /// Returns the storage quotas with their use, which lags behind writes by several seconds.
+    ///
+    /// # Errors
+    /// `forbidden` without `read:*`.
+    pub async fn quotas(&self) -> Result<Vec<QuotaInfo>, Error> {
+        self.quota_request(QuotaRequest::List, Repeat::Reads).await
+    }
+
+    /// Sets a soft limit on the bytes of a scope such as `"app/user:*".parse()?`, before compression and replication.
+    /// Returns all quotas.
+    ///
+    /// # Errors
+    /// `forbidden` without `admin:*`, `unknown_keyspace`, or `limit` beyond 1,024 quotas. After `unavailable` nothing has
+    /// changed; after `unknown` the quota may be set.
+    pub async fn set_quota(&self, scope: &QuotaScope, bytes: u64) -> Result<Vec<QuotaInfo>, Error> {
+        self.quota_request(QuotaRequest::Set { scope: scope.clone(), bytes: Some(bytes) }, Repeat::CountsAgain).await
+    }
+
+    /// Removes a storage quota, and returns the others.
+    ///
+    /// # Errors
+    /// As for [`Client::set_quota`], and `bad_request` if the scope has no quota.
+    pub async fn remove_quota(&self, scope: &QuotaScope) -> Result<Vec<QuotaInfo>, Error> {
+        self.quota_request(QuotaRequest::Set { scope: scope.clone(), bytes: None }, Repeat::CountsAgain).await
+    }
+
+    async fn quota_request(&self, request: QuotaRequest, repeat: Repeat) -> Result<Vec<QuotaInfo>, Error> {
+        let response =
+            self.engine.cluster_request(ClientRequest::Cluster(ClusterRequest::Quotas(request)), repeat).await?;
+        if let ClientResponse::Quotas(all) = response { Ok(all) } else { Err(not_a("list of quotas")) }
     }
 
     /// Returns the state of a key on every replica, and the hints kept for replicas.

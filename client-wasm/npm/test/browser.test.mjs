@@ -42,6 +42,24 @@ test('two devices that change every type at the same time, offline, become equal
   assert.equal(await cluster.run(['counter', 'get', 'app/list/count']), '4');
 });
 
+test('a write over a storage quota is kept and explained, lets a delete pass, and arrives when there is room', async () => {
+  const page = await tab(await device(), cluster.url(0));
+  await page.evaluate(async () => {
+    globalThis.limited = await app.collection('limited').sync();
+    await limited.register('old').put('old').acked;
+  });
+  await cluster.run(['quota', 'set', 'app/limited', '--bytes', '0']);
+  await page.evaluate(() => void (globalThis.kept = limited.register('new').put('new')));
+  await until(page, () => shoal.status.problem?.includes('app/limited') ?? false, true);
+  await page.evaluate(() => limited.register('old').delete().acked);
+  await until(page, () => [limited.register('new').value, shoal.status.pending, shoal.outbox.rejected], ['new', 1, []]);
+
+  await cluster.run(['quota', 'remove', 'app/limited']);
+  await page.evaluate(() => kept.acked);
+  assert.equal(await cluster.run(['get', 'app/limited/new']), '"new"');
+  await page.close();
+});
+
 test('a browser without free space in localStorage still stores writes in its database', async () => {
   const context = await device();
   await context.addInitScript(() => {

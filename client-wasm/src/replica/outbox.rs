@@ -431,6 +431,30 @@ impl Outbox {
         self.leave(id, &entry.place, &acked, entry.writes)
     }
 
+    /// Returns a later entry that is not bound yet, and deletes or replaces the whole object of `id`.
+    pub(super) fn replacement_of(&self, id: EntryId) -> Option<EntryId> {
+        let replaces = |entry: &Entry| {
+            let is_whole = matches!(&entry.operation, Operation::Patch(patch) if patch.is_whole());
+            !entry.is_bound() && (is_whole || matches!(entry.operation, Operation::Delete))
+        };
+        let open = &self.queues.get(&self.entries.get(&id)?.place)?.open;
+        open.starting_at(&id).copied().find(|later| *later != id && self.entries.get(later).is_some_and(replaces))
+    }
+
+    /// Removes an entry whose writes get the outcome of its replacement.
+    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId) -> Left {
+        let Some(Entry { place, acked, mut writes, .. }) = self.discard(id) else { return Left::default() };
+        if let Some(later) = self.entries.get_mut(&replacement) {
+            let before = later.bytes_count();
+            writes.extend_from_slice(&later.writes);
+            later.writes = writes;
+            self.bytes_count = self.bytes_count + later.bytes_count() - before;
+        }
+        let left = self.leave(id, &place, &acked, Vec::new());
+        self.refresh(&place);
+        left
+    }
+
     /// Removes an entry.
     pub(super) fn discard(&mut self, id: EntryId) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;

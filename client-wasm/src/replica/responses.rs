@@ -81,6 +81,7 @@ impl Replica {
                 out.push(Effect::Reconnect);
             }
             Err(error) if self.read_again(now, id, &error) => {}
+            Err(error @ RequestError::QuotaExceeded { .. }) if !error.is_retryable() => self.over_quota(now, id),
             Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
             // Without the session, a replica gives the value a date that wins.
             Err(RequestError::Superseded { .. }) if self.outbox.entry(id).is_some_and(Entry::is_bound) => {
@@ -136,6 +137,24 @@ impl Replica {
             return self.delivery.pause(now.instant, id, at_least);
         }
         self.refused(id, error, out);
+    }
+
+    /// Keeps a write until there is room for it. It must not hold up the deletes that make room.
+    fn over_quota(&mut self, now: Now, id: EntryId) {
+        self.delivery.waive_winning(id);
+        if let Some(later) = self.outbox.replacement_of(id) {
+            self.close(id);
+            self.delivery.forget(id);
+            let left = self.outbox.absorb(id, later);
+            self.journal.note(Record::Entry(id));
+            self.journal.note(Record::Entry(later));
+            self.note_heir(&left);
+        } else if !self.minter.may_bind(now.wall) && self.outbox.entry(id).is_some_and(Entry::is_bound) {
+            // A bound entry would end with its session, and no new session begins before that.
+            self.crowded_out(now.instant, id);
+        } else {
+            self.delivery.pause(now.instant, id, QUOTA_PAUSE);
+        }
     }
 
     /// Returns whether writes wait for the next session, and no earlier write can close the gaps before this one. Other
@@ -281,3 +300,5 @@ fn is_gapped(error: &RequestError) -> bool {
 
 /// Pause after `KeyspaceGone`. Meanwhile `tab` looks the name up again, and the result decides. Guess.
 const LOOK_UP_PAUSE: Duration = Duration::from_secs(1);
+/// Pause after a storage quota has refused a write. Nodes take about this long to notice freed space.
+const QUOTA_PAUSE: Duration = Duration::from_secs(5);

@@ -4,5 +4,6 @@
 
 pub(crate) mod leases;
 pub mod metadata;
+pub mod quotas;
 pub(crate) mod rebalancing;
 pub mod ring;

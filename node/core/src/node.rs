@@ -30,6 +30,7 @@ mod lookups;
 mod membership;
 mod metadata;
 mod peers;
+mod quotas;
 mod rebalancing;
 mod refilling;
 mod repair;
@@ -203,6 +204,7 @@ pub struct Node {
     writers: Writers,
     cluster_work: ClusterWork,
     lookups: Lookups,
+    measuring: quotas::Measuring,
     repairs: Repairs,
     leases: Leases<PeerTag>,
     rebalancing: Rebalancing,
@@ -282,6 +284,7 @@ impl Node {
             writers: Writers::new(),
             cluster_work: ClusterWork::new(),
             lookups: Lookups::default(),
+            measuring: Default::default(),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
             rebalancing: Rebalancing::default(),
@@ -398,6 +401,7 @@ impl Node {
         // Rebalancing is missing here, because `handle` checks it after each input.
         let deadlines = [
             self.lookups.next_deadline(),
+            self.measuring.next_at,
             self.cluster.metadata.next_deadline(),
             self.cluster.peers.gossip.next_deadline(),
             self.repairs.next_deadline(),
@@ -435,6 +439,7 @@ impl Node {
             self.run_gc(now, crate::gc::Input::Changed, out);
         }
         self.advance_lookups(now, out);
+        self.advance_quotas(now.instant, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::report::Input::Tick, out);
         }

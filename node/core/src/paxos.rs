@@ -310,6 +310,17 @@ impl<T> Proposer<T> {
     }
 }
 
+impl<T> Waiter<T> {
+    /// Returns why the write is made only if it deletes a value or renews a lease.
+    fn lack_of_space(&self, around: ClusterView<'_>, place: &Place) -> Option<RequestError> {
+        if self.may_only_remove {
+            return Some(RequestError::DiskFull);
+        }
+        let brings_content = self.write.as_ref()?.change.brings_content();
+        around.quotas.admit_unread(around.now.instant, place, self.bytes, brings_content).err()
+    }
+}
+
 const fn refused(error: RequestError) -> PeerResponse {
     PeerResponse::Refused(Refusal::Request(error))
 }

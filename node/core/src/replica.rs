@@ -73,6 +73,7 @@ use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
 use self::watching::Watchers;
+use crate::cluster::quotas::Quotas;
 
 /// Output of a replica. `T` is the caller's name for a request.
 #[derive(Debug)]
@@ -158,6 +159,7 @@ pub struct Replica<T> {
     heaviest: Option<(usize, Tenant)>,
     repaired: Repaired,
     pub(crate) salvage: Salvage,
+    pub(crate) quotas: Quotas,
     /// The bytes of read repair that were taken since the disk became full.
     repaired_when_full: usize,
     writes_near_limits: u64,
@@ -200,6 +202,7 @@ impl<T: Clone> Replica<T> {
             heaviest: None,
             repaired: Repaired::default(),
             salvage: Salvage::default(),
+            quotas: Quotas::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),

@@ -57,21 +57,26 @@ fn row(view: &RepairView) -> Vec<String> {
 }
 
 fn parse_rate(text: &str) -> Result<u64, &'static str> {
-    let text = text.strip_suffix("/s").unwrap_or(text);
+    parse_bytes(text.strip_suffix("/s").unwrap_or(text))
+}
+
+pub(super) fn parse_bytes(text: &str) -> Result<u64, &'static str> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let factor = UNITS.iter().find(|(name, _)| *name == unit.trim_start());
     let bytes = factor.and_then(|(_, factor)| number.parse::<u64>().ok()?.checked_mul(*factor));
-    bytes.ok_or("expected a whole number of bytes, KiB, MiB, GiB, KB, MB or GB, such as `500MiB`")
+    bytes.ok_or("expected a whole number of bytes, KiB, MiB, GiB, TiB, KB, MB, GB or TB, such as `500MiB`")
 }
 
-const UNITS: [(&str, u64); 7] = [
+const UNITS: [(&str, u64); 9] = [
     ("", 1),
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
     ("GiB", 1 << 30),
+    ("TiB", 1 << 40),
     ("KB", 1_000),
     ("MB", 1_000_000),
     ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
 ];
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use crate::maintenance::cuts::{TreeRead, TreeResult};
 use crate::maintenance::dropping::{DropId, DropRows};
 use crate::maintenance::scrubbing::{RangeRepair, RangesRepaired, ScrubRequest};
 use crate::maintenance::sweeping::{LockLease, Sweep, Swept};
+use crate::maintenance::usage::UsageTask;
 use crate::memtable::Memtable;
 use crate::progress::RowsAt;
 use crate::rowset::{FeedRow, FeedRows, IngestRow, LoadedRow, ScannedRows, VerifyReport, WriteVolume};
@@ -102,6 +103,8 @@ pub enum ReadEffect {
     Scrub(Box<ScrubRequest>),
     /// List the partitions that have rows. `RepairEvent::Partitions` follows.
     Partitions,
+    /// Make one step of a measurement. `RepairEvent::Usage` follows.
+    Usage(Box<UsageTask>),
     /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
@@ -390,6 +393,8 @@ pub enum RepairEvent {
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// A sweep has found these locks held.
     Locks(Vec<(RowKey, LockLease)>),
+    /// The task of `measure`, after one step.
+    Usage(Box<UsageTask>),
 }
 
 /// A page of a change feed.

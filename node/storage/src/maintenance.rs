@@ -7,3 +7,4 @@ pub(crate) mod repair;
 pub(crate) mod row_counts;
 pub(crate) mod scrubbing;
 pub(crate) mod sweeping;
+pub(crate) mod usage;

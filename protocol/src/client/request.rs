@@ -169,6 +169,9 @@ pub enum ClusterRequest {
     /// Replace the rate limit of repair on all nodes, also for running transfers. Response: `RepairRate`, once a majority
     /// has stored it.
     SetRepairRate(RateOverride),
+    /// List or change storage quotas. Response: `Quotas`, after the change.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Quotas(crate::quota::QuotaRequest),
 }
 
 /// A request about credentials.

@@ -187,7 +187,8 @@ pub fn decode_seen(seen: &[u8]) -> Result<Context, RequestError> {
 }
 
 /// Returns whether a delta writes content, which takes space.
-pub(crate) fn brings_content(delta: &Bytes) -> bool {
+#[must_use]
+pub fn brings_content(delta: &Bytes) -> bool {
     // A value that has expired still takes space. A delta that cannot be read is refused in any case.
     delta.len() > REMOVAL_BYTES_MAX || !Object::decode(delta).is_ok_and(|delta| delta.is_small_removal())
 }

@@ -189,3 +189,33 @@ fn waiting_patches_of_the_same_fields_are_one_entry() {
     browser.settle(&mut server);
     assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":true,"n":4}"#);
 }
+
+fn over_quota() -> RequestError {
+    RequestError::QuotaExceeded { quota: shoal_protocol::error::Quota::StoredBytes, scope: "app".into(), limit: 1 }
+}
+
+#[test]
+fn a_write_over_a_quota_is_kept_beyond_its_session_and_delivered_when_there_is_room() {
+    for (days, outcome) in [(0, Outcome::Acked), (40, Outcome::AckedAtLeastOnce)] {
+        let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
+        let kept = write(&mut browser, vote("a"));
+        fail(&mut server, &mut browser, false, over_quota());
+        browser.now.wall.0 += days * DAY_MS;
+        (0..3).for_each(|_| fail(&mut server, &mut browser, false, over_quota()));
+        assert_eq!(shown(&browser), r#"{"a":true,"n":6}"#);
+
+        browser.settle(&mut server);
+        assert_eq!(browser.outcomes[&kept], [Outcome::Durable, outcome]);
+        assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":6}"#);
+    }
+}
+
+#[test]
+fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
+    let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
+    let writes = [vote("a"), vote("b"), Operation::Delete].map(|operation| write(&mut browser, operation));
+    (0..2).for_each(|_| fail(&mut server, &mut browser, false, over_quota()));
+    browser.settle_store();
+    assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
+    assert!(writes.iter().all(|write| browser.outcomes[write] == [Outcome::Durable, Outcome::Acked]));
+}

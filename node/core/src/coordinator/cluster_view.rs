@@ -11,6 +11,7 @@ use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Now};
 
+use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
 
 /// The state of this node and the cluster at one moment, as far as the coordinator needs it.
@@ -48,6 +49,7 @@ pub struct ClusterView<'a> {
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
     /// The indexes of each keyspace that has any.
     pub indexes: &'a BTreeMap<KeyspaceId, Vec<Index>>,
+    pub quotas: &'a Quotas,
     /// Keys that seal and verify contexts.
     pub context_keys: &'a ContextKeys,
     pub digest_key: &'a DigestKey,

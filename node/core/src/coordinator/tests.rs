@@ -51,6 +51,7 @@ struct Scene {
     replaced: BTreeMap<NodeId, StoreGeneration>,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     indexes: BTreeMap<KeyspaceId, Vec<Index>>,
+    quotas: crate::cluster::quotas::Quotas,
     keys: ContextKeys,
     digest_key: DigestKey,
     now: Now,
@@ -91,6 +92,7 @@ impl Scene {
             replaced: BTreeMap::new(),
             keyspaces: BTreeMap::from([(info.id, info)]),
             indexes: BTreeMap::new(),
+            quotas: Default::default(),
             keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: DigestKey([2; 32]),
             now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
@@ -122,6 +124,7 @@ impl Scene {
             partial: const { &BTreeSet::new() },
             keyspaces: &self.keyspaces,
             indexes: &self.indexes,
+            quotas: &self.quotas,
             context_keys: &self.keys,
             digest_key: &self.digest_key,
         };

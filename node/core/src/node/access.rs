@@ -16,6 +16,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, CredentialId, NodeId, Tenant};
 use shoal_protocol::index::IndexRequest;
+use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::{Now, WallTime};
 
 use super::Node;
@@ -83,10 +84,12 @@ impl Principal {
                 ClusterRequest::MemberViews
                 | ClusterRequest::Layouts
                 | ClusterRequest::WeighLayouts
+                | ClusterRequest::Quotas(QuotaRequest::List)
                 | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
-                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } | ClusterRequest::SetRepairRate(_) => {
-                    rights.check_everywhere(Right::Admin)
-                }
+                ClusterRequest::ChangeLayout(_)
+                | ClusterRequest::Drain { .. }
+                | ClusterRequest::SetRepairRate(_)
+                | ClusterRequest::Quotas(QuotaRequest::Set { .. }) => rights.check_everywhere(Right::Admin),
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
                 ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
             },
@@ -313,7 +316,11 @@ mod tests {
             ClusterRequest::WeighLayouts => ClusterRequest::Repair,
             ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
             ClusterRequest::Drain { .. } => ClusterRequest::SetRepairRate(Default::default()),
-            ClusterRequest::SetRepairRate(_) => ClusterRequest::Routes { class: CLASS },
+            ClusterRequest::SetRepairRate(_) => ClusterRequest::Quotas(QuotaRequest::List),
+            ClusterRequest::Quotas(QuotaRequest::List) => {
+                ClusterRequest::Quotas(QuotaRequest::Set { scope: "app".parse().unwrap(), bytes: None })
+            }
+            ClusterRequest::Quotas(QuotaRequest::Set { .. }) => ClusterRequest::Routes { class: CLASS },
             ClusterRequest::Routes { .. } => ClusterRequest::Status,
             ClusterRequest::Status => return None,
         })

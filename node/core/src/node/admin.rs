@@ -81,6 +81,7 @@ impl Node {
             IntentCommand::SetRepairRate(_) => {
                 |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())
             }
+            IntentCommand::SetQuota { .. } => |node| ClientResponse::Quotas(node.cluster.quotas.report()),
             IntentCommand::Set { .. }
             | IntentCommand::Commit
             | IntentCommand::Index(_)

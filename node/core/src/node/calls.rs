@@ -33,6 +33,8 @@ pub(super) enum Owner {
     Drain,
     /// The module `proposer`. It numbers its requests itself.
     Proposer,
+    /// Storage quotas. A request has the number of its round.
+    Quotas,
 }
 
 /// The id of a request to another node.
@@ -98,6 +100,7 @@ impl Node {
             Owner::Gatherings => {
                 self.run_operator(now, report::Input::Response { from, number, response: received.response }, out)
             }
+            Owner::Quotas => self.on_usage_response(now.instant, from, number, &received.response),
             Owner::Handoff => self.on_handoff_response(now, received, out),
             // The workers take the responses for their coordinators and proposers.
             Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
@@ -122,15 +125,15 @@ impl Node {
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // The leases were told above, and the response to a drain is ignored.
-                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain => {}
+                // The leases were told above, and the response to a drain is ignored. Quotas look at their next tick.
+                Owner::DuplicateClaims | Owner::DuplicateConnections | Owner::Drain | Owner::Quotas => {}
             }
         }
     }
 }
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
-const OWNERS: [Owner; 11] = [
+const OWNERS: [Owner; 12] = [
     Owner::Metadata,
     Owner::Leases,
     Owner::DuplicateClaims,
@@ -141,6 +144,7 @@ const OWNERS: [Owner; 11] = [
     Owner::Coordinator,
     Owner::Proposer,
     Owner::Drain,
+    Owner::Quotas,
     Owner::Handoff,
 ];
 /// Bits of a request's number.

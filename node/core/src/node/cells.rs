@@ -17,7 +17,7 @@ use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::Instant;
-use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, WriteVolume};
+use shoal_storage::{CellId, CellPlace, IndexStats, Memory, PersistId, Store, UsageTask, WriteVolume};
 
 use super::work::Work;
 use super::worker::WorkerWork;
@@ -154,6 +154,13 @@ impl Cells {
         let persist_id = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
         persist_id
+    }
+
+    /// Lets a store make one step of a measurement.
+    pub(super) fn measure(&mut self, cell: CellId, task: UsageTask, out: &mut Vec<Effect>) {
+        let mut effects = Vec::new();
+        self.get_mut(cell).store_mut().measure(task, &mut effects);
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
     /// Returns the durable incarnation of the home store.

@@ -17,6 +17,7 @@ use shoal_protocol::client::{
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::Actor;
+use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::{Day, Instant, Now};
 
 use super::{ClientTag, Effect, Node, Principal};
@@ -156,6 +157,17 @@ impl Node {
             ClusterRequest::Layouts => respond(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
             ClusterRequest::SetRepairRate(rate) => self.intend(now, waiting, IntentCommand::SetRepairRate(rate), out),
+            ClusterRequest::Quotas(QuotaRequest::List) => {
+                respond(tag, Ok(ClientResponse::Quotas(self.cluster.quotas.report())), out)
+            }
+            ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes }) => {
+                self.intend(
+                    now,
+                    waiting,
+                    IntentCommand::SetQuota { scope, bytes, store: self.cells.incarnation() },
+                    out,
+                );
+            }
             ClusterRequest::Routes { class } => {
                 let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
                 respond(tag, routes.map(ClientResponse::Routes), out);

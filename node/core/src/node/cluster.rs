@@ -12,6 +12,7 @@ use shoal_storage::rules::Rule;
 
 use super::clocks::Clocks;
 use crate::cluster::metadata::ClusterMetadata;
+use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
 use crate::coordinator::ClusterView;
 
@@ -23,6 +24,7 @@ pub(super) struct ClusterState {
     /// The newest store generation of each holder that is catching up, from the durable cluster metadata.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     pub(super) peers: Membership,
+    pub(super) quotas: Quotas,
 }
 
 /// The other nodes, as gossip and connections show them.
@@ -56,7 +58,7 @@ impl ClusterState {
             failed_seeds: BTreeMap::new(),
             has_left: false,
         };
-        Self { metadata, rings: None, replaced: BTreeMap::new(), peers }
+        Self { metadata, rings: None, replaced: BTreeMap::new(), peers, quotas: Quotas::default() }
     }
 
     /// Returns what coordinator and proposer know; `None` until there is a layout.
@@ -79,6 +81,7 @@ impl ClusterState {
             partial: &self.metadata.state().losses().partial,
             keyspaces: self.metadata.keyspaces(),
             indexes: self.metadata.all_indexes(),
+            quotas: &self.quotas,
             context_keys: &keys.contexts,
             digest_key: &keys.digest,
         })

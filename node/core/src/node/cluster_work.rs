@@ -11,6 +11,7 @@ use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Tenant;
 use shoal_protocol::index::IndexRequest;
+use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
 
 use crate::admission::LeakyBuckets;
@@ -54,7 +55,10 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
         Some(KEYSPACE_CHANGE_INTERVAL)
     } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
         Some(WEIGHING_INTERVAL)
-    } else if matches!(request, ClientRequest::Cluster(Layouts | MemberViews | Repair)) {
+    } else if matches!(
+        request,
+        ClientRequest::Cluster(Layouts | MemberViews | Repair | ClusterRequest::Quotas(QuotaRequest::List))
+    ) {
         Some(REPORT_INTERVAL)
     } else {
         None

@@ -213,6 +213,7 @@ impl Node {
             | RepairEvent::Ingested { .. }
             | RepairEvent::Purged { .. }
             | RepairEvent::Locks(_)
+            | RepairEvent::Usage(_)
             | RepairEvent::Quarantined { .. }
             | RepairEvent::Verified { .. } => {}
         }

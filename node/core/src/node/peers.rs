@@ -160,6 +160,7 @@ impl Node {
             NodeRequest::Refill { read, store } => return self.on_refill_request(cx, peer, *read, store),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Indexes(keyspace) => self.indexes_report(keyspace),
+            NodeRequest::Usage(request) => return self.serve_usage(now.instant, Some(peer), &request, out),
             NodeRequest::Drain => {
                 self.run_decommission(now, decommission::Input::Drain, out);
                 self.members_report(now.instant)

@@ -226,6 +226,7 @@ impl Node {
                 tracing::error!(?partition, ?quarantine, "rows may be missing: restoring their ranges");
                 self.notify_repair(cx, RepairInput::Quarantined { partition, quarantine });
             }
+            RepairEvent::Usage(task) => self.on_usage_step(cx.now.instant, cell, *task, cx.out),
             RepairEvent::Locks(locks) => self.found_locks(cx, cell, locks),
             RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } | RepairEvent::Flushed => {}
         }

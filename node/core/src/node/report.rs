@@ -144,6 +144,7 @@ impl Node {
             budget: &self.budget,
             repair: &self.repairs.anti_entropy,
             handoff: &self.repairs.handoff,
+            quotas: &self.cluster.quotas,
             unconfirmed_notices_count: self.unconfirmed_notices_count(),
             tombstone_gc: self.gc_report(now),
             missing_sources: self.missing_sources(now),

@@ -184,8 +184,11 @@ impl<T> Proposer<T> {
     /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no space end here.
     fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         if newest.ballot == Ballot(0) {
-            for waiter in queue.batch.extract_if(.., |waiter| waiter.may_only_remove) {
-                self.give_up(at, waiter, RequestError::DiskFull);
+            for waiter in std::mem::take(&mut queue.batch) {
+                match waiter.lack_of_space(at.around, &queue.place) {
+                    Some(error) => self.give_up(at, waiter, error),
+                    None => queue.batch.push(waiter),
+                }
             }
         }
         // If the values are larger than expected, the key waits for another permit.
@@ -219,9 +222,10 @@ impl<T> Proposer<T> {
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
         for mut waiter in std::mem::take(&mut queue.batch) {
-            let apply = if waiter.may_only_remove { Draft::apply_removal } else { Draft::apply };
+            let lack = waiter.lack_of_space(at.around, &queue.place);
+            let apply = if lack.is_some() { Draft::apply_removal } else { Draft::apply };
             match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
-                Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, RequestError::DiskFull),
+                Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, lack.unwrap_or(RequestError::DiskFull)),
                 Some(Err(Unapplied::IdempotencyKey { fitting: stamp })) => {
                     let idempotency_key = IdempotencyKey { slot: self.rng.next_u64(), stamp };
                     self.give_up(at, waiter, RequestError::IdempotencyKeyRefused { idempotency_key });

@@ -120,6 +120,7 @@ impl<T: Clone> Replica<T> {
             check_date(visible, &delta, true, cx.now.wall)?;
         }
         self.last_space.admit(write, visible, &delta)?;
+        self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
 
         // A refused operation uses no dot, because a lease cannot be extended without a majority.
         let minted = (0..dots_count).filter_map(|_| self.store.mint(&mut self.store_effects)).max();
@@ -177,6 +178,7 @@ impl<T: Clone> Replica<T> {
             check_date(visible, &delta, true, cx.now.wall)?;
         }
         self.last_space.admit(write, visible, &delta)?;
+        self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };

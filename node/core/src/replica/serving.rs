@@ -378,6 +378,7 @@ impl<T: Clone> Replica<T> {
         // A hint is kept for another node, so it repairs nothing here.
         if !is_hint_partition(partition) {
             self.repaired.count(cause, bytes.len());
+            self.quotas.note_merged(now.instant, key, &delta);
         }
 
         if (self.samples.next_u32() as usize).is_multiple_of(WEIGHED_ONE_OF) {

@@ -61,6 +61,7 @@ impl<T: Clone> Replica<T> {
             check_date(object, &delta, must_win, cx.now.wall)?;
         }
         self.last_space.admit(write, object, &delta)?;
+        self.quotas.admit(cx.now.instant, key, object, &delta).map_err(Refusal::Request)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Respond { to: cx.from.clone(), response: PeerResponse::Validated });

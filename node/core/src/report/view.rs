@@ -72,6 +72,7 @@ pub(crate) struct ReportView<'a, T> {
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,
+    pub(crate) quotas: &'a crate::cluster::quotas::Quotas,
     /// Notices of pending handoffs that other nodes have not confirmed.
     pub(crate) unconfirmed_notices_count: usize,
     pub(crate) tombstone_gc: GcReport,

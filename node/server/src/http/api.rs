@@ -22,6 +22,7 @@ mod listing;
 mod operation;
 mod parameters;
 mod queries;
+mod quotas;
 mod sessions;
 mod target;
 mod unsupported;
@@ -136,6 +137,8 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/keyspaces/{name}/indexes/{index}", get(indexes::show)),
         ("put", "/v1/keyspaces/{name}/indexes/{index}", put(indexes::create)),
         ("delete", "/v1/keyspaces/{name}/indexes/{index}", delete(indexes::drop_one)),
+        ("get", "/v1/quotas", get(quotas::list)),
+        ("patch", "/v1/quotas", patch(quotas::change)),
         ("get", "/v1/status", get(cluster::status)),
         ("get", "/v1/members", get(cluster::members)),
         ("get", "/v1/layouts", get(cluster::layouts)),

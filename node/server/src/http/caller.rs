@@ -18,6 +18,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::index::IndexRequest;
+use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::WallTime;
 use tokio::sync::oneshot;
 
@@ -148,7 +149,10 @@ fn may_write(request: &ClientRequest) -> bool {
         ClientRequest::Cluster(request) => {
             matches!(
                 request,
-                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } | ClusterRequest::SetRepairRate(_)
+                ClusterRequest::ChangeLayout(_)
+                    | ClusterRequest::Drain { .. }
+                    | ClusterRequest::SetRepairRate(_)
+                    | ClusterRequest::Quotas(QuotaRequest::Set { .. })
             )
         }
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,

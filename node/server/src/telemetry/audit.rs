@@ -21,6 +21,7 @@ use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, Clust
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::index::IndexRequest;
+use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
 use shoal_storage::table::Table;
 use tracing::field::display;
@@ -229,6 +230,10 @@ fn change(request: &ClientRequest) -> Option<String> {
         ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
         ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
         ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate)) => Some(format!("set repair rate: {rate:?}")),
+        ClientRequest::Cluster(ClusterRequest::Quotas(QuotaRequest::Set { scope, bytes })) => Some(match bytes {
+            Some(bytes) => format!("set quota of {scope} to {bytes} bytes"),
+            None => format!("remove quota of {scope}"),
+        }),
         ClientRequest::Cluster(_) | ClientRequest::Data(_) | ClientRequest::Batch(_) => None,
     }
 }

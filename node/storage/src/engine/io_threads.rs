@@ -347,6 +347,10 @@ impl IoThread for ReadThread {
                         report: rows.read(step.partition, |file| file.scrub(*step))?,
                     }),
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
+                    ReadEffect::Usage(mut task) => {
+                        rows.measure(&mut task)?;
+                        StoreDone::Repair(RepairEvent::Usage(task))
+                    }
                     ReadEffect::Weigh { key, bytes, rows_count } => StoreDone::Weighed {
                         weight: rows.read(key.partition(), |file| file.flush_debt(&key, bytes))? * rows_count,
                     },

@@ -39,6 +39,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod usage;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -28,6 +28,7 @@ mod members;
 mod modes;
 mod own_data;
 mod program;
+mod quotas;
 mod refusals;
 mod repair;
 mod secrets;

@@ -20,6 +20,7 @@ use shoal_protocol::id::{KeyspaceId, NodeId, ReplicationClass};
 use shoal_protocol::index::{IndexRequest, IndexSpec};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::quota::{QuotaInfo, QuotaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Changes, Watch};
 
@@ -274,6 +275,13 @@ impl Stage {
     /// The node's response to the last of several attempts.
     pub fn set_repair_rate(&mut self, node: usize, rate: RateOverride) -> Result<(), RequestError> {
         self.response_to(node, &ClientRequest::Cluster(ClusterRequest::SetRepairRate(rate))).map(drop)
+    }
+
+    /// Lists or changes storage quotas through a node.
+    pub fn quotas(&mut self, node: usize, request: QuotaRequest) -> Vec<QuotaInfo> {
+        let response = self.response_to(node, &ClientRequest::Cluster(ClusterRequest::Quotas(request)));
+        let Ok(ClientResponse::Quotas(all)) = response else { panic!("{response:?} instead of quotas") };
+        all
     }
 
     /// Asks a node for its status, as an operator does.

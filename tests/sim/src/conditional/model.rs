@@ -254,6 +254,7 @@ impl Model {
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             indexes: const { &BTreeMap::new() },
+            quotas: &Default::default(),
             context_keys: &ContextKeys(Vec::new()),
             digest_key: &DigestKey([0; 32]),
         };

@@ -20,6 +20,7 @@ mod oracle;
 mod overload;
 mod patches;
 mod queries;
+mod quotas;
 mod ranges;
 mod replay;
 mod storage;

@@ -28,6 +28,7 @@ use super::keys::{ClusterKeys, SessionKey};
 use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
 use super::losses::Losses;
+use super::quotas::QuotaTable;
 use super::stability::Stability;
 use super::state::MetadataState;
 
@@ -86,6 +87,7 @@ struct WireRecord {
     quorum: (QuorumMode, Hlc, Actor),
     ttl_s: (Option<u32>, Hlc, Actor),
     indexes: IndexTable,
+    quotas: QuotaTable,
 }
 
 pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
@@ -208,6 +210,7 @@ impl From<&KeyspaceRecord> for WireRecord {
             quorum: (record.quorum.val, record.quorum.marker.0, record.quorum.marker.1),
             ttl_s: (record.ttl_s.val, record.ttl_s.marker.0, record.ttl_s.marker.1),
             indexes: record.indexes.clone(),
+            quotas: record.quotas.clone(),
         }
     }
 }
@@ -225,6 +228,7 @@ impl From<WireRecord> for KeyspaceRecord {
             quorum: LWWReg { val: quorum.0, marker: Marker(quorum.1, quorum.2) },
             ttl_s: LWWReg { val: ttl_s.0, marker: Marker(ttl_s.1, ttl_s.2) },
             indexes: wire.indexes,
+            quotas: wire.quotas,
         }
     }
 }

@@ -18,12 +18,14 @@ use shoal_protocol::access::Credential;
 use shoal_protocol::cluster::RoleChange;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::healing::RateOverride;
-use shoal_protocol::id::{Actor, CredentialId, NodeId, RequestId};
+use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
+use shoal_protocol::quota::QuotaScope;
 use shoal_protocol::time::Instant;
 
 use super::indexes::{IndexChange, IndexCommand};
 use super::peers::MetadataPeers;
+use super::quotas::QuotaStamp;
 use super::state::MetadataState;
 
 /// An operator's command.
@@ -48,13 +50,22 @@ pub enum IntentCommand {
     Revoke(CredentialId),
     SetRepairRate(RateOverride),
     Index(IndexCommand),
+    /// Set or remove a storage quota, in the name of this node's store.
+    SetQuota {
+        scope: QuotaScope,
+        bytes: Option<u64>,
+        store: Actor,
+    },
 }
 
 impl IntentCommand {
     /// Returns whether the command may contradict an earlier one given to another node, so that a majority
     /// must be heard first. `GiveUp` cannot wait for that: the majority may be lost.
     const fn follows_others(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Commit | Self::SetRepairRate(_) | Self::Index(_))
+        matches!(
+            self,
+            Self::Set { .. } | Self::Commit | Self::SetRepairRate(_) | Self::Index(_) | Self::SetQuota { .. }
+        )
     }
 }
 
@@ -145,6 +156,7 @@ enum Sought {
     /// The rate of repair, at this revision or a later one.
     RepairRate(u64),
     Index(IndexChange),
+    Quota(KeyspaceId, QuotaStamp),
 }
 
 impl Sought {
@@ -160,6 +172,7 @@ impl Sought {
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
             Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
+            Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
             Self::Index(change) => return change.is_in(&state.keyspaces),
             Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
             Self::Credential(id) => {
@@ -273,6 +286,9 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
     match command {
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
         IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
+        IntentCommand::SetQuota { scope, bytes, store } => {
+            state.set_quota(scope, bytes, store).map(|(keyspace, stamp)| Sought::Quota(keyspace, stamp))
+        }
         IntentCommand::Revoke(id) => {
             state.credentials.revoke(id)?;
             Ok(Sought::Revocation(id))

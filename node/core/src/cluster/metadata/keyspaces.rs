@@ -22,6 +22,7 @@ use shoal_protocol::time::Hlc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::indexes::IndexTable;
+use super::quotas::QuotaTable;
 
 /// Time and store of a write. No two writes have the same marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +39,7 @@ pub(super) struct KeyspaceRecord {
     pub(super) quorum: LWWReg<QuorumMode, Marker>,
     pub(super) ttl_s: LWWReg<Option<u32>, Marker>,
     pub(super) indexes: IndexTable,
+    pub(super) quotas: QuotaTable,
 }
 
 impl KeyspaceRecord {
@@ -51,6 +53,7 @@ impl KeyspaceRecord {
             quorum: LWWReg { val: spec.quorum, marker: created },
             ttl_s: LWWReg { val: spec.ttl_s, marker: created },
             indexes: IndexTable::default(),
+            quotas: QuotaTable::default(),
         }
     }
 
@@ -79,6 +82,7 @@ impl KeyspaceRecord {
         self.quorum.merge(other.quorum.clone());
         self.ttl_s.merge(other.ttl_s.clone());
         self.indexes.join(&other.indexes);
+        self.quotas.join(&other.quotas);
     }
 }
 

@@ -75,6 +75,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
         | ClientResponse::Indexes(_)
+        | ClientResponse::Quotas(_)
         | ClientResponse::Decided(_) => 0,
     }
 }

@@ -54,6 +54,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::ChangedKeys { .. }
         | PeerResponse::Entries(_)
         | PeerResponse::Indexes(_)
+        | PeerResponse::Usage(_)
         | PeerResponse::Decided(_)
         | PeerResponse::Leases { .. }
         | PeerResponse::Members(_)

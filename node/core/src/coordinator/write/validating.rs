@@ -2,6 +2,7 @@
 //!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
 
+use shoal_protocol::client::brings_content;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::Refusal;
 
@@ -32,7 +33,20 @@ impl Write {
     /// Continues a write that no primary has validated. Fallbacks can still hold a bound one, unless a primary has
     /// refused it for its content, for lack of space, or for the load of its sender: hints are not checked when they are delivered.
     fn not_validated(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if matches!(self.payload, Payload::Bound { .. }) && self.fallbacks.left() > 0 && !self.is_unfit {
+        if let Payload::Bound { delta, .. } = &self.payload
+            && self.fallbacks.left() > 0
+            && !self.is_unfit
+        {
+            if !self.is_restore
+                && let Err(error) = cx.around.quotas.admit_unread(
+                    cx.around.now.instant,
+                    &self.place,
+                    delta.len(),
+                    brings_content(delta),
+                )
+            {
+                return self.respond(Err(if self.may_apply() { self.outcome_unknown() } else { error }));
+            }
             for primary in std::mem::take(&mut self.others) {
                 self.tally.lose(primary);
             }

@@ -17,6 +17,7 @@ mod indexes;
 mod ranges;
 mod space;
 mod sweeps;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};

@@ -175,6 +175,11 @@ def queries(shoal):
     expect([listed["name"] for listed in succeed(shoal, "GET", "/v1/keyspaces/app/indexes")], ["due"])
     expect([shoal.call("DELETE", index)[0] for _ in range(2)], [200, 404])
 
+    # A storage quota is set, listed and removed.
+    succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": 0})
+    expect([quota["scope"] for quota in succeed(shoal, "GET", "/v1/quotas")["quotas"]], ["app/full:*"])
+    expect(succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": None}), {"quotas": []})
+
 
 def main():
     from openapi import Description

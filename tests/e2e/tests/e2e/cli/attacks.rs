@@ -63,6 +63,7 @@ fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>
     let body = match (method, path) {
         ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
         ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"path":"due"}"#,
+        ("PATCH", "/v1/quotas") => r#"{"scope":"app","limit_bytes":null}"#,
         _ => "{}",
     };
     let length = body.len();

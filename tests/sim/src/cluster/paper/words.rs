@@ -169,6 +169,7 @@ impl Tale {
             | PeerResponse::ChangedKeys { .. }
             | PeerResponse::Entries(_)
             | PeerResponse::Indexes(_)
+            | PeerResponse::Usage(_)
             | PeerResponse::Decided(_)
             | PeerResponse::Leases { .. }
             | PeerResponse::Members(_)

@@ -135,6 +135,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Space(free_space) => format!("space {free_space:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
         StoreDone::Repair(RepairEvent::Tree { id, .. }) => format!("tree {id}"),
+        StoreDone::Repair(RepairEvent::Usage(_)) => "measured".into(),
         StoreDone::Repair(event) => format!("{event:?}"),
     }
 }
@@ -162,6 +163,7 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
         StoreEffect::Rows(RowsEffect::Hold { cuts, .. }) => format!("hold {}", cuts.len()),
         StoreEffect::Reads(ReadEffect::Partitions) => "partitions".into(),
         StoreEffect::Reads(ReadEffect::Tree(_)) => "tree".into(),
+        StoreEffect::Reads(ReadEffect::Usage(_)) => "measure".into(),
         StoreEffect::Reads(ReadEffect::Weigh { .. }) => "weigh".into(),
         StoreEffect::Reopen => "reopen".into(),
     }

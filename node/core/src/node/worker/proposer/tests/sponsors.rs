@@ -94,6 +94,7 @@ impl Scene {
             partial: &BTreeSet::new(),
             keyspaces: &BTreeMap::new(),
             indexes: &BTreeMap::new(),
+            quotas: &Default::default(),
             context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: &DigestKey([2; 32]),
         };

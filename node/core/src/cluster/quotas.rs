@@ -1,0 +1,226 @@
+//! Storage quotas: decides whether a client's write may add to its keyspace and its collection.
+//!
+//! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers share, and which
+//! `rounds` of measurements keep current. A write to a keyspace without quotas takes no lock.
+//! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.
+//! Invariants: no write waits for a measurement. Only the side that admits a write checks it.
+
+mod ledger;
+mod rounds;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::error::{Quota, RequestError};
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+use shoal_protocol::object::{Object, merge};
+use shoal_protocol::quota::{QuotaInfo, QuotaScope, QuotaTarget, SEPARATORS, Subtree};
+use shoal_protocol::time::Instant;
+use shoal_storage::RowKey;
+
+use self::ledger::UsageLedger;
+pub(crate) use self::rounds::{ROUND_DEADLINE, UsageRounds};
+
+/// The quotas of a cluster, with what this node knows of their use. Clones share that knowledge.
+#[derive(Clone, Debug, Default)]
+pub struct Quotas {
+    limits: Arc<BTreeMap<KeyspaceId, KeyspaceQuotas>>,
+    ledger: Arc<Mutex<UsageLedger>>,
+}
+
+/// The limits in one keyspace.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct KeyspaceQuotas {
+    pub(crate) name: KeyspaceName,
+    pub(crate) class: ReplicationClass,
+    pub(crate) is_lww: bool,
+    pub(crate) limits: BTreeMap<QuotaTarget, u64>,
+}
+
+/// The limit of one subtree.
+#[derive(Clone, Debug)]
+struct SubtreeLimit {
+    subtree: Subtree,
+    target: QuotaTarget,
+    bytes: u64,
+}
+
+/// A limit that is reached.
+#[derive(Debug)]
+struct Excess {
+    error: RequestError,
+    /// Whether the use is so far above it that even tombstones are refused.
+    is_far: bool,
+}
+
+impl Quotas {
+    /// Checks a delta against the quotas of its row, which has the object `current`.
+    pub(crate) fn admit(
+        &self,
+        now: Instant,
+        key: &RowKey,
+        current: &Object,
+        delta: &Object,
+    ) -> Result<(), RequestError> {
+        let Some(keyspace) = self.limits.get(&key.keyspace()) else { return Ok(()) };
+        let (limits, key_bytes) = (self.limits_of(&key.place()), key.as_bytes().len());
+        if let Some(Excess { error, is_far }) = self.excess(now, &limits, key_bytes + delta.weight()) {
+            let mut merged = merge(current, delta);
+            let is_repeated = merged == *current;
+            if keyspace.is_lww {
+                merged.prune_lww();
+            }
+            let shrinks = || merged.encode().len() <= current.encode().len();
+            // Concurrent replacements become siblings, so they could grow an object without end.
+            let may_pass = !is_far || delta.is_removal() && (current.is_reduced_by(delta) || shrinks());
+            let is_admitted = is_repeated || may_pass && (delta.is_small_removal() || shrinks());
+            if !is_admitted {
+                return Err(error);
+            }
+        }
+
+        // This must not exceed the true growth, or a write could be refused below its limit.
+        let growth = if current.context().is_empty() {
+            (key_bytes + delta.encode().len()) as i64
+        } else {
+            (delta.weight() as i64 - current.weight() as i64).min(0)
+        };
+        self.ledger().grow(now, &limits, growth);
+        Ok(())
+    }
+
+    /// Checks a write of about `bytes` without looking at its object.
+    pub(crate) fn admit_unread(
+        &self,
+        now: Instant,
+        place: &Place,
+        bytes: usize,
+        brings_content: bool,
+    ) -> Result<(), RequestError> {
+        let excess = self.excess(now, &self.limits_of(place), bytes);
+        excess.filter(|excess| brings_content || excess.is_far).map_or(Ok(()), |excess| Err(excess.error))
+    }
+
+    /// Notes a delta that another replica has admitted. A removal may have undone what this node has admitted.
+    pub(crate) fn note_merged(&self, now: Instant, key: &RowKey, delta: &Object) {
+        if self.limits.contains_key(&key.keyspace()) && delta.is_removal() {
+            let limits = self.limits_of(&key.place());
+            self.ledger().grow(now, &limits, i64::MIN);
+        }
+    }
+
+    /// Replaces the limits. Returns whether they have changed; older clones must then be replaced.
+    pub(crate) fn set_limits(&mut self, now: Instant, limits: BTreeMap<KeyspaceId, KeyspaceQuotas>) -> bool {
+        if *self.limits == limits {
+            return false;
+        }
+        self.limits = Arc::new(limits);
+        self.ledger().follow(|subtree| self.limit_of(subtree));
+        for (keyspace, target, _) in self.each() {
+            if let QuotaTarget::One(collection) = target {
+                self.track(now, &Subtree { keyspace, collection: collection.clone() });
+            }
+        }
+        true
+    }
+
+    /// Lets the subtrees around a collection be measured, unless that was done.
+    pub(crate) fn track(&self, now: Instant, found: &Subtree) {
+        let limits = self.limits_of(&Place {
+            keyspace: found.keyspace,
+            collection: found.collection.clone(),
+            key: Bytes::new(),
+        });
+        self.ledger().track(now, &limits);
+    }
+
+    /// Takes the totals of a round, of this node or another one.
+    pub(crate) fn note_totals(&self, now: Instant, totals: &[(Subtree, u64)]) {
+        for (subtree, bytes) in totals {
+            if let Some(limit) = self.limit_of(subtree) {
+                self.ledger().measured(now, &limit, *bytes);
+            }
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.limits.is_empty()
+    }
+
+    /// Returns the patterns with their limits, by keyspace.
+    pub(crate) fn patterns(&self) -> Vec<(KeyspaceId, QuotaTarget, u64)> {
+        let patterns = self.each().filter(|(_, target, _)| matches!(target, QuotaTarget::Each(_)));
+        patterns.map(|(keyspace, target, bytes)| (keyspace, target.clone(), bytes)).collect()
+    }
+
+    /// Returns all quotas with their use, in the order of their scopes.
+    pub(crate) fn report(&self) -> Vec<QuotaInfo> {
+        let ledger = self.ledger();
+        let info = |(keyspace, target, limit_bytes): (_, &QuotaTarget, _)| {
+            let (fullest, exceeded) = ledger.summary(keyspace, target);
+            let used_bytes = fullest.as_ref().map(|(bytes, _)| *bytes);
+            let fullest = fullest.map(|(_, name)| QuotaTarget::One(name)).filter(|fullest| fullest != target);
+            let fullest = fullest.map(|fullest| self.scope(keyspace, fullest));
+            QuotaInfo { scope: self.scope(keyspace, target.clone()), limit_bytes, used_bytes, fullest, exceeded }
+        };
+        let mut all: Vec<_> = self.each().map(info).collect();
+        all.sort_by(|a, b| a.scope.cmp(&b.scope));
+        all
+    }
+
+    /// Returns the gauges as of the last round.
+    pub(crate) fn metrics(&self) -> [(&'static str, u64); 3] {
+        self.ledger().metrics()
+    }
+
+    fn excess(&self, now: Instant, limits: &[SubtreeLimit], bytes: usize) -> Option<Excess> {
+        let reached = limits.iter().filter_map(|limit| {
+            let used = self.ledger().attempt(now, limit, bytes as u64);
+            Some((used.checked_sub(limit.bytes)? >= limit.bytes.max(FAR_BYTES_MIN), limit))
+        });
+        let (is_far, SubtreeLimit { subtree, bytes, .. }) = reached.max_by_key(|(is_far, _)| *is_far)?;
+        let scope = self.scope(subtree.keyspace, QuotaTarget::One(subtree.collection.clone())).to_string();
+        Some(Excess { error: RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, limit: *bytes }, is_far })
+    }
+
+    /// Returns the limits of all subtrees that contain a place, the outermost first.
+    fn limits_of(&self, Place { keyspace, collection, .. }: &Place) -> Vec<SubtreeLimit> {
+        if !self.limits.contains_key(keyspace) {
+            return Vec::new();
+        }
+        let ends = (0..=collection.len())
+            .filter(|end| *end == 0 || collection.get(*end).is_none_or(|next| SEPARATORS.contains(next)));
+        ends.filter_map(|end| self.limit_of(&Subtree { keyspace: *keyspace, collection: collection.slice(..end) }))
+            .collect()
+    }
+
+    /// Returns the subtree's own limit, or else that of its pattern.
+    fn limit_of(&self, subtree: &Subtree) -> Option<SubtreeLimit> {
+        let (limits, name) = (&self.limits.get(&subtree.keyspace)?.limits, &subtree.collection);
+        let (target, bytes) = limits.get_key_value(&QuotaTarget::One(name.clone())).or_else(|| {
+            // A separator at the very beginning ends no segment.
+            let last = name.get(1..)?.iter().rposition(|byte| SEPARATORS.contains(byte));
+            limits.get_key_value(&QuotaTarget::Each(name.slice(..last.map_or(0, |at| at + 2))))
+        })?;
+        Some(SubtreeLimit { subtree: subtree.clone(), target: target.clone(), bytes: *bytes })
+    }
+
+    fn each(&self) -> impl Iterator<Item = (KeyspaceId, &QuotaTarget, u64)> {
+        self.limits.iter().flat_map(|(id, one)| one.limits.iter().map(|(target, bytes)| (*id, target, *bytes)))
+    }
+
+    fn scope(&self, keyspace: KeyspaceId, target: QuotaTarget) -> QuotaScope {
+        QuotaScope { keyspace: self.limits[&keyspace].name.clone(), target }
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, UsageLedger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A use is far above its limit at twice the limit, but not before one value of the largest size is too much.
+const FAR_BYTES_MIN: u64 = 1 << 20;

@@ -1,0 +1,216 @@
+//! The use of the subtrees that a node tracks, and which of them must be measured next.
+//!
+//! Shape: a subtree is *active* for a while after a write, a refusal or a change of its size. An active one is *urgent* if
+//! it is full, or its writes are large compared with the room that is left.
+//! Invariant: the ledger is a bounded cache. A subtree that is missing admits writes, and these get it measured.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::quota::{QuotaTarget, Subtree};
+use shoal_protocol::time::Instant;
+
+use super::SubtreeLimit;
+
+#[derive(Debug, Default)]
+pub(super) struct UsageLedger {
+    entries: BTreeMap<Subtree, SubtreeUse>,
+    /// The sum of all writes since the last sample, each as a fraction of its limit.
+    unsampled: f64,
+    exceeded_count: u64,
+    fullest_percent: u64,
+    /// The subtrees that were due, and had no place in the last round.
+    pub(super) backlog_count: usize,
+}
+
+#[derive(Debug)]
+struct SubtreeUse {
+    target: QuotaTarget,
+    limit: u64,
+    measured: Option<u64>,
+    measured_at: Instant,
+    active_until: Instant,
+    /// The bytes of recent writes at this node. Each measurement halves them.
+    written: u64,
+    /// An earlier measurement plus the rows that this node has admitted since, and until when that counts. It stands in
+    /// for the memtables.
+    estimate: (u64, Instant),
+}
+
+impl UsageLedger {
+    /// Notes a write of `bytes`, and returns the use before it.
+    pub(super) fn attempt(&mut self, now: Instant, limit: &SubtreeLimit, bytes: u64) -> u64 {
+        // Sampling by bytes also finds a subtree that grows too slowly to stay in the ledger.
+        self.unsampled += bytes as f64 / limit.bytes.max(1) as f64;
+        let is_sampled = self.unsampled * URGENT_PART as f64 >= 1.0;
+        if is_sampled {
+            self.unsampled = 0.0;
+        }
+
+        let Some(entry) = self.entry(limit, now) else { return 0 };
+        entry.active_until = now + ACTIVE_FOR;
+        entry.written = (entry.written + bytes).max(if is_sampled { limit.bytes / URGENT_PART } else { 0 });
+        entry.measured.unwrap_or(0).max(if now < entry.estimate.1 { entry.estimate.0 } else { 0 })
+    }
+
+    /// Adds the growth by an admitted write to the estimates.
+    pub(super) fn grow(&mut self, now: Instant, limits: &[SubtreeLimit], bytes: i64) {
+        for limit in limits {
+            let Some(entry) = self.entries.get_mut(&limit.subtree) else { continue };
+            if entry.estimate.1 <= now {
+                entry.estimate = (entry.measured.unwrap_or(0), now + ACTIVE_FOR);
+            }
+            entry.estimate.0 = entry.estimate.0.saturating_add_signed(bytes);
+        }
+    }
+
+    pub(super) fn track(&mut self, now: Instant, limits: &[SubtreeLimit]) {
+        for limit in limits {
+            let is_single = matches!(limit.target, QuotaTarget::One(_));
+            self.entry(limit, if is_single { now + ACTIVE_FOR } else { now });
+        }
+    }
+
+    pub(super) fn measured(&mut self, now: Instant, limit: &SubtreeLimit, bytes: u64) {
+        let Some(entry) = self.entry(limit, now) else { return };
+        if entry.measured.is_some_and(|before| bytes < before) {
+            entry.estimate.1 = now;
+        }
+        if entry.measured.is_some_and(|before| bytes != before) {
+            entry.active_until = now + ACTIVE_FOR;
+        }
+        (entry.measured, entry.measured_at, entry.written) = (Some(bytes), now, entry.written / 2);
+    }
+
+    pub(super) fn last_measured(&self, subtree: &Subtree) -> Option<u64> {
+        self.entries.get(subtree)?.measured
+    }
+
+    /// Gives each entry its new limit, and drops those that have none.
+    pub(super) fn follow(&mut self, limit_of: impl Fn(&Subtree) -> Option<SubtreeLimit>) {
+        self.entries.retain(|subtree, entry| {
+            let Some(limit) = limit_of(subtree) else { return false };
+            (entry.target, entry.limit) = (limit.target, limit.bytes);
+            true
+        });
+        self.backlog_count = 0;
+        self.count();
+    }
+
+    /// Returns up to `count_max` subtrees for the next round: urgent ones first, and the oldest measurements among equals.
+    pub(super) fn due(&mut self, now: Instant, count_max: usize) -> Vec<Subtree> {
+        self.evict(now);
+        self.count();
+        let due = self.entries.iter().filter(|(_, entry)| entry.is_due(now));
+        let mut due: Vec<_> = due.map(|(subtree, entry)| (!entry.is_urgent(now), entry.measured_at, subtree)).collect();
+        let urgent_count = due.iter().filter(|(can_wait, ..)| !can_wait).count();
+        let count = (urgent_count + count_max.div_ceil(4)).min(count_max).min(due.len());
+        self.backlog_count = due.len() - count;
+        if count < due.len() {
+            due.select_nth_unstable(count);
+        }
+        due[..count].iter().map(|(.., subtree)| (*subtree).clone()).collect()
+    }
+
+    /// Returns the bytes and the name of a quota's fullest subtree, and the number of those at the limit.
+    pub(super) fn summary(&self, keyspace: KeyspaceId, target: &QuotaTarget) -> (Option<(u64, Bytes)>, u64) {
+        let (name, count_max) = match target {
+            QuotaTarget::One(name) => (name, 1),
+            QuotaTarget::Each(prefix) => (prefix, usize::MAX),
+        };
+        let own = self.entries.range(Subtree { keyspace, collection: name.clone() }..).take(count_max);
+        let own = own.take_while(|(subtree, _)| subtree.keyspace == keyspace && subtree.collection.starts_with(name));
+        let own = own.filter(|(_, entry)| entry.target == *target);
+        let fullest = own.clone().filter_map(|(subtree, entry)| Some((entry.measured?, &subtree.collection))).max();
+        (
+            fullest.map(|(bytes, name)| (bytes, name.clone())),
+            own.filter(|(_, entry)| entry.percent() >= 100).count() as u64,
+        )
+    }
+
+    pub(super) const fn metrics(&self) -> [(&'static str, u64); 3] {
+        [
+            ("quotas_exceeded", self.exceeded_count),
+            ("quota_fullest_percent", self.fullest_percent),
+            ("quota_measurements_waiting", self.backlog_count as u64),
+        ]
+    }
+
+    fn count(&mut self) {
+        (self.exceeded_count, self.fullest_percent) = (0, 0);
+        for percent in self.entries.values().map(SubtreeUse::percent) {
+            self.exceeded_count += u64::from(percent >= 100);
+            self.fullest_percent = self.fullest_percent.max(percent);
+        }
+    }
+
+    /// Returns the entry of a subtree; `None` if it has none, and the ledger is full until the next round.
+    fn entry(&mut self, limit: &SubtreeLimit, active_until: Instant) -> Option<&mut SubtreeUse> {
+        let SubtreeLimit { subtree, target, bytes } = limit;
+        if !self.entries.contains_key(subtree)
+            && (self.entries.len() < ENTRIES_MAX || matches!(target, QuotaTarget::One(_)))
+        {
+            let (measured, measured_at, written, estimate) = Default::default();
+            let entry = SubtreeUse {
+                target: target.clone(),
+                limit: *bytes,
+                measured,
+                measured_at,
+                active_until,
+                written,
+                estimate,
+            };
+            // A slice would keep a whole frame in memory.
+            self.entries.insert(Subtree { collection: subtree.collection.to_vec().into(), ..*subtree }, entry);
+        }
+        self.entries.get_mut(subtree)
+    }
+
+    /// Makes room for the new subtrees of the next second. The urgent and the fullest ones stay.
+    fn evict(&mut self, now: Instant) {
+        let Some(mut excess) = self.entries.len().checked_sub(ENTRIES_MAX / 2) else { return };
+        let worth = |entry: &SubtreeUse| (entry.is_single(), entry.is_urgent(now), entry.percent(), entry.active_until);
+        let mut all: Vec<_> = self.entries.values().map(worth).collect();
+        let least = *all.select_nth_unstable(excess).1;
+        self.entries.retain(|_, entry| {
+            let goes = excess > 0 && worth(entry) <= least;
+            excess -= usize::from(goes);
+            !goes
+        });
+    }
+}
+
+impl SubtreeUse {
+    const fn is_single(&self) -> bool {
+        matches!(self.target, QuotaTarget::One(_))
+    }
+
+    fn percent(&self) -> u64 {
+        self.measured.map_or(0, |bytes| bytes.saturating_mul(100).checked_div(self.limit).unwrap_or(100))
+    }
+
+    fn is_urgent(&self, now: Instant) -> bool {
+        let room = self.limit.saturating_sub(self.measured.unwrap_or(0));
+        let is_active = self.measured_at < self.active_until.min(now);
+        is_active && (self.is_single() || self.written >= room / URGENT_PART)
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        let age = now.since(self.measured_at);
+        // Expiry, repair and tombstone GC change the use without a write.
+        let is_watched = self.is_single() || self.percent() >= 50;
+        self.measured.is_none()
+            || self.is_urgent(now) && age >= ACTIVE_FOR / 10
+            || self.measured_at < self.active_until && age >= ACTIVE_FOR / 2
+            || is_watched && age >= ACTIVE_FOR * 2
+    }
+}
+
+/// Time in which a write usually reaches the rows and a measurement: three times the delay of `Store::flush_soon`.
+const ACTIVE_FOR: Duration = Duration::from_secs(15);
+/// Writes are large if they have this part of the room. So a subtree is measured about this often while it fills.
+const URGENT_PART: u64 = 16;
+/// Most subtrees of patterns: 6 MB with short names, 24 MB with the longest.
+pub(super) const ENTRIES_MAX: usize = 1 << 15;

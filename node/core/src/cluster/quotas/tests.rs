@@ -1,0 +1,106 @@
+//! The rules of storage quotas, with measurements that the test supplies.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::causality::Dot;
+use shoal_protocol::id::{Actor, NodeId, Partition};
+use shoal_protocol::object::{Mint, Operation, Value, bind};
+use shoal_protocol::time::Hlc;
+
+use super::*;
+
+const APP: KeyspaceId = KeyspaceId(1);
+const CLASS: ReplicationClass = ReplicationClass { n: 3, r: 0, w: 0 };
+const NOW: Instant = Instant(1_000_000);
+
+fn quotas(limits: &[(&str, u64)]) -> Quotas {
+    let limits = limits.iter().map(|(scope, bytes)| (scope.parse::<QuotaScope>().unwrap().target, *bytes)).collect();
+    let (mut quotas, name) = (Quotas::default(), KeyspaceName::new("app").unwrap());
+    quotas.set_limits(NOW, [(APP, KeyspaceQuotas { name, class: CLASS, is_lww: false, limits })].into());
+    quotas
+}
+
+fn subtree(collection: &str) -> Subtree {
+    Subtree { keyspace: APP, collection: collection.to_owned().into() }
+}
+
+fn place(collection: &str) -> Place {
+    Place { keyspace: APP, collection: subtree(collection).collection, key: "k".into() }
+}
+
+fn key() -> RowKey {
+    RowKey::new(Partition { class: CLASS, index: 0 }, &place("c"))
+}
+
+/// Returns the delta of a value of `bytes`, or of a delete if that is 0.
+fn write(n: u64, bytes: usize, seen: &Object) -> Object {
+    let operation =
+        if bytes == 0 { Operation::Delete } else { Operation::Replace { value: Value::json("1".repeat(bytes)) } };
+    bind(&operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None }, seen).unwrap()
+}
+
+#[test]
+fn all_enclosing_quotas_apply_and_an_own_quota_replaces_the_pattern() {
+    let quotas = quotas(&[("app", 1), ("app/*", 2), ("app/user:*", 3), ("app/user:ada", 4)]);
+    let limits = |name| quotas.limits_of(&place(name)).iter().map(|limit| limit.bytes.to_string()).collect::<String>();
+    assert_eq!(
+        ["", ":x", "users", "user:adam", "user:ada/lists", "user::x"].map(limits),
+        ["1", "12", "12", "123", "124", "123"]
+    );
+}
+
+#[test]
+fn a_full_quota_admits_repetitions_and_deletes_and_bounds_the_rest() {
+    let (quotas, absent) = (quotas(&[("app/c", 10_000)]), Object::default());
+    let stored = write(1, 100, &absent);
+    let admitted = |used| {
+        quotas.note_totals(NOW, &[(subtree("c"), used)]);
+        let [larger, smaller, delete] = [200, 50, 0].map(|bytes| write(2, bytes, &stored));
+        let cases =
+            [(&stored, &larger), (&stored, &smaller), (&absent, &delete), (&stored, &delete), (&stored, &stored)];
+        cases.map(|(current, delta)| quotas.admit(NOW, &key(), current, delta).is_ok())
+    };
+    assert_eq!(admitted(10_000), [false, true, true, true, true]);
+    assert_eq!(admitted(10_000 + FAR_BYTES_MIN), [false, false, false, true, true]);
+    assert_eq!(admitted(9_999), [true; 5]);
+}
+
+#[test]
+fn new_rows_count_before_they_are_measured_and_nothing_counts_twice() {
+    let (quotas, absent) = (quotas(&[("app/*", 10_000)]), Object::default());
+    let row = write(1, 1_000, &absent);
+    let admitted = |count, current, delta: &Object| {
+        (0..count).filter(|_| quotas.admit(NOW, &key(), current, delta).is_ok()).count()
+    };
+    assert_eq!([admitted(100, &row, &write(2, 1_001, &row)), admitted(6, &absent, &row)], [100, 6]);
+    quotas.note_totals(NOW, &[(subtree("c"), 6_300)]);
+    assert_eq!(admitted(100, &absent, &row), 4);
+    quotas.note_merged(NOW, &key(), &write(2, 0, &row));
+    assert_eq!(admitted(1, &absent, &row), 1);
+}
+
+#[test]
+fn a_flood_of_collections_neither_displaces_a_full_one_nor_delays_a_growing_one() {
+    let quotas = quotas(&[("app/*", 1 << 30)]);
+    quotas.note_totals(NOW, &[(subtree("full"), 1 << 30)]);
+    quotas.admit_unread(NOW, &place("growing"), 1 << 27, true).unwrap();
+    (0..2 * ledger::ENTRIES_MAX).for_each(|user| quotas.admit_unread(NOW, &place(&user.to_string()), 9, true).unwrap());
+
+    let due = quotas.ledger().due(NOW, 4);
+    assert!(due.len() == 2 && due.contains(&subtree("growing")), "{due:?}");
+    assert!(quotas.ledger().backlog_count < ledger::ENTRIES_MAX / 2);
+    assert!(quotas.admit_unread(NOW, &place("full"), 9, true).is_err());
+}
+
+#[test]
+fn a_round_that_misses_a_node_lowers_no_use_and_the_next_one_asks_another() {
+    let (quotas, mut rounds, alive) =
+        (quotas(&[("app", 100)]), UsageRounds::default(), BTreeSet::from([NodeId(1), NodeId(2)]));
+    quotas.note_totals(NOW, &[(subtree(""), 100)]);
+    for (seconds, node, response, used) in [(5, NodeId(1), None, 100), (10, NodeId(2), Some(&[7][..]), 7)] {
+        let now = Instant(seconds * 1_000_000);
+        assert!(rounds.begin(now, &quotas, &alive, |_| vec![NodeId(1), NodeId(2)]).into_keys().eq([node]));
+        rounds.on_response(now, &quotas, node, response);
+        assert_eq!(quotas.report()[0].used_bytes, Some(used));
+    }
+}

@@ -1,0 +1,23 @@
+//! Storage quotas on the command line.
+
+use super::program::Dev;
+
+#[test]
+fn a_quota_counts_existing_data_and_refuses_writes_but_no_deletes() {
+    let dev = Dev::start_one();
+    let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>());
+    run(&format!("put app/user:ada:notes/a \"{}\"", "x".repeat(2_000))).ok();
+    run("quota set app/user:ada --bytes 1KB").ok();
+    assert_eq!(run("quota set app/user* --bytes 1KB").code, Some(2));
+    while !run("quota list --json").ok().contains(r#""exceeded":1"#) {
+        std::thread::yield_now();
+    }
+
+    let refused = run("put app/user:ada/b 1");
+    assert!(refused.err.contains("quota_exceeded") && refused.err.contains("app/user:ada"), "{refused:?}");
+    run("put app/user:adam/b 1").ok();
+    run("del app/user:ada:notes/a").ok();
+    run("quota remove app/user:ada").ok();
+    run("put app/user:ada/b 1").ok();
+    assert_eq!(run("quota list --json").ok(), "");
+}

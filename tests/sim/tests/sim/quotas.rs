@@ -1,0 +1,124 @@
+//! Storage quotas in a cluster in which no node has all partitions.
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{DataRequest, KeyspaceLayout, KeyspaceSpec, Operate, QuorumMode};
+use shoal_protocol::conditional::{Change, Condition};
+use shoal_protocol::error::{Quota, RequestError};
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
+use shoal_protocol::object::{Conflict, Operation, Value};
+use shoal_protocol::quota::QuotaRequest;
+use shoal_sim::cluster::faults::Act;
+use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
+
+fn value() -> Value {
+    Value::json("1".repeat(1_000))
+}
+
+fn set(stage: &mut Stage, node: usize, scope: &str, bytes: Option<u64>) {
+    stage.quotas(node, QuotaRequest::Set { scope: scope.parse().unwrap(), bytes });
+}
+
+fn exceeded<T>(scope: &str, limit: u64) -> Result<T, RequestError> {
+    Err(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: scope.into(), limit })
+}
+
+/// Waits until these nodes show a use of so many whole kilobytes for the first quota.
+#[track_caller]
+fn await_use(stage: &mut Stage, nodes: &[usize], kilobytes: u64) {
+    for waited_s in 0.. {
+        let used: Vec<_> = nodes.iter().map(|node| stage.quotas(*node, QuotaRequest::List)[0].used_bytes).collect();
+        if used.iter().all(|bytes| bytes.is_some_and(|bytes| bytes / 1_000 == kilobytes)) {
+            return;
+        }
+        assert!(waited_s < 60, "{used:?}");
+        stage.pause(1);
+    }
+}
+
+fn list(keyspace: KeyspaceId, user: &str, number: usize) -> Place {
+    Place { keyspace, collection: format!("user:{user}:list{number}").into(), key: "k".into() }
+}
+
+fn operate(stage: &mut Stage, node: usize, place: Place, operation: Operation) -> Result<(), RequestError> {
+    stage.send(node, DataRequest::Operate(Operate { place, operation, context: None, w: None, quorum: None })).map(drop)
+}
+
+#[test]
+fn a_pattern_limits_each_user_across_nodes_and_restarts_until_deletes_make_room() {
+    let (mut stage, all) = (Stage::new(4), [0, 1, 2, 3]);
+    let app = stage.create_as("app", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..USUAL });
+    (0..6).for_each(|number| {
+        operate(&mut stage, 0, list(app, "ada", number), Operation::Put { value: value() }).unwrap()
+    });
+    set(&mut stage, 1, "app/user:*", Some(5_000));
+    await_use(&mut stage, &all, 6);
+
+    all.iter().for_each(|node| stage.act(Act::Lose(*node)));
+    all.iter().for_each(|node| stage.act(Act::Return(*node)));
+    stage.rest();
+    await_use(&mut stage, &all, 6);
+    assert_eq!(stage.quotas(2, QuotaRequest::List)[0].fullest, "app/user:ada".parse().ok());
+    for node in all {
+        assert_eq!(operate(&mut stage, node, list(app, "ada", 9), Operation::Enable), exceeded("app/user:ada", 5_000));
+        assert_eq!(stage.put(node, &list(app, "ada", 9), 1, 0), exceeded("app/user:ada", 5_000));
+        operate(&mut stage, node, list(app, "adam", 9), Operation::Enable).unwrap();
+    }
+
+    stage.act(Act::Lose(3));
+    (0..3).for_each(|number| operate(&mut stage, number, list(app, "ada", number), Operation::Delete).unwrap());
+    await_use(&mut stage, &all[..3], 3);
+    (0..3).for_each(|node| operate(&mut stage, node, list(app, "ada", 9), Operation::Enable).unwrap());
+}
+
+#[test]
+fn a_full_keyspace_is_repaired_and_moved_and_keeps_its_use() {
+    let mut stage = Stage::new(4);
+    let app = stage.create_as("app", USUAL);
+    stage.act(Act::Lose(2));
+    (0..8).for_each(|key| stage.operate(0, app, key, Operation::Put { value: value() }).unwrap());
+    set(&mut stage, 0, "app", Some(1));
+    stage.act(Act::Return(2));
+    stage.rest();
+    await_use(&mut stage, &[0, 1, 2, 3], 8);
+
+    stage.let_leave(3);
+    stage.act(Act::Lose(3));
+    assert_eq!(stage.write_through(2, app, 9), exceeded("app", 1));
+    stage.pause(15);
+    await_use(&mut stage, &[0, 1, 2], 8);
+    assert_eq!(["live_rows", "quotas_exceeded"].map(|metric| stage.sum(metric)), [24, 3]);
+
+    set(&mut stage, 1, "app", None);
+    (0..3).for_each(|node| stage.write_through(node, app, 9).unwrap());
+}
+
+#[test]
+fn expiry_frees_a_quota() {
+    let mut stage = Stage::new(3);
+    let cache = stage.create_as("cache", KeyspaceSpec { conflict: Conflict::Lww, ttl_s: Some(20), ..USUAL });
+    set(&mut stage, 0, "cache", Some(1_500));
+    (0..2).for_each(|key| stage.operate(0, cache, key, Operation::Put { value: value() }).unwrap());
+    assert_eq!(stage.write_through(0, cache, 9), exceeded("cache", 1_500));
+    await_use(&mut stage, &[0, 1, 2], 2);
+    await_use(&mut stage, &[0, 1, 2], 0);
+    stage.write_through(0, cache, 9).unwrap();
+}
+
+#[test]
+fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    let put = || Change::Put { value: value(), condition: Condition::Always };
+    stage.decide(0, core, 0, put()).unwrap().unwrap();
+    set(&mut stage, 0, "core", Some(0));
+    (0..2).for_each(|key| assert_eq!(stage.decide(1, core, key, put()), exceeded("core", 0)));
+    stage.decide(2, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
+
+    // Some of these keys have no primary left that could check them.
+    let class = ReplicationClass { n: 1, r: 1, w: 1 };
+    let app = stage.create_as("app", KeyspaceSpec { class, quorum: QuorumMode::Sloppy, ..USUAL });
+    set(&mut stage, 0, "app", Some(0));
+    stage.act(Act::Lose(2));
+    stage.pause(20);
+    (0..20).for_each(|key| assert_eq!(stage.put(0, &Stage::place(app, key), 1, 0), exceeded("app", 0)));
+}
