@@ -4,14 +4,14 @@
 //! clients have not read yet. Each tenant has an `Account` in it. A `Reservation` counts the bytes of one request
 //! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
 //! `shares` has the rule by which tenants divide a pool, and `usage` counts what each credential uses. Units: bytes.
-//! `throttle` shares the time of the event loop, and `watches` limits its watches.
+//! `cpu` shares the time of the event loop, and `watches` limits its watches.
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
+mod cpu;
 mod fair_queue;
 mod invariants;
 mod shares;
-mod throttle;
 mod usage;
 pub(crate) mod watches;
 
@@ -22,11 +22,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use shoal_protocol::id::Tenant;
 
 pub(crate) use self::buckets::LeakyBuckets;
+pub(crate) use self::cpu::{Backlog, CpuQueue, QUANTUM_BYTES, Quantum};
 pub use self::fair_queue::FairQueue;
 pub(crate) use self::invariants::Audit;
 pub use self::shares::{Held, Shares, admits, is_small};
 use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
-pub(crate) use self::throttle::{InputTime, LONG_INPUT, Throttles};
 use self::usage::CredentialAccount;
 pub use self::usage::{Meter, Totals, Used};
 pub use self::watches::WatchDemand;

@@ -44,9 +44,7 @@ use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::WatchRequest;
 use smallvec::SmallVec;
 
-use self::admission::backlog::Backlog;
-use self::admission::deferred::DeferredResponses;
-use self::admission::heaviest::HeaviestWork;
+use self::admission::queued::QueuedWork;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
@@ -61,6 +59,7 @@ use self::op::Op;
 pub(crate) use self::quorum::Tally;
 use self::read::hedge::Hedge;
 use self::step::{OpContext, Step};
+pub(crate) use self::timers::ACKS_WITHIN;
 pub(crate) use self::validate::{clock_dispute, clock_step, majorities, names, session_lives};
 use self::watch::shared_rows::SharedRows;
 use self::watch::shows::Shows;
@@ -70,7 +69,7 @@ use shoal_storage::table::Table;
 
 use self::admission::waiting::Waiting;
 use crate::admission::watches::WatchCounts;
-use crate::admission::{Budget, Reservation};
+use crate::admission::{Budget, Quantum, Reservation};
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
@@ -90,13 +89,12 @@ pub struct Coordinator<T> {
     /// Responses that wait for the reads of their rows.
     confirming_count: usize,
     budget: Budget,
-    /// Requests that are queued to start.
-    backlog: Backlog<T>,
-    heaviest: HeaviestWork,
+    /// Work that waits for the processor.
+    queued: QueuedWork<T>,
+    pub(crate) quantum: Quantum,
     /// Scans that wait until the budget has capacity for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
-    deferred: DeferredResponses,
     flow: Flow<T>,
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
@@ -160,11 +158,10 @@ impl<T: Copy> Coordinator<T> {
             watches: WatchCounts::default(),
             confirming_count: 0,
             budget,
-            backlog: Backlog::new(),
-            heaviest: HeaviestWork::default(),
+            queued: QueuedWork::new(),
+            quantum: Quantum::new(),
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
-            deferred: DeferredResponses::default(),
             flow: Flow::new(),
             unsent: VecDeque::new(),
             shows: Shows::default(),
@@ -178,13 +175,13 @@ impl<T: Copy> Coordinator<T> {
     /// watches do not count, and a response that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches.total() - self.confirming_count
+        self.queued.calls.len() + self.ops.len() - self.lingering_count - self.watches.total() - self.confirming_count
     }
 
     /// Returns whether requests wait for the next loop iteration.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.backlog.is_behind() || self.shows.has_due_responses() || self.has_due_responses()
+        self.shows.has_due_responses()
     }
 
     /// Returns the number of completed writes that still wait for acks of some replicas.
@@ -253,7 +250,6 @@ impl<T: Copy> Coordinator<T> {
         // The replica may be behind the new horizon, and show a value whose removal the others have purged.
         let is_outdated = sent.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
-        self.weigh_response(sent.op, &response);
         self.step(around, sent.op, out, |op, cx| op.on_response(cx, sent.to, request_id, response));
     }
 
@@ -290,7 +286,7 @@ impl<T: Copy> Coordinator<T> {
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
-        self.backlog.forget(&is_gone);
+        self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller));
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
                 Some(RunningOp { op: Op::Write(write), origin, reservation, .. }) => {
@@ -312,19 +308,18 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
-        let responses = [self.shows.next_deadline(), self.next_deferred().map(|(at, _)| at)];
+        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
+        let responses = [self.shows.next_deadline()];
         queues.into_iter().chain(responses).chain([timer, self.abandoned.next_deadline()]).flatten().min()
     }
 
-    /// Starts waiting requests when they are due, wakes operations, and ends those that are at their
+    /// Starts scans that have waited for memory, wakes operations, and ends those that are at their
     /// deadline.
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         self.abandoned.tick(around.now.instant);
         self.flow.tick(around.now.instant, &mut self.unsent);
         self.serve_followers(around, out);
-        self.serve_deferred(around, out);
-        self.serve_backlog(around, out);
+        self.sweep_queued(around, out);
         self.start_waiting(around, out);
         self.fire_timers(around, out);
     }
@@ -373,7 +368,6 @@ impl<T: Copy> Coordinator<T> {
         take: impl FnOnce(&mut Op, &mut OpContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
-        self.heaviest.note(entry.reservation.account().tenant(), 0);
         let mut cx = OpContext {
             around,
             deadline: entry.deadline,

@@ -183,7 +183,9 @@ pub enum StoredError {
 /// 1. Create the node with [`Node::new`], and perform its first effects.
 /// 2. Pass each reading of the clocks through [`Node::on_time`].
 /// 3. Call [`Node::handle`] for each input, and perform the effects in order. Their outcomes are new inputs.
-/// 4. Send [`Input::Tick`] at [`Node::next_deadline`], or at once if [`Node::is_behind`]. Any input can change both.
+/// 4. Send [`Input::Tick`] at [`Node::next_deadline`]. Any input can change it.
+/// 5. Report the time of each input with [`Node::took`]. Send [`Input::Resume`] while [`Node::may_resume`], and read the
+///    clocks again at once while [`Node::is_behind`].
 ///
 /// A new connection is checked before its first input: a client's with [`Node::welcome`], another node's with
 /// [`Node::greet`]. Functions that take `&self`, such as [`Node::status`], can be called between any two inputs.
@@ -333,7 +335,8 @@ impl Node {
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.tick(now, out),
-            Input::ClientCall { .. }
+            Input::Resume { .. }
+            | Input::ClientCall { .. }
             | Input::ClientsGone { .. }
             | Input::PeerCall { .. }
             | Input::PeerResponse { .. }
@@ -381,11 +384,10 @@ impl Node {
         &self.budget
     }
 
-    /// Returns whether requests wait for the next iteration of the event loop. Then the host must send a `Tick` at
-    /// once.
+    /// Returns whether requests wait for the next iteration of the event loop. Then the host must begin that at once.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.workers.iter().any(|(id, worker)| worker.is_behind(self.cells.of_worker(id)))
+        self.workers.iter().any(|(_, worker)| worker.is_behind())
     }
 
     /// Returns when the host must send the next `Tick`.

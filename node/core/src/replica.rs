@@ -73,6 +73,7 @@ use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
 use self::watching::Watchers;
+use crate::admission::Quantum;
 use crate::cluster::quotas::Quotas;
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -155,8 +156,7 @@ pub struct Replica<T> {
     refills: Refills,
     authors: Authors,
     amplification: WriteAmplification,
-    /// The bytes and the client of the largest request since `take_heaviest`, counted with its object.
-    heaviest: Option<(usize, Tenant)>,
+    pub(crate) quantum: Quantum,
     repaired: Repaired,
     pub(crate) salvage: Salvage,
     pub(crate) quotas: Quotas,
@@ -199,7 +199,7 @@ impl<T: Clone> Replica<T> {
             refills: Refills::open(refills)?,
             authors: Authors::new(process),
             amplification: WriteAmplification::default(),
-            heaviest: None,
+            quantum: Quantum::new(),
             repaired: Repaired::default(),
             salvage: Salvage::default(),
             quotas: Quotas::default(),
@@ -263,27 +263,15 @@ impl<T: Clone> Replica<T> {
         self.writes_near_limits
     }
 
-    /// Returns the bytes and the client of the largest request that was served since the last call. A request counts
-    /// with the object that it reads or changes.
-    pub const fn take_heaviest(&mut self) -> Option<(usize, Tenant)> {
-        self.heaviest.take()
-    }
-
-    /// Lets the waiting requests of a tenant rest until a time.
-    pub fn throttle(&mut self, now: Instant, tenant: Tenant, until: Instant) {
-        self.scheduler.throttle(now, tenant, until);
+    /// Returns the tenant for which a page is read.
+    pub(crate) fn scanner(&self, id: ScanId) -> Tenant {
+        self.scans.get(&id).and_then(|scan| scan.tenant).unwrap_or(Tenant::BACKGROUND)
     }
 
     /// Returns whether responses wait for the disk, and it has synced nothing for long.
     #[must_use]
     pub fn is_stalled(&self, now: Instant) -> bool {
         self.unsynced.is_stalled(now)
-    }
-
-    /// Returns whether requests wait only for the next `tick`.
-    #[must_use]
-    pub const fn is_behind(&self) -> bool {
-        self.scheduler.is_behind()
     }
 
     /// Returns when `tick` must be called next.
@@ -295,7 +283,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Sends the acks that were delayed to slow down writers, ends watches and mints that have waited long enough, and
-    /// serves the requests that are due.
+    /// asks for the processor for requests that can go on.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let expired = self.unleased.extract_if(.., |incoming| incoming.deadline < now.instant);
         let expired = expired.chain(self.parked.take_expired(now.instant));
@@ -304,7 +292,7 @@ impl<T: Clone> Replica<T> {
             self.leave_at(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
-        self.serve_round_robin(now, out);
+        self.wake_scheduled(now);
     }
 
     /// Continues the mints that waited, now that other members have confirmed the lease.
@@ -348,20 +336,18 @@ impl<T: Clone> Replica<T> {
     /// Handles a completion of the storage engine.
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
         let mut events = Vec::new();
-        let scanner = if let StoreDone::Scanned(read) = &done {
-            self.scans.get(&read.id).and_then(|scan| scan.tenant)
-        } else {
-            None
-        };
+        let scanner = if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
         self.store.take_used_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
         let joined_bytes = self.store.take_used_bytes();
-        self.charge(now.instant, scanner, joined_bytes);
+        if scanner.is_some() {
+            self.charge(scanner, joined_bytes);
+        }
 
         for event in events {
             self.event(now, event, out);
         }
-        self.serve_round_robin(now, out);
+        self.wake_scheduled(now);
     }
 
     fn event(&mut self, now: Now, event: StoreEvent, out: &mut Vec<ReplicaEffect<T>>) {
@@ -395,7 +381,7 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Changed(found) => self.watch_found(found, out),
             StoreEvent::Repair(RepairEvent::Feed { id, page }) => out.push(self.on_feed_page(id, page)),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
-            StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(now.instant, id, page)),
+            StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(id, page)),
             StoreEvent::FreeSpace => self.repaired_when_full = 0,
             StoreEvent::Persisted { persist_id } => {
                 let is_refills = self.refills.persisted(persist_id);

@@ -124,6 +124,12 @@ impl<T> Gatherings<T> {
         self.key_reads.admits(now, tenant)
     }
 
+    /// Returns the tenant for which a node was asked to show an object.
+    pub(crate) fn tenant_of(&self, number: u64) -> Option<Tenant> {
+        let open = self.open.iter().find(|open| open.waiting.contains_key(&number))?;
+        Some(open.request.reservation.as_ref()?.account().tenant())
+    }
+
     /// Counts a status that all members are to confirm, unless its tenant asks for that too often. The number of open
     /// requests does not limit this, because a client can hang up.
     pub(crate) fn admit_status(&mut self, now: Instant, tenant: Tenant) -> bool {

@@ -1,38 +1,24 @@
 //! Admission control: starts requests at once, from the backlog, or when there is memory for them.
 //!
 //! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
-//! clients send more requests than the node can start at once, the requests wait in the `Backlog`. A scan
+//! clients send more requests than the node can start at once, the requests wait in `queued`. A scan
 //! also waits in `Waiting`, until there is memory for a page.
 //! A replica that *validates* a write does something else; see `validators`.
 
-pub(crate) mod backlog;
-pub(crate) mod deferred;
-pub(crate) mod heaviest;
+pub(crate) mod queued;
 pub(crate) mod size;
 pub(crate) mod waiting;
 
-use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
+use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::id::Tenant;
-use shoal_protocol::time::Instant;
 
-use self::backlog::{PendingCall, SWEEP_EVERY, decoded_bytes};
+use self::queued::{PendingCall, SWEEP_EVERY};
 use super::batch::Batch;
 use super::op::Op;
 use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
-use crate::admission::WatchDemand;
+use crate::admission::{QUANTUM_BYTES, WatchDemand};
 
 impl<T: Copy> Coordinator<T> {
-    /// Starts no request of a client before `until`.
-    pub fn throttle(&mut self, tenant: Tenant, until: Instant) {
-        self.backlog.throttle(tenant, until);
-    }
-
-    /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
-    pub const fn set_shared(&mut self, is_shared: bool) {
-        self.flow.set_shared(is_shared);
-    }
-
     /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
     pub fn start_batch(
         &mut self,
@@ -75,27 +61,18 @@ impl<T: Copy> Coordinator<T> {
         // A scan takes its memory in `start_waiting`.
         if call.request.scan().is_none() && !reply.reservation.grow_to(OP_BYTES) {
             self.deliver(around, reply, Err(OVERLOADED), out);
-        } else if self.backlog.admits(around.now.instant, &call) {
+        } else if self.quantum.has_time() {
             self.start_one(around, reply, call, out);
         } else {
-            self.backlog.push(PendingCall { reply, call });
-        }
-    }
-
-    /// Refuses the waiting requests that have expired, and starts those that are due.
-    pub(super) fn serve_backlog(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        for expired in self.backlog.sweep(around.now.instant) {
-            self.start_late(around, expired, out);
-        }
-        while let Some(late) = self.backlog.pop(around.now.instant) {
-            self.start_late(around, late, out);
+            self.queue_call(around.now.instant, reply, call);
         }
     }
 
     /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
     /// read and the response of its batch is full.
     fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
-        let PendingCall { reply, call } = late;
+        let PendingCall { reply, call, .. } = late;
+        self.quantum.spend(call.account.tenant(), 0);
         let refusal = match reply.origin {
             _ if call.deadline <= around.now.instant => Some(RequestError::overloaded(Resource::Cpu)),
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
@@ -113,7 +90,7 @@ impl<T: Copy> Coordinator<T> {
     fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
         let Call { session, rights, account, deadline, request } = call;
         // Checking a request takes time, also if it is refused.
-        self.heaviest.note(account.tenant(), decoded_bytes(&request));
+        self.quantum.spend(account.tenant(), start_bytes(&request));
         let op = validate::permit(around, &rights, &request).and_then(|()| {
             if let DataRequest::Watch(watch) = &request {
                 account.check_watches(WatchDemand::of(watch).count)?;
@@ -159,4 +136,14 @@ impl<T: Copy> Coordinator<T> {
         }
         self.waiting.looked(around.now.instant);
     }
+}
+
+/// Returns the length of a delta that takes as long to decode as the request takes to start.
+fn start_bytes(request: &DataRequest) -> usize {
+    if request.scan().is_some_and(|scan| scan.scope == ScanScope::Keyspace) {
+        return QUANTUM_BYTES;
+    }
+    // A value is only copied, while a delta or a context may consist of many small parts.
+    let divisor = if matches!(request, DataRequest::Write(_)) { 1 } else { 16 };
+    OP_BYTES + request.written_bytes() / divisor + request.context_bytes()
 }

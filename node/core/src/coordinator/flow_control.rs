@@ -85,13 +85,14 @@ impl<T> Flow<T> {
         Self {
             windows: BTreeMap::new(),
             open: BTreeMap::new(),
-            is_shared: false,
+            is_shared: !cfg!(test),
             large_responses: BTreeMap::new(),
             look_at: None,
         }
     }
 
     /// Sets whether several clients use the node.
+    #[cfg(test)]
     pub(super) const fn set_shared(&mut self, is_shared: bool) {
         self.is_shared = is_shared;
     }

@@ -10,7 +10,6 @@ use crate::admission::watches::WatchCounts;
 
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
-        self.backlog.check_invariants()?;
         self.flow.check_invariants()?;
 
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
@@ -48,8 +47,7 @@ impl<T: Copy> Coordinator<T> {
                 audit.add_request(entry.reservation.account());
             }
         }
-        self.backlog.audit(audit);
-        self.deferred.audit(audit);
+        self.queued.audit(audit);
         self.abandoned.audit(audit);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::admission::deferred::PORTION_BYTES;
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, Step, overloaded};
+use super::{ClusterView, Coordinator, Effect, overloaded};
+use crate::admission::QUANTUM_BYTES;
 
 impl<T: Copy> Coordinator<T> {
     /// Handles the timers that are due, the earliest first.
@@ -12,7 +12,7 @@ impl<T: Copy> Coordinator<T> {
         // A read that has merged large objects takes milliseconds to end. Further timers then wait for the next loop
         // iteration.
         let mut work_bytes = 0;
-        while work_bytes < PORTION_BYTES
+        while work_bytes < QUANTUM_BYTES
             && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
         {
             self.timers.remove(&(at, id));
@@ -29,24 +29,18 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, id, out, Op::out_of_time);
             } else if entry.deadline <= around.now.instant {
                 let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
-                self.heaviest.note(entry.reservation.account().tenant(), joined_bytes);
+                self.quantum.spend(entry.reservation.account().tenant(), joined_bytes);
                 work_bytes += joined_bytes;
 
                 // A scan without memory has waited for it until now, and has asked no replica.
                 let waits = matches!(entry.op, Op::Scan(_)) && entry.reservation.bytes() == 0;
                 self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
                 self.remove(around.now.instant, id);
-            } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding())
-                && let until = self.backlog.throttled_until(entry.reservation.account().tenant())
-                && until > around.now.instant
-            {
-                // The query examines its next rows when its client's throttle has ended.
-                self.step(around, id, out, |_, cx| {
-                    cx.wake_at(until);
-                    Step::Pending
-                });
+            } else if let Op::Scan(scan) = &entry.op {
+                let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
+                entry.wake = None;
+                self.wake_fairly(around, id, bytes, out);
             } else {
-                work_bytes += if let Op::Scan(scan) = &entry.op { scan.unmerged_bytes() } else { 0 };
                 entry.wake = None;
                 self.step(around, id, out, Op::woken);
             }
@@ -56,4 +50,4 @@ impl<T: Copy> Coordinator<T> {
 
 /// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
 /// a sync of the WAL takes.
-const ACKS_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const ACKS_WITHIN: Duration = Duration::from_secs(1);

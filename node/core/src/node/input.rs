@@ -8,7 +8,7 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
 use shoal_storage::{CellId, StoreDone};
 
-use super::Caller;
+use super::{Caller, WorkerId};
 
 /// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,6 +32,8 @@ pub enum Parcel {
 pub enum Input {
     /// The time of `Node::next_deadline` has come.
     Tick,
+    /// A worker may do one quantum of its waiting work; see `Node::may_resume`.
+    Resume { worker: WorkerId },
     /// A client has sent a request.
     ClientCall {
         connection: ConnectionId,

@@ -24,6 +24,7 @@ impl Node {
         let mut audit = Audit::default();
         for (_, worker) in self.workers.iter() {
             worker.coordinator.check_invariants()?;
+            worker.check_tickets()?;
             worker.proposer.check_invariants()?;
             worker.coordinator.audit(&mut audit);
         }

@@ -70,6 +70,11 @@ impl Rig {
     pub(super) fn handle(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.node.handle(self.now, input, &mut effects);
+        for worker in self.node.worker_ids() {
+            while self.node.may_resume(worker, self.now.instant) {
+                self.node.handle(self.now, Input::Resume { worker }, &mut effects);
+            }
+        }
         self.perform(effects);
     }
 
@@ -139,7 +144,6 @@ impl Rig {
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
         let (connection, request) = (self.connection, RequestId(1));
         self.handle(Input::ClientCall { connection, request, caller, call });
-        // Requests for large rows are queued, and so is the one after a scan of a keyspace.
         let began = self.now.instant;
         while self.client_responses.is_empty() && (self.is_storing || self.now.instant == began) {
             self.now.instant = self.now.instant + Duration::from_millis(1);

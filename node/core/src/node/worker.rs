@@ -11,24 +11,24 @@ mod clients;
 mod peers;
 mod proposer;
 mod routing;
-mod throttle;
+mod scheduling;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use shoal_protocol::id::RequestId;
-use shoal_protocol::peer::PeerCall;
 use shoal_protocol::time::{Instant, Now};
 
-use self::clients::{Accounts, QuickResponses};
+use self::clients::Accounts;
 pub(super) use self::routing::WorkerWork;
+use self::scheduling::Scheduling;
 use shoal_storage::{CellId, DiskSpace};
 
 use super::calls::ReceivedResponse;
 use super::work::{PassedWork, StepContext, Work};
 use super::writers::WriteSpace;
 use super::{ClientTag, Effect, Input, Node, PeerTag, Requester};
-use crate::admission::{Budget, Throttles};
+use crate::admission::Budget;
 use crate::cluster::leases::Acked;
 use crate::coordinator::{self, Coordinator, PendingHandoff};
 use crate::paxos::{Proposer, ProposerInput, StoredResultLimits};
@@ -83,9 +83,8 @@ pub struct Worker {
 pub(super) struct WorkerState {
     pub(super) coordinator: Coordinator<ClientTag>,
     pub(super) proposer: Proposer<Requester>,
-    throttles: Throttles<(PeerTag, PeerCall)>,
+    pub(super) cpu: Scheduling,
     accounts: Accounts,
-    quick_responses: QuickResponses,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
@@ -148,7 +147,7 @@ impl Worker {
         debug_assert!(self.state.work.is_empty(), "the node has not taken this worker back");
         let mut cx = StepContext { now, work: std::mem::take(&mut self.state.work), out };
         let mut run = self.run(node);
-        run.take(&mut cx, input);
+        run.schedule(&mut cx, input);
         run.deliver(&mut cx);
         self.state.work = cx.into_queue();
     }
@@ -160,8 +159,14 @@ impl Worker {
     }
 
     /// Takes the processor time of the last input; see [`Node::took`].
-    pub fn took(&mut self, now: Now, time: Duration) {
-        self.state.took(&mut self.cells, now, time);
+    pub fn took(&mut self, time: Duration) {
+        self.state.took(&mut self.cells, time);
+    }
+
+    /// Returns whether `Input::Resume` is due; see [`Node::may_resume`].
+    #[must_use]
+    pub fn may_resume(&self, now: Instant) -> bool {
+        self.state.cpu.queue.may_pop(now)
     }
 
     /// Returns when this worker needs its next `Tick`.
@@ -173,7 +178,7 @@ impl Worker {
     /// Returns whether requests wait for the next loop iteration; see [`Node::is_behind`].
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.state.is_behind(&self.cells)
+        self.state.is_behind()
     }
 
     /// Returns the pressure of one of this worker's cells; see [`Node::storage_pressure`].
@@ -204,9 +209,8 @@ impl WorkerState {
         Self {
             coordinator: Coordinator::new(id.first_request_id(random), budget.clone()),
             proposer: Proposer::new(id.first_request_id(random), StoredResultLimits::default(), seed),
-            throttles: Throttles::new(),
+            cpu: Scheduling::new(budget.meter()),
             accounts: Accounts::default(),
-            quick_responses: QuickResponses::default(),
             others: WorkerLoad::default(),
             requests_count: 0,
             acked: Acked::default(),
@@ -222,7 +226,6 @@ impl WorkerState {
         let deadlines = [
             self.coordinator.next_deadline(),
             self.proposer.next_deadline(),
-            self.throttles.next_deadline(),
             self.handoffs_deadline(),
             cells.iter().filter_map(Replica::next_deadline).min(),
             next_sweep(cells),
@@ -230,8 +233,8 @@ impl WorkerState {
         deadlines.into_iter().flatten().min()
     }
 
-    pub(super) fn is_behind(&self, cells: &[Replica<Requester>]) -> bool {
-        self.coordinator.has_backlog() || self.throttles.is_behind() || cells.iter().any(Replica::is_behind)
+    pub(super) fn is_behind(&self) -> bool {
+        self.coordinator.has_backlog() || !self.cpu.queue.is_empty()
     }
 
     pub(super) fn load(&self, cells: &[Replica<Requester>]) -> WorkerLoad {
@@ -260,12 +263,13 @@ impl WorkerRun<'_> {
     fn take(&mut self, cx: &mut StepContext<'_>, input: Input) {
         match input {
             Input::Tick => self.tick(cx),
+            Input::Resume { .. } => self.resume(cx),
             Input::ClientCall { connection, request, caller, call } => {
                 self.client_called(cx, ClientTag { connection, request }, &caller, call);
             }
             Input::ClientsGone { connections } => self.clients_gone(cx, connections),
             Input::PeerCall { link, from, request, call } => {
-                self.peer_called(cx, PeerTag { link, from, request }, call);
+                self.peer_call(cx, PeerTag { link, from, request }, call);
             }
             Input::PeerResponse { from, request, response } => {
                 self.on_peer_response(cx, ReceivedResponse { from, request, response });
@@ -296,7 +300,6 @@ impl WorkerRun<'_> {
         for cell in self.node.cells.ids_of(self.id) {
             self.run_cell(cx, cell, |replica, effects| replica.tick(now, effects));
         }
-        self.resume_throttled(cx);
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
             cx.pass(PassedWork::Sweep);
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::id::{Partition, RequestId};
 use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Instant, Now};
 use shoal_storage::CellId;
 
 use super::calls::{CallId, Owner};
@@ -62,6 +62,7 @@ impl Node {
                 PeerRequest::Node(_) | PeerRequest::Repair(_) => None,
             },
             Input::PeerResponse { request, .. } => self.worker_calling(*request),
+            Input::Resume { worker } => Some(*worker),
             Input::Stored { cell, .. } => Some(self.cells.worker_of(*cell)),
             Input::Tick
             | Input::PeerUp { .. }
@@ -114,10 +115,15 @@ impl Node {
         self.conclude(now, out);
     }
 
-    /// Takes the processor time that the host has measured for a worker's last input. The worker uses it to be fair to its
-    /// clients.
-    pub fn took(&mut self, id: WorkerId, now: Now, time: Duration) {
-        self.workers.get_mut(id).took(self.cells.of_worker_mut(id), now, time);
+    /// Takes the processor time that the host has measured for a worker's last input, and charges it to its tenant.
+    pub fn took(&mut self, id: WorkerId, time: Duration) {
+        self.workers.get_mut(id).took(self.cells.of_worker_mut(id), time);
+    }
+
+    /// Returns whether a worker has waiting work, and time for it in the loop iteration that began at `now`.
+    #[must_use]
+    pub fn may_resume(&self, id: WorkerId, now: Instant) -> bool {
+        self.workers.0[usize::from(id.0)].as_ref().is_some_and(|state| state.cpu.queue.may_pop(now))
     }
 
     /// Lets a worker handle an input, and does the work that it has passed.
@@ -183,7 +189,7 @@ impl Node {
         }
     }
 
-    pub(super) fn worker_ids(&self) -> impl Iterator<Item = WorkerId> + use<> {
+    pub fn worker_ids(&self) -> impl Iterator<Item = WorkerId> + use<> {
         (0..self.config.workers_count).map(WorkerId)
     }
 

@@ -20,7 +20,7 @@ pub(super) struct KeysRequest<T> {
 
 impl<T: Clone> Replica<T> {
     pub(super) fn list_changes(&mut self, cx: RequestContext<'_, T>, request: PeerChanges) {
-        let RequestContext { now, from, partition, tenant, out, .. } = cx;
+        let RequestContext { from, partition, tenant, out, .. } = cx;
         let Some(after) = request.after else {
             let found = FeedKeys { keys: Vec::new(), next: Some(self.store.feed_limit()), finished: true };
             return out.push(ReplicaEffect::ChangedKeys { to: from, partition, found });
@@ -30,7 +30,7 @@ impl<T: Clone> Replica<T> {
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
         self.feeds.insert(id, KeysRequest { from, tenant, request });
-        tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(now.instant, tenant));
+        tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
     }
 
     /// Returns the response to the request that has waited for a page. Other pages belong to repair.

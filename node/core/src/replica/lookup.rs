@@ -4,7 +4,6 @@
 
 use shoal_protocol::index::{IndexPage, PeerLookup};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::time::Instant;
 use shoal_storage::LookupId;
 
 use super::serving::{RequestContext, Unserved};
@@ -14,19 +13,14 @@ impl<T: Clone> Replica<T> {
     pub(super) fn look_up(&mut self, cx: RequestContext<'_, T>, lookup: &PeerLookup) -> Result<(), Unserved> {
         let id = self.store.look_up(lookup, &mut self.store_effects)?;
         self.lookups.insert(id, (cx.from, cx.tenant));
-        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(cx.now.instant, tenant));
+        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
         Ok(())
     }
 
-    pub(super) fn looked_up(
-        &mut self,
-        now: Instant,
-        id: LookupId,
-        page: Result<IndexPage, Refusal>,
-    ) -> Option<ReplicaEffect<T>> {
+    pub(super) fn looked_up(&mut self, id: LookupId, page: Result<IndexPage, Refusal>) -> Option<ReplicaEffect<T>> {
         let (to, tenant) = self.lookups.remove(&id)?;
         tenant.into_iter().for_each(|tenant| self.scheduler.scan_ended(tenant));
-        self.charge(now, tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
+        self.charge(tenant, page.as_ref().map_or(0, IndexPage::bytes_count));
         Some(ReplicaEffect::Respond { to, response: page.map_or_else(PeerResponse::Refused, PeerResponse::Entries) })
     }
 }

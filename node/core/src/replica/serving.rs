@@ -22,7 +22,7 @@ use super::backpressure::growth::Grown;
 use super::backpressure::space::{ROW_BYTES, check_space};
 use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
-use super::scheduler::{Gate, Released, Scheduler};
+use super::scheduler::{Arrival, Gate, Released, Scheduler};
 use super::validating::{WriterTerms, check, check_actor, check_date};
 use super::watching::WatchEnd;
 use super::{IncomingRequest, Replica, ReplicaEffect, refuse};
@@ -87,7 +87,7 @@ impl<T: Clone> Replica<T> {
     /// Handles a request.
     pub fn handle_request(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
         if self.store.is_serving() {
-            self.serve_scheduled(now, incoming, out);
+            self.serve_scheduled(now, incoming, Arrival::New, out);
         } else {
             out.push(refuse(incoming.from, Refusal::Storage));
         }
@@ -101,40 +101,48 @@ impl<T: Clone> Replica<T> {
             && let Some(first) = requests.next()
         {
             // Reading the row took time, even if the request has expired meanwhile.
-            self.charge(now.instant, first.tenant, bytes);
+            self.charge(first.tenant, bytes);
             first.tenant.into_iter().for_each(|tenant| self.parked.note_row(now.instant, tenant, bytes));
             self.serve(now, first, out);
         }
-        requests.for_each(|incoming| self.serve_scheduled(now, incoming, out));
+        requests.for_each(|incoming| self.serve_scheduled(now, incoming, Arrival::Resumed, out));
     }
 
-    /// Serves the requests that are due.
-    pub(super) fn serve_round_robin(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        self.scheduler.tidy(now.instant, self.store.synced());
-        self.wal_shares.synced(self.store.synced());
-        while let Some(next) = self.at_gate(now, Scheduler::next) {
+    /// Serves the waiting requests of a tenant until the quantum ends.
+    pub(crate) fn resume(&mut self, now: Now, tenant: Tenant, out: &mut Vec<ReplicaEffect<T>>) {
+        while let Some(next) = self.at_gate(now, |scheduler, gate| scheduler.next(gate, tenant)) {
             self.release(now, next, out);
         }
     }
 
-    /// Notes that a tenant has caused work on objects of `bytes`.
-    pub(super) fn charge(&mut self, now: Instant, tenant: Option<Tenant>, bytes: usize) {
-        let Some(tenant) = tenant else { return };
-        self.heaviest = self.heaviest.max(Some((bytes, tenant)));
-        if bytes >= COUNTED_BYTES {
-            self.scheduler.worked(now, tenant, bytes);
-        }
+    /// Asks for a ticket for each tenant whose requests no longer wait for the store.
+    pub(super) fn wake_scheduled(&mut self, now: Now) {
+        self.scheduler.tidy(self.store.synced());
+        self.wal_shares.synced(self.store.synced());
+        self.at_gate(now, Scheduler::wake);
     }
 
-    fn serve_scheduled(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    /// Notes that a tenant has caused work on objects of `bytes` in memory, which is several times their encoding.
+    pub(super) fn charge(&mut self, tenant: Option<Tenant>, bytes: usize) {
+        self.quantum.spend(tenant.unwrap_or(Tenant::BACKGROUND), bytes / 4);
+    }
+
+    fn serve_scheduled(
+        &mut self,
+        now: Now,
+        incoming: IncomingRequest<T>,
+        arrival: Arrival,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         let may_wait = |tenant| {
-            self.scheduler.knows(tenant)
+            !self.quantum.has_time()
+                || self.scheduler.knows(tenant)
                 || self.parked.is_full_for(now.instant, tenant)
                 || self.wal_shares.is_full_for(now.instant, tenant)
         };
         match incoming.tenant {
             Some(tenant) if may_wait(tenant) => {
-                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, tenant, incoming));
+                let released = self.at_gate(now, |scheduler, gate| scheduler.admit(gate, tenant, incoming, arrival));
                 released.into_iter().for_each(|released| self.release(now, released, out));
             }
             Some(_) | None => self.serve(now, incoming, out),
@@ -149,16 +157,24 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &Gate<'_>) -> R) -> R {
+    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &mut Gate<'_>) -> R) -> R {
         let lacks_row =
             |tenant, key: &RowKey| self.parked.is_full_for(now.instant, tenant) && self.store.cached_bytes(key) == 0;
-        run(&mut self.scheduler, &Gate { now: now.instant, lacks_row: &lacks_row, wal_shares: &self.wal_shares })
+        run(
+            &mut self.scheduler,
+            &mut Gate {
+                now: now.instant,
+                quantum: &mut self.quantum,
+                lacks_row: &lacks_row,
+                wal_shares: &self.wal_shares,
+            },
+        )
     }
 
     /// Serves the mints that waited for a lease.
     pub(super) fn resume_unleased(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         for incoming in take(&mut self.unleased) {
-            self.serve_scheduled(now, incoming, out);
+            self.serve_scheduled(now, incoming, Arrival::Resumed, out);
         }
     }
 
@@ -178,7 +194,7 @@ impl<T: Clone> Replica<T> {
         // A small delta can make the store decode a large entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
-        self.charge(now.instant, incoming.tenant, bytes);
+        self.charge(incoming.tenant, bytes);
         let flush_debt = self.store.flush_debt() - flush_debt;
         // A repeated write grows only the WAL, and a small removal can log a large delta.
         let appended = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
@@ -195,7 +211,7 @@ impl<T: Clone> Replica<T> {
         if let Some(tenant) = incoming.tenant.filter(|_| bytes >= COUNTED_BYTES) {
             let shows = matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
             if shows && self.unsynced.len() > unsynced_count {
-                self.scheduler.on_response(now.instant, tenant, self.unsynced.last_lsn(), bytes);
+                self.scheduler.on_response(tenant, self.unsynced.last_lsn(), bytes);
             }
         }
         self.store.evict();
@@ -430,7 +446,7 @@ impl<T: Clone> Replica<T> {
     fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
         let id = self.store.scan(scan, &mut self.store_effects);
         self.scans.insert(id, super::RunningScan { from: cx.from, tenant: cx.tenant, request: scan.clone() });
-        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(cx.now.instant, tenant));
+        cx.tenant.into_iter().for_each(|tenant| self.scheduler.scan_began(tenant));
     }
 }
 

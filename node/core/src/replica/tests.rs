@@ -24,6 +24,7 @@ use shoal_storage::{
 };
 
 use super::*;
+use crate::admission::QUANTUM_BYTES;
 
 const PARTITION: Partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 0 };
 const HOG: u64 = 1;
@@ -109,12 +110,26 @@ impl Bench {
             };
             self.replica.stored(self.now, done, &mut self.out);
         }
+        self.serve_tickets();
         loaded
+    }
+
+    /// Serves the tickets that the replica has asked for, as far as the present quantum goes.
+    fn serve_tickets(&mut self) {
+        for tenant in std::mem::take(&mut self.replica.quantum.waiting) {
+            self.replica.resume(self.now, tenant, &mut self.out);
+        }
+    }
+
+    fn grant_quantum(&mut self, tenant: u64) {
+        self.replica.quantum.begin(QUANTUM_BYTES);
+        self.replica.resume(self.now, Tenant::of(tenant), &mut self.out);
     }
 
     fn next_iteration(&mut self) {
         self.now.instant = self.replica.next_deadline().unwrap();
         self.replica.tick(self.now, &mut self.out);
+        self.serve_tickets();
     }
 
     /// Returns the responses that a tenant has received so far.
@@ -199,27 +214,18 @@ fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_validated() {
 }
 
 #[test]
-fn requests_that_waited_for_a_large_row_take_several_iterations_and_rest_while_throttled() {
+fn requests_that_waited_for_a_large_row_take_a_quantum_each_and_keep_their_order() {
     let mut bench = Bench::new();
-    (0..100).for_each(|_| bench.get(HOG, 0));
+    (0..3).for_each(|_| bench.get(HOG, 0));
     bench.get(OTHER, 0);
+    bench.replica.quantum.begin(0);
+    bench.write(HOG, 0, 1);
     bench.complete(&large());
-    assert_eq!((bench.responses(HOG).len(), bench.responses(OTHER).len()), (1, 1));
-    assert_eq!(bench.replica.take_heaviest().map(|(_, tenant)| tenant), Some(Tenant::of(HOG)));
-    assert!(bench.replica.is_behind());
-    bench.next_iteration();
-    assert_eq!(bench.responses(HOG).len(), 3);
-
-    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
-    while bench.replica.waiting_count() > 0 {
-        bench.next_iteration();
+    for (tenant, counts) in [(OTHER, [1, 1]), (HOG, [2, 1]), (HOG, [3, 1]), (HOG, [4, 1])] {
+        bench.grant_quantum(tenant);
+        assert_eq!([HOG, OTHER].map(|tenant| bench.responses(tenant).len()), counts);
     }
-    assert!(
-        bench.responses(HOG)[3..]
-            .iter()
-            .all(|response| matches!(response, PeerResponse::Refused(Refusal::Overloaded { .. })))
-    );
-    assert_eq!(bench.responses(HOG).len(), 100);
+    assert!(*bench.responses(HOG)[3] == PeerResponse::Validated);
 }
 
 #[test]
@@ -230,9 +236,7 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
         bench.get(HOG, 0);
     }
     bench.complete(&large());
-    while bench.replica.is_behind() {
-        bench.next_iteration();
-    }
+
     assert!((2..=12).contains(&bench.replica.unsynced.len()), "{} responses wait", bench.replica.unsynced.len());
 
     bench.replica.view_changed(&mut bench.out);
@@ -397,6 +401,7 @@ fn the_queue_of_a_principal_is_bounded() {
     let mut bench = Bench::new();
     bench.get(HOG, 0);
     bench.complete(&large());
+    bench.replica.quantum.begin(0);
     (0..60_000).for_each(|_| bench.get(HOG, 0));
     assert!(bench.replica.waiting_count() < 15_000);
     assert_eq!(bench.responses(HOG).len() + bench.replica.waiting_count(), 60_001);

@@ -4,7 +4,6 @@
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
 //! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
-//! The coordinator's `Backlog` does the same for the requests that a node starts.
 //! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
 //! which they came.
 

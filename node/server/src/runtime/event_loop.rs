@@ -152,6 +152,9 @@ impl EventLoop<'_> {
             if self.node.is_tick_due() {
                 self.handle(Input::Tick);
             }
+            while self.node.may_resume() {
+                self.handle(Input::Resume { worker: self.node.id() });
+            }
             self.end_abandoned_requests();
             self.token_checks.run_if_due(began, |principal| self.node.read().check_proof(self.node.now(), principal));
             self.perform();
@@ -167,7 +170,7 @@ impl EventLoop<'_> {
                 return self.finish().await;
             }
             // While results of storage or mail keep coming, the loop never waits, and no socket would be read.
-            if self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION {
+            if next_iteration.is_behind || self.common.node.clock.timer(began).elapsed() >= LONG_ITERATION {
                 yield_now().await;
             }
         }
@@ -289,7 +292,7 @@ impl EventLoop<'_> {
         self.meter.gone(&connections);
         self.audit.gone(&connections);
         connections.iter().for_each(|connection| self.tracer.client_gone(*connection, now.instant));
-        self.node.handle(Input::ClientsGone { connections });
+        self.handle(Input::ClientsGone { connections });
     }
 
     /// Ends the HTTP requests of disconnected clients. Nothing else reports them.

@@ -228,9 +228,17 @@ impl<'n> NodeAccess<'n> {
     /// Tells this loop's worker the processor time of the last input.
     pub(crate) fn took(&mut self, time: Duration) {
         match &mut self.taken {
-            TakenPart::Worker(_, worker) => worker.took(self.now, time),
-            TakenPart::Whole(node, _) => node.took(self.id, self.now, time),
+            TakenPart::Worker(_, worker) => worker.took(time),
+            TakenPart::Whole(node, _) => node.took(self.id, time),
             TakenPart::Nothing => {}
+        }
+    }
+
+    /// Returns whether this loop's worker has waiting work, and time for it in this iteration.
+    pub(crate) fn may_resume(&self) -> bool {
+        match &self.taken {
+            TakenPart::Worker(_, worker) => worker.may_resume(self.now.instant),
+            TakenPart::Whole(..) | TakenPart::Nothing => self.read().may_resume(self.id, self.now.instant),
         }
     }
 

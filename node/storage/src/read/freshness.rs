@@ -83,7 +83,8 @@ impl Store {
     }
 
     /// Returns whether a scan or a page of a feed is being read for the second time. Both can cover the rows of several clients.
-    pub(crate) fn repeats_a_page(&self) -> bool {
+    #[must_use]
+    pub fn repeats_a_page(&self) -> bool {
         self.scans.is_repeating() || self.feeds.is_repeating()
     }
 }

@@ -403,7 +403,7 @@ impl World {
         let now = process.node.on_time(now);
         let mut effects = Vec::new();
         process.open_calls.note_input(self.now, &input);
-        self.work.handled(|| process.node.handle(now, input, &mut effects));
+        self.work.handled(|| process.handle_at_once(now, input, &mut effects));
         process.open_calls.note_effects(&effects);
         self.perform(node, effects);
         self.plan_tick(node);

@@ -39,10 +39,9 @@ fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
 }
 
 #[test]
-fn large_responses_wait_while_their_client_is_throttled() {
+fn large_responses_wait_for_a_quantum() {
     let mut scene = flood();
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
+    scene.occupy_processor();
 
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let large = Operation::Put { value: Value::json("1".repeat(100_000)) };
@@ -53,13 +52,13 @@ fn large_responses_wait_while_their_client_is_throttled() {
     scene.wait(9);
     assert!(scene.response.is_none());
 
-    // Each loop iteration handles one response, and a read needs two.
-    (0..6).for_each(|_| scene.wait(1));
+    // Each quantum handles one response, and a read needs two.
+    (0..6).for_each(|_| scene.resume());
     assert_eq!(scene.trace.matches("response 9 got").count(), 3, "{}", scene.trace);
 }
 
 #[test]
-fn small_responses_that_complete_the_reads_of_a_large_object_wait_while_their_client_is_throttled() {
+fn small_responses_that_complete_the_reads_of_a_large_object_wait_for_a_quantum() {
     let mut scene = Scene::new();
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let large = Operation::Put { value: Value::json("1".repeat(100_000)) };
@@ -69,14 +68,13 @@ fn small_responses_that_complete_the_reads_of_a_large_object_wait_while_their_cl
         scene.respond(1, state.clone());
     }
 
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(1));
+    scene.occupy_processor();
     for (request_id, _) in std::mem::take(&mut scene.requests) {
         scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, PeerResponse::Same, out));
     }
     for responses_count in 0..5 {
         assert_eq!(scene.trace.matches("response 9 got").count(), responses_count, "{}", scene.trace);
-        scene.wait(1);
+        scene.resume();
     }
 }
 

@@ -85,7 +85,7 @@ fn a_page_ends_when_it_has_merged_heavy_rows() {
 }
 
 #[test]
-fn a_small_response_begins_no_merge_of_large_rows_for_the_scan_of_a_throttled_client() {
+fn a_small_response_begins_no_merge_of_large_rows_without_a_quantum() {
     let mut scene = Scene::new();
     scene.start(keys(10));
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
@@ -93,11 +93,10 @@ fn a_small_response_begins_no_merge_of_large_rows_for_the_scan_of_a_throttled_cl
     let rows = vec![("c".into(), "k".into(), bind(&large, &mint, &Object::default()).unwrap().encode())];
     scene.respond(1, PeerResponse::Rows { rows, finished: true });
 
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(1));
+    scene.occupy_processor();
     scene.respond(2, PeerResponse::Rows { rows: Vec::new(), finished: true });
     assert!(scene.response.is_none(), "{}", scene.trace);
-    scene.wait(1);
+    scene.resume();
     assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
 }
 

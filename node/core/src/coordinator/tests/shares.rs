@@ -18,11 +18,22 @@ impl Scene {
         self.start(request);
     }
 
-    /// Lets time pass until every waiting request has started.
+    /// Lets all work wait for the processor from now on.
+    pub(super) fn occupy_processor(&mut self) {
+        self.coordinator.quantum.begin(0);
+    }
+
+    /// Gives one quantum to the tenant of the last request.
+    pub(super) fn resume(&mut self) {
+        let tenant = self.coordinator.budget.account(self.tenant).tenant();
+        self.coordinator.quantum.begin(crate::admission::QUANTUM_BYTES);
+        self.run(|c, around, out| c.resume(around, tenant, out));
+    }
+
+    /// Grants quanta until every waiting request has started.
     fn start_all(&mut self) {
-        while self.coordinator.backlog.len() > 0 {
-            self.now.instant = self.coordinator.next_deadline().unwrap();
-            self.run(Coordinator::tick);
+        while self.coordinator.queued.calls.len() > 0 {
+            self.resume();
         }
     }
 
@@ -232,80 +243,21 @@ fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on()
 }
 
 #[test]
-fn a_client_that_requests_much_at_once_lets_others_wait_for_one_iteration_only() {
+fn a_quantum_starts_a_part_of_the_waiting_requests_of_one_tenant() {
     let mut scene = Scene::new();
+    scene.occupy_processor();
+    scene.request_as("bob", write(None));
     scene.tenant = "hog";
-    (0..3).for_each(|_| scene.start_batch(vec![get(Some(1)); 1_000]));
-    let at_once = scene.requests.len();
-    assert!((1..1_000).contains(&at_once), "{at_once}");
-    scene.request_as("bob", get(Some(1)));
-    assert_eq!(scene.requests.len(), at_once, "the quantum is used up");
-    let waiting = scene.coordinator.in_flight();
-    scene.trace.clear();
-    scene.now.instant = scene.coordinator.next_deadline().unwrap();
-    scene.run(Coordinator::tick);
-    assert_eq!(scene.coordinator.in_flight(), waiting);
-    let bobs = scene.coordinator.ops.select(|_, entry| entry.reservation.account().tenant() == "bob".into()).len();
-    assert_eq!(bobs, 1, "bob's request has started");
+    scene.start_batch(vec![get(Some(1)); 1_000]);
+    assert_eq!(scene.requests, []);
 
-    let now = scene.now.instant;
-    scene.coordinator.forget(now, |_| true);
-    assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
-    assert_eq!(scene.coordinator.budget.account("hog").requests_count(), 0);
-}
+    scene.resume();
+    assert!((16..=32).contains(&scene.requests.len()) && !scene.trace.contains("validate"), "{}", scene.trace);
+    let hog = scene.coordinator.budget.account("hog");
+    assert!(matches!(scene.coordinator.quantum.spent(), [(payer, _)] if *payer == hog.tenant()));
 
-#[test]
-fn the_requests_of_a_throttled_client_wait_and_those_of_others_start() {
-    let mut scene = Scene::new();
-    let end = scene.now.instant + Duration::from_millis(160);
-    scene.coordinator.throttle(scene.coordinator.budget.account("hog").tenant(), end);
-    for tenant in ["hog", "bob"] {
-        (0..5).for_each(|_| scene.request_as(tenant, get(Some(1))));
-        assert_eq!(scene.coordinator.backlog.len(), 5, "{tenant}");
-    }
-    assert!(!scene.coordinator.has_backlog(), "the event loop can rest until the throttle ends");
-
-    assert_eq!(scene.coordinator.backlog.next_deadline(), Some(end));
-    scene.now.instant = end;
-    scene.run(Coordinator::tick);
-    assert_eq!(scene.coordinator.backlog.len(), 0);
-}
-
-#[test]
-fn the_client_with_the_largest_request_or_response_pays_for_an_input() {
-    let mut scene = Scene::new();
-    let hog = Some(scene.coordinator.budget.account("hog").tenant());
-    let payer = |scene: &mut Scene| {
-        scene.request_as("bob", get(Some(1)));
-        scene.coordinator.took(Duration::ZERO).map(|(_, tenant)| tenant)
-    };
-    scene.request_as("hog", get(Some(1)));
-    let (request_id, _) = scene.requests[0];
-    assert_ne!(payer(&mut scene), hog, "of equal requests, the last one counts");
-
-    let shown = scene.state(&value(5_000));
-    scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, shown, out));
-    assert_eq!(payer(&mut scene), hog);
-
-    scene.request_as("hog", write(None));
-    assert_eq!(payer(&mut scene), hog);
-}
-
-#[test]
-fn after_a_costly_request_each_iteration_starts_one_until_requests_are_small_again() {
-    let mut scene = Scene::new();
-    (0..1_000).for_each(|_| scene.start(get(Some(1))));
-    let started = |scene: &mut Scene, took: Duration| {
-        let before = scene.coordinator.backlog.len();
-        scene.coordinator.took(took);
-        scene.now.instant = scene.coordinator.next_deadline().unwrap();
-        scene.run(Coordinator::tick);
-        before - scene.coordinator.backlog.len()
-    };
-    assert_eq!(started(&mut scene, Duration::from_millis(20)), 1);
-    assert_eq!(started(&mut scene, Duration::from_millis(20)), 1);
-    assert_eq!(started(&mut scene, Duration::ZERO), 2);
-    assert_eq!(started(&mut scene, Duration::ZERO), 4);
+    scene.coordinator.forget(scene.now.instant, |_| true);
+    assert_eq!((scene.coordinator.in_flight(), scene.held(), hog.requests_count()), (0, 0, 0));
 }
 
 #[test]
@@ -313,7 +265,9 @@ fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
     let mut scene = Scene::with_budget(64 << 20);
     let large = value(1_000_000);
     let items = [vec![get(Some(1)); 999], vec![write(None)]].concat();
+    scene.occupy_processor();
     scene.start_batch(items);
+    scene.resume();
     let first = std::mem::take(&mut scene.requests);
     for (request_id, _) in &first {
         let shown = scene.state(&large);
@@ -328,6 +282,7 @@ fn a_batch_whose_response_is_full_starts_no_more_reads_and_all_its_writes() {
 fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
     let mut scene = Scene::new();
     (0..1_000).for_each(|_| scene.start(get(Some(1))));
+    scene.occupy_processor();
     scene.request_as("bob", write(None));
     scene.trace.clear();
     scene.wait(1_000);
@@ -339,9 +294,7 @@ fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
 fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     let mut scene = Scene::new();
     let start = scene.now.instant;
-    scene
-        .coordinator
-        .throttle(scene.coordinator.budget.account(scene.tenant).tenant(), start + Duration::from_secs(60));
+    scene.occupy_processor();
     // The first request has the later deadline.
     scene.now.instant = start + Duration::from_secs(30);
     scene.start(get(Some(1)));
@@ -351,7 +304,7 @@ fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     scene.wait(2_000);
     let Some(Ok(ClientResponse::Batch(results))) = scene.response.take() else { panic!("{}", scene.trace) };
     assert_eq!(results, [const { Err(RequestError::overloaded(Resource::Cpu)) }; 2]);
-    assert_eq!(scene.coordinator.backlog.len(), 1);
+    assert_eq!(scene.coordinator.queued.calls.len(), 1);
 }
 
 #[test]

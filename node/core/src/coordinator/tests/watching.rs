@@ -165,20 +165,6 @@ fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
     assert_eq!((rows.len(), buffers_count(&rows)), (10, 1));
 }
 
-#[test]
-fn the_watches_of_a_throttled_client_merge_nothing_until_the_throttle_has_ended() {
-    let mut scene = Scene::new();
-    scene.watch_tenfold();
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
-
-    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-    let object = bind(&Operation::Put { value: Value::json("1".repeat(1_000)) }, &mint, &Object::default()).unwrap();
-    assert_eq!([1, 2].map(|node| scene.respond_to_all(node, &shown(&object, 11)).len()), [0, 0]);
-    scene.wait(10);
-    assert_eq!(scene.changes().rows.len(), 1);
-}
-
 /// Starts five watches to which replica 1 shows different large objects. They share the one open request, to replica 2.
 fn show_different_large_objects(scene: &mut Scene) {
     scene.deadline = Duration::from_secs(20);
@@ -210,36 +196,6 @@ fn watches_that_share_no_row_merge_their_large_objects_in_different_iterations()
         assert_eq!(scene.trace.matches("response 9").count(), responses_count, "{}", scene.trace);
         scene.wait(1);
     }
-}
-
-#[test]
-fn a_small_response_begins_no_merge_of_large_objects_for_the_watches_of_a_throttled_client() {
-    let mut scene = Scene::new();
-    show_different_large_objects(&mut scene);
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
-    assert_eq!(scene.respond_to_all(2, &shown(&put(1), 11)), []);
-    scene.wait(10);
-    assert_eq!(scene.trace.matches("response 9").count(), 1, "{}", scene.trace);
-}
-
-#[test]
-fn each_response_that_waits_for_the_end_of_a_throttle_counts_in_the_budget() {
-    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
-    let mut scene = Scene::new();
-    let cursor = scene.cursor();
-    scene.watch(cursor);
-    scene.respond(1, changed(&KEYS.map(|key| (key, 11)), 11, false));
-    scene.requests.clear();
-    scene.wait(5);
-    let tenant = scene.coordinator.budget.account(scene.tenant).tenant();
-    scene.coordinator.throttle(tenant, scene.now.instant + Duration::from_millis(10));
-
-    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-    let object = bind(&Operation::Put { value: Value::json("1".repeat(10_000)) }, &mint, &Object::default()).unwrap();
-    scene.respond_to_all(2, &shown(&object, 11));
-
-    assert!(scene.coordinator.budget.held() >= KEYS.len() * object.encode().len(), "{}", scene.trace);
 }
 
 #[test]

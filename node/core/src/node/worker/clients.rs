@@ -9,7 +9,7 @@ use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Tenant;
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::Now;
 
 use super::WorkerRun;
 use crate::admission::{Account, Budget, is_small};
@@ -59,6 +59,7 @@ impl WorkerRun<'_> {
     /// Ends the requests of clients that have gone.
     pub(super) fn clients_gone(&mut self, cx: &mut StepContext<'_>, connections: BTreeSet<ConnectionId>) {
         let now = cx.now.instant;
+        self.state.cpu.forget(&connections);
         let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
         self.run_coordinator(cx, |coordinator, _, _| coordinator.forget(now, is_gone));
         if self.node.lookups.len() + self.node.gatherings.len() > 0 {
@@ -66,12 +67,16 @@ impl WorkerRun<'_> {
         }
     }
 
+    pub(super) fn account_of(&mut self, caller: &Caller) -> Account {
+        self.state.accounts.of(&self.node.budget, caller.principal.tenant)
+    }
+
     /// Checks a request against the caller's rights and this node's limits.
     fn admit_call(&mut self, now: Now, caller: &Caller, call: ClientCall) -> Result<Call<ClientRequest>, RequestError> {
         let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
         let refusal = self.node.permit(now, &caller.principal, &call.request).err();
-        let account = self.state.accounts.of(&self.node.budget, caller.principal.tenant);
-        self.state.throttles.note_request(now.instant, account.tenant());
+        let account = self.account_of(caller);
+        self.state.cpu.quantum.spend(account.tenant(), 0);
         let rights = caller.principal.rights.clone();
         let call = Call { session: caller.session, rights, account, deadline, request: call.request };
         refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
@@ -80,11 +85,6 @@ impl WorkerRun<'_> {
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
     fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
         let Call { account, request, rights, .. } = call;
-        if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
-            && !self.state.quick_responses.admit(now.instant, account.tenant())
-        {
-            return Some(RequestError::overloaded(Resource::Cpu));
-        }
         if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
             return None;
         }
@@ -143,29 +143,6 @@ impl Accounts {
     }
 }
 
-/// The requests about the cluster that were admitted in this iteration of the event loop, by tenant. They need a
-/// limit of their own, because they do not pass the coordinator, which shares the node's time between clients.
-#[derive(Debug, Default)]
-pub(super) struct QuickResponses {
-    iteration: Instant,
-    counts: BTreeMap<Tenant, usize>,
-}
-
-impl QuickResponses {
-    /// Counts a request, unless its client has sent too many in this loop iteration.
-    fn admit(&mut self, now: Instant, tenant: Tenant) -> bool {
-        if std::mem::replace(&mut self.iteration, now) != now {
-            self.counts.clear();
-        }
-        let count = self.counts.entry(tenant).or_default();
-        *count += 1;
-        *count <= QUICK_RESPONSES_MAX
-    }
-}
-
-/// Requests about the cluster that a client can send in one loop iteration. Together they take about 5 ms. Many clients
-/// with one credential may connect at the same time.
-const QUICK_RESPONSES_MAX: usize = 128;
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
@@ -199,15 +176,5 @@ mod tests {
             rig.client_responses.pop().is_none()
         };
         assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
-    }
-
-    #[test]
-    fn cluster_requests_are_limited_for_each_client_in_each_iteration() {
-        let mut responses = QuickResponses::default();
-        let [ada, bob] = ["ada", "bob"].map(Tenant::from);
-        let admitted = (0..1_000).filter(|_| responses.admit(Instant(5), ada)).count();
-        assert_eq!(admitted, QUICK_RESPONSES_MAX);
-        assert!(responses.admit(Instant(5), bob));
-        assert!(responses.admit(Instant(6), ada));
     }
 }

@@ -26,7 +26,10 @@ impl WorkerRun<'_> {
     pub(super) fn route_proposer(&mut self, cx: &mut StepContext<'_>, effect: ProposerEffect<Requester>) {
         match effect {
             ProposerEffect::Request(outgoing) => self.request_vote(cx, outgoing),
-            ProposerEffect::Respond { to, response } => self.respond_to(cx, to, response),
+            ProposerEffect::Respond { to, response } => {
+                self.state.cpu.quantum.spend(to.tenant().unwrap_or(Tenant::BACKGROUND), 0);
+                self.respond_to(cx, to, response);
+            }
             ProposerEffect::PendingHandoff(handoff) => self.on_pending_handoff(cx, handoff),
             ProposerEffect::ExchangeMetadata { with } => cx.pass_now(PassedWork::Differs(with)),
         }
@@ -34,6 +37,7 @@ impl WorkerRun<'_> {
 
     fn request_vote(&mut self, cx: &mut StepContext<'_>, outgoing: OutgoingVoteRequest) {
         let OutgoingVoteRequest { to, request_id, deadline, partition, tenant, request } = outgoing;
+        self.state.cpu.quantum.spend(tenant, 0);
         let tenant = Some(tenant);
         if to == self.node.config.node {
             self.count_own_write(tenant, &request);

@@ -8,6 +8,7 @@ use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refu
 use shoal_storage::CellId;
 
 use super::WorkerRun;
+use super::scheduling::WorkSource;
 use crate::coordinator::{self, ClusterView, Coordinator, OutgoingRequest};
 use crate::node::work::{PassedWork, QUEUE_KEPT_COUNT, StepContext, Work};
 use crate::node::{ClientTag, Effect, Requester, Traced, traced};
@@ -47,6 +48,7 @@ impl WorkerRun<'_> {
         let Some(view) = self.node.cluster.view(self.node.config.node, cx.now) else { return };
         let effects = &mut self.state.coordinator_effects;
         run(&mut self.state.coordinator, view, effects);
+        self.state.cpu.queue.push_waiting(&mut self.state.coordinator.quantum, WorkSource::Coordinator);
         cx.work.extend(effects.drain(..).map(|effect| Work::Worker(self.id, WorkerWork::Coordinator(effect))));
         effects.shrink_to(QUEUE_KEPT_COUNT);
         while let Some(outgoing) = self.state.coordinator.poll_request() {
@@ -64,6 +66,7 @@ impl WorkerRun<'_> {
         let effects = &mut self.state.replica_effects;
         let replica = &mut self.cells[self.node.cells.position(cell)];
         run(replica, effects);
+        self.state.cpu.queue.push_waiting(&mut replica.quantum, WorkSource::Cell(cell));
         cx.store(cell, replica.store_effects());
         cx.work.extend(effects.drain(..).map(|effect| Work::Worker(self.id, WorkerWork::Replica(cell, effect))));
         effects.shrink_to(QUEUE_KEPT_COUNT);

@@ -1,6 +1,6 @@
 //! Reads of rows and pages: what they cost their tenant, and how long others wait behind them.
 
-use shoal_protocol::conditional::{Ballot, Epoch, VoteRequest};
+use shoal_protocol::conditional::{Ballot, VoteRequest};
 
 use super::*;
 
@@ -42,10 +42,13 @@ fn a_principal_has_few_pages_in_flight_and_each_joins_few_large_objects() {
         bench.replica.store.apply(&RowKey::new(PARTITION, &place(key)), &large(), large().encode(), &mut Vec::new());
     }
     (0..36).for_each(|_| bench.scan(HOG));
+    assert_eq!(bench.replica.scheduler.len(), 32);
+    bench.replica.quantum.begin(0);
     bench.complete(&Object::default());
-    let (bytes, tenant) = bench.replica.take_heaviest().unwrap();
-    assert_eq!((bytes / 3_000_000, tenant), (2, Tenant::of(HOG)));
+    let (tenant, bytes) = bench.replica.quantum.spent()[0];
+    assert_eq!((bytes / 750_000, tenant), (4 * 2, Tenant::of(HOG)));
 
+    bench.grant_quantum(OTHER);
     bench.scan(OTHER);
     assert_eq!((bench.replica.scheduler.len(), bench.reads().len()), (32, 1));
 }
@@ -79,17 +82,17 @@ fn large_deltas_count_for_a_page_although_later_ones_have_removed_their_content(
     let rows = keys.into_iter().map(|key| ScannedRow { key, object: object.clone(), damaged: false }).collect();
     let read = ScannedRows { id: request.id, rows, suspect: None, finished: true, at: RowsAt::default() };
     bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
-    let (bytes, _) = bench.replica.take_heaviest().unwrap();
-    assert_eq!(bytes / 3_000_000, 2);
+    let (_, bytes) = bench.replica.quantum.spent()[0];
+    assert_eq!(bytes / 750_000, 2);
 }
 
 #[test]
-fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_throttle() {
+fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_quantum() {
     let mut bench = Bench::new();
     let read = |key| ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } };
     bench.get(OTHER, 0);
     bench.complete(&Object::default());
-    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
+    bench.replica.quantum.begin(0);
 
     (1..=1_000).for_each(|key| bench.request(HOG, read(key)));
     assert_eq!(bench.replica.parked.len(), 128);
@@ -98,32 +101,17 @@ fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_throttle() {
 }
 
 #[test]
-fn a_vote_does_not_wait_for_a_throttle() {
+fn a_watch_loads_no_row_without_a_quantum_and_holds_up_no_vote() {
     let mut bench = Bench::new();
-    bench.get(OTHER, 0);
-    bench.complete(&Object::default());
-    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), bench.now.instant + Duration::from_secs(9));
-
-    let request = VoteRequest::Prepare { epoch: Epoch(1), have: Ballot(0) };
-    bench.request(HOG, ReplicaRequest::Vote { place: place(0), request });
-    assert_eq!(bench.replica.scheduler.len(), 0);
-}
-
-#[test]
-fn a_watch_loads_no_row_during_a_throttle_and_holds_up_no_vote() {
-    let mut bench = Bench::new();
-    let until = bench.now.instant + Duration::from_millis(100);
-    bench.replica.throttle(bench.now.instant, Tenant::of(HOG), until);
+    bench.replica.quantum.begin(0);
 
     bench.request(HOG, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
-    (1..=200).for_each(|key| {
+    (1..=100).for_each(|key| {
         bench.request(HOG, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Read { have: Ballot(0) } });
     });
     while !bench.complete(&Object::default()).is_empty() {}
     assert_eq!(bench.replica.scheduler.len(), 1);
 
-    while bench.replica.scheduler.len() > 0 {
-        bench.next_iteration();
-    }
-    assert_eq!((bench.now.instant, bench.complete(&Object::default()).len()), (until, 1));
+    bench.grant_quantum(HOG);
+    assert_eq!((bench.replica.scheduler.len(), bench.complete(&Object::default()).len()), (0, 1));
 }

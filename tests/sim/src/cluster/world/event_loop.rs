@@ -55,6 +55,9 @@ impl World {
         if process.node.next_deadline().is_some_and(|at| at <= now.instant) {
             time += process.step(now, Input::Tick, &mut effects);
         }
+        while let Some(resume) = process.next_resume(now) {
+            time += process.step(now, resume, &mut effects);
+        }
         if time.is_zero() {
             return self.plan_tick(node);
         }
@@ -79,13 +82,26 @@ impl World {
 }
 
 impl Process {
+    /// Passes an input to a node whose work takes no time, and runs everything that it has queued.
+    pub(super) fn handle_at_once(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        self.node.handle(now, input, effects);
+        while let Some(resume) = self.next_resume(now) {
+            self.node.handle(now, resume, effects);
+        }
+    }
+
+    /// Returns the input with which a worker does waiting work in this iteration.
+    fn next_resume(&self, now: Now) -> Option<Input> {
+        self.node.worker_ids().find(|id| self.node.may_resume(*id, now.instant)).map(|worker| Input::Resume { worker })
+    }
+
     /// Passes an input to the node, and reports and returns its time.
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) -> Duration {
         let worker = self.node.worker_for(&input).unwrap_or(WorkerId::FIRST);
         let (known_count, time) = (effects.len(), input_time(&input));
         self.node.handle(now, input, effects);
         let time = time + effects[known_count..].iter().map(effect_time).sum();
-        self.node.took(worker, now, time);
+        self.node.took(worker, time);
         time
     }
 }

@@ -29,7 +29,7 @@ pub(in crate::cluster) enum Device {
 /// Returns the time that a node needs to take an input, without what follows from it.
 pub(super) fn input_time(input: &Input) -> Duration {
     match input {
-        Input::Tick => TICK,
+        Input::Tick | Input::Resume { .. } => TICK,
         Input::Stored { done: StoreDone::Scanned(page), .. } => INPUT + ROW / 4 * page.rows.len() as u32,
         _ => INPUT,
     }
