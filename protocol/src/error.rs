@@ -416,7 +416,7 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
         "key" | "collection" | "frame" => (" bytes", ""),
         "batch" => (" operations", ""),
         "scan" => (" rows", ""),
-        "watches" => (" at one event loop of the node", "; a watch of a keyspace counts as 256"),
+        "watches" => (" at the node", "; a watch of a keyspace counts as 256"),
         "ttl_max" => (" seconds", ""),
         _ => ("", ""),
     }

@@ -475,7 +475,7 @@ pub enum PeerResponse {
         key: Bytes,
         /// The object's length.
         bytes: u32,
-        /// The object's collection, for a scan or a watch.
+        /// The object's collection, for a scan.
         collection: Bytes,
     },
     /// The receiver's vote.
@@ -512,18 +512,17 @@ impl PeerResponse {
                 | Self::Same
                 | Self::Rows { .. }
                 | Self::Summaries { .. }
-                | Self::Watch(WatchResponse::Shown { .. })
+                | Self::Watch(WatchResponse::Shown(_))
         )
     }
 
     /// Returns the bytes of the stored objects that the response shows.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
-        if let Self::State { object, .. }
-        | Self::Current { object }
-        | Self::Watch(WatchResponse::Shown { object, .. }) = self
-        {
+        if let Self::State { object, .. } | Self::Current { object } = self {
             object.len()
+        } else if let Self::Watch(WatchResponse::Shown(row)) = self {
+            row.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::Entries(page) = self {
             page.bytes_count()
         } else if let Self::Voted(voted) = self {

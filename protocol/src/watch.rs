@@ -2,7 +2,7 @@
 //!
 //! Shape: every request gets one response. A client asks for changes after a cursor. The response comes as soon
 //! as there is one, or without changes at the deadline; it contains the cursor for the next request. So no
-//! node keeps state between two requests, any node can respond to the next one, and a slow client gets the newest
+//! node keeps state for a client, any node can respond to the next one, and a slow client gets the newest
 //! state of each key instead of a queue.
 //! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`. See docs/decisions/0022.
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::client::Row;
 use crate::id::{Actor, Lsn, Partition, ReplicationClass};
+use crate::object::Digest;
 use crate::time::Day;
 
 /// Returns the changes of a place after a cursor. Response: `Changes`.
@@ -40,6 +41,14 @@ pub struct Changes {
     pub horizon: Day,
 }
 
+/// Returns a cursor without its *receipt*, by which a node leaves out the states that it has sent before. A client that does not
+/// merge objects must drop the receipt if it may have got other states since, from a listing or with a later cursor.
+#[must_use]
+pub fn without_receipt(cursor: &Bytes) -> Bytes {
+    let has_receipt = cursor.len() >= RECEIPT_BYTES && cursor[0] == RECEIPT_TAG;
+    cursor.slice(if has_receipt { RECEIPT_BYTES } else { 0 }..)
+}
+
 /// A request of a node to a replica, for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchRequest {
@@ -51,7 +60,7 @@ pub enum WatchRequest {
         /// The mark. With `None`, or with the mark of another store, the response is `Changed` at once, with
         /// the current mark.
         after: Option<Mark>,
-        /// Milliseconds to wait for a change.
+        /// Milliseconds to wait for a change. With 0, the response comes as soon as the feed was read.
         wait_ms: u32,
         /// The number by which `Cancel` names this request. Nodes number their requests from a random start.
         watch_number: u64,
@@ -79,11 +88,11 @@ pub enum WatchRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         partition: Option<u16>,
     },
-    /// Return an object and the position of its last change. Response: `Shown`, or `PeerResponse::TooLarge`.
+    /// Return an object and the position of its last change. Response: `Shown`.
     Show {
         /// The object.
         place: Place,
-        /// The largest object that the sender has capacity for; `None` for any.
+        /// The largest object to send; `None` for any.
         bytes_max: Option<u32>,
     },
 }
@@ -133,18 +142,28 @@ pub enum WatchResponse {
         is_gap: bool,
         /// The collection of each key.
         collections: Vec<Bytes>,
+        /// Whether the replica may know of further changes already.
+        has_more: bool,
     },
     /// One object, synced at the replica.
-    Shown {
-        /// The key.
-        key: Bytes,
-        /// Canonical bytes; vacant if there is no object.
-        object: Bytes,
-        /// The object has all its changes up to this position.
-        at: Mark,
-        /// The collection of the key.
-        collection: Bytes,
-    },
+    Shown(Box<ShownRow>),
+}
+
+/// What a replica has under a changed key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShownRow {
+    /// The collection of the key.
+    pub collection: Bytes,
+    /// The key.
+    pub key: Bytes,
+    /// Canonical bytes; vacant if there is no object. `None` if they are more than `bytes_max`.
+    pub object: Option<Bytes>,
+    /// The digest of these bytes.
+    pub digest: Digest,
+    /// Their number.
+    pub bytes: u32,
+    /// The object has all its changes up to this position.
+    pub at: Mark,
 }
 
 /// A position in the change feeds of one store.
@@ -155,3 +174,8 @@ pub struct Mark {
     /// Last lsn that is included.
     pub lsn: Lsn,
 }
+
+/// The first byte of a cursor that begins with a receipt. MessagePack does not use it.
+pub const RECEIPT_TAG: u8 = 0xc1;
+/// The length of a receipt: the tag and three numbers.
+pub const RECEIPT_BYTES: usize = 1 + 3 * size_of::<u64>();

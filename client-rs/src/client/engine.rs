@@ -178,8 +178,13 @@ impl Engine {
     /// Does the same, and also tells whether another attempt may have been stored.
     pub(super) async fn reply_to(&self, grant: SessionGrant, call: Call) -> Result<Reply<ClientResponse>, Failure> {
         let Candidates { mut targets, replicas_count } = self.routes.candidates(call.partition);
-        // Prefer the nearest replicas, and of those the one with the fewest open requests.
-        targets[..replicas_count].sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
+        // Prefer the nearest replicas, and of those the one with the fewest open requests. A watch stays at one node,
+        // which knows what it has sent.
+        let is_watch = matches!(call.request, ClientRequest::Data(DataRequest::Watch(_)));
+        targets[..replicas_count].sort_by_cached_key(|target| {
+            let (distance, open_count) = self.pool.cost(target, grant.actor);
+            (distance, if is_watch { 0 } else { open_count })
+        });
         let candidates = Candidates { targets, replicas_count };
         let mut attempts = self.attempts(call.repeat, call.deadline, &candidates);
         if call.again {

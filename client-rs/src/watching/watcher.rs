@@ -13,6 +13,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -20,6 +21,7 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{ClientResponse, DataRequest, ScanScope};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::watch::without_receipt;
 use tokio::time::Instant;
 
 use super::position::WatchPosition;
@@ -51,6 +53,9 @@ pub struct Watcher<S: WatchSender> {
     preparing: BTreeSet<u16>,
     /// The parts whose last request has failed.
     failing: BTreeMap<u16, FailedRequests>,
+    /// The cursors of the listed parts, with their receipts. The position has none, because its reader can be ahead of it.
+    receipts: BTreeMap<u16, Bytes>,
+    began: Instant,
 }
 
 /// Performs the requests of a `Watcher`.
@@ -109,8 +114,9 @@ impl<S: WatchSender> Watcher<S> {
             must_restart = stored.place.keyspace != keyspace || stored.stages.iter().any(lacks_cursor);
             position = stored;
         }
-        let (in_flight, preparing, failing) = Default::default();
-        Ok(Self { sender, keyspace, idle: all_idle(&position), position, must_restart, in_flight, preparing, failing })
+        let (idle, began) = (all_idle(&position), Instant::now());
+        let (in_flight, preparing, failing, receipts) = Default::default();
+        Ok(Self { sender, keyspace, idle, position, must_restart, in_flight, preparing, failing, receipts, began })
     }
 
     /// Returns the position after the events that were returned.
@@ -148,7 +154,8 @@ impl<S: WatchSender> Watcher<S> {
             let stage = self.position.stages[usize::from(part)].clone();
             let is_due = lacks_cursor(&stage) == is_beginning;
             if is_due && is_listed(&stage) {
-                self.send(part, stage, Some(WAIT));
+                let stage = self.receipts.get(&part).cloned().map_or(stage, |cursor| Stage::Following { cursor });
+                self.send(part, stage, Some((now - self.began).clamp(WAIT, 4 * WAIT)));
             } else if is_due && self.preparing.len() < preparing_max {
                 self.preparing.insert(part);
                 self.send(part, stage, None);
@@ -190,7 +197,13 @@ impl<S: WatchSender> Watcher<S> {
             self.idle.insert(part, Instant::now() + REFRESH_EVERY);
         }
         match (&mut self.position.stages[usize::from(part)], watching.stage) {
-            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer }) if !was_preparing => *cursor = newer,
+            (Stage::Listing { cursor, .. }, Stage::Following { cursor: newer }) if !was_preparing => {
+                *cursor = without_receipt(&newer)
+            }
+            (Stage::Following { cursor }, Stage::Following { cursor: newer }) => {
+                *cursor = without_receipt(&newer);
+                self.receipts.insert(part, newer);
+            }
             (stage, next) => *stage = next,
         }
         events.pop_if(|event| *event == WatchEvent::CaughtUp && !self.position.stages.iter().all(is_listed));
@@ -212,7 +225,7 @@ impl<S: WatchSender> Watcher<S> {
     fn restart(&mut self) -> Vec<WatchEvent> {
         self.position.place.keyspace = self.keyspace;
         self.position.stages.fill(Stage::Beginning { wants_rows: true });
-        (self.in_flight, self.preparing, self.failing) = Default::default();
+        (self.in_flight, self.preparing, self.failing, self.receipts) = Default::default();
         self.idle = all_idle(&self.position);
         vec![WatchEvent::Restarted]
     }
@@ -234,7 +247,8 @@ const fn is_listed(stage: &Stage) -> bool {
 const BEGINNING_MAX: usize = 32;
 /// Parts that list their content at the same time. Each page reserves memory at a node.
 const LISTING_MAX: usize = 4;
-/// Longest time that a node waits for a change before it responds that there was none.
+/// How long a node waits for a change before it responds that there was none. A watch that is dropped counts at its node
+/// until then, so only one that has lasted waits up to four times as long.
 const WAIT: Duration = Duration::from_secs(15);
 /// How often a quiet part that is not listed yet fetches its changes. A cursor of an expiring keyspace lasts half a minute.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
@@ -246,10 +260,9 @@ mod tests {
     use std::future::{pending, ready};
     use std::task::Waker;
 
-    use bytes::Bytes;
     use shoal_protocol::client::{Page, Row};
     use shoal_protocol::time::Day;
-    use shoal_protocol::watch::Changes;
+    use shoal_protocol::watch::{Changes, RECEIPT_BYTES, RECEIPT_TAG};
 
     use super::*;
     use crate::transport::locked;
@@ -327,6 +340,20 @@ mod tests {
         assert_eq!(watcher.position.stages[255], Stage::Listing { cursor: "newer".into(), page: None });
         all.extend(events(&mut watcher, 2_000));
         assert_all_rows_then_caught_up(&all);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_receipt_is_not_stored_and_does_not_outlast_a_listing() {
+        let cursor = Some([&[RECEIPT_TAG; RECEIPT_BYTES][..], b"newer"].concat().into());
+        let response = ClientResponse::Changes(Changes { rows: Vec::new(), cursor, horizon: Day::NONE });
+        for (from, has_receipt) in [(WatchFrom::Now, true), (WatchFrom::Current, false)] {
+            let mut watcher = watcher(from, vec![response.clone(); 256]);
+            watcher.begin().await.unwrap();
+            tokio::time::advance(REFRESH_EVERY).await;
+            events(&mut watcher, 2_000);
+            assert_eq!(watcher.position.stages[255], Stage::Following { cursor: "newer".into() });
+            assert_eq!(watcher.receipts.contains_key(&255), has_receipt);
+        }
     }
 
     #[tokio::test(start_paused = true)]

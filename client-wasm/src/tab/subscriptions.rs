@@ -186,7 +186,7 @@ fn ends_backlog(response: &ClientResponse) -> bool {
 }
 
 /// How long a node waits for a change before it responds that there was none.
-const WAIT_MS: u32 = 20_000;
+const WAIT_MS: u32 = 60_000;
 /// The same until a subscription is live. Guess: replicas need much less to report their changes.
 const CATCH_UP_MS: u32 = 1_000;
 /// Rows from which on more may follow a response: half of the keys in one report of a replica.

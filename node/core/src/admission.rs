@@ -42,6 +42,7 @@ struct BudgetCounters {
     /// The bytes by which tenants and credentials are above their limits. Responses to writes are never refused, so that can
     /// happen.
     excess: AtomicUsize,
+    watches_count: AtomicUsize,
     /// The accounts in which one reservation has an overdraft.
     overdrawn: Mutex<BTreeSet<Tenant>>,
     accounts: Mutex<BTreeMap<Tenant, Weak<Balance>>>,
@@ -90,8 +91,8 @@ impl Drop for CountedRequest {
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let (held, excess, overdrawn, accounts, credentials) = Default::default();
-        Self(Arc::new(BudgetCounters { bytes_max, held, excess, overdrawn, accounts, credentials }))
+        let (held, excess, watches_count, overdrawn, accounts, credentials) = Default::default();
+        Self(Arc::new(BudgetCounters { bytes_max, held, excess, watches_count, overdrawn, accounts, credentials }))
     }
 
     /// Returns the account of a tenant.

@@ -41,7 +41,6 @@ use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
-use shoal_protocol::watch::WatchRequest;
 use smallvec::SmallVec;
 
 use self::admission::queued::QueuedWork;
@@ -61,8 +60,8 @@ use self::read::hedge::Hedge;
 use self::step::{OpContext, Step};
 pub(crate) use self::timers::ACKS_WITHIN;
 pub(crate) use self::validate::{clock_dispute, clock_step, majorities, names, session_lives};
-use self::watch::shared_rows::SharedRows;
-use self::watch::shows::Shows;
+pub use self::watch::shared::SharedPollId;
+use self::watch::shared::SharedPolls;
 pub(crate) use self::write::acks::WriteAcks;
 use self::write::validators::FullReplicas;
 use shoal_storage::table::Table;
@@ -98,10 +97,9 @@ pub struct Coordinator<T> {
     flow: Flow<T>,
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
-    /// Replica requests with a response that several watches share.
-    shows: Shows,
-    /// Rows that watches share while one response is handed to them; empty between responses.
-    shared_rows: SharedRows,
+    shared_polls: SharedPolls,
+    /// The caller of the rounds of shared polls. No client has this id.
+    no_caller: T,
     full_replicas: FullReplicas,
     /// A reused buffer for the replica requests of one step; empty between steps.
     requests: Vec<(OutgoingRequest<()>, bool)>,
@@ -145,7 +143,10 @@ impl<T: Copy> Coordinator<T> {
     /// not have used the same ids: a late response to one of its requests would be taken for the response to a
     /// new one.
     #[must_use]
-    pub fn new(first_id: u64, budget: Budget) -> Self {
+    pub fn new(first_id: u64, budget: Budget) -> Self
+    where
+        T: Default,
+    {
         Self {
             ops: Table::default(),
             in_flight: Table::default(),
@@ -156,6 +157,7 @@ impl<T: Copy> Coordinator<T> {
             hot: HotCollections::default(),
             lingering_count: 0,
             watches: WatchCounts::default(),
+            shared_polls: SharedPolls::new(first_id, budget.clone()),
             confirming_count: 0,
             budget,
             queued: QueuedWork::new(),
@@ -164,8 +166,7 @@ impl<T: Copy> Coordinator<T> {
             abandoned: AbandonedPages::default(),
             flow: Flow::new(),
             unsent: VecDeque::new(),
-            shows: Shows::default(),
-            shared_rows: SharedRows::default(),
+            no_caller: T::default(),
             full_replicas: FullReplicas::default(),
             requests: Vec::new(),
         }
@@ -175,13 +176,11 @@ impl<T: Copy> Coordinator<T> {
     /// watches do not count, and a response that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.queued.calls.len() + self.ops.len() - self.lingering_count - self.watches.total() - self.confirming_count
-    }
-
-    /// Returns whether requests wait for the next loop iteration.
-    #[must_use]
-    pub fn has_backlog(&self) -> bool {
-        self.shows.has_due_responses()
+        self.queued.calls.len() + self.ops.len()
+            - self.lingering_count
+            - self.watches.total()
+            - self.shared_polls.rounds_count
+            - self.confirming_count
     }
 
     /// Returns the number of completed writes that still wait for acks of some replicas.
@@ -224,11 +223,9 @@ impl<T: Copy> Coordinator<T> {
         if !matches!(response, PeerResponse::Validated) {
             self.flow.on_response(around.now.instant, request_id, &response, &mut self.unsent);
         }
-        self.shows.on_response(request_id, &response);
         if let Some(response) = self.defer(around.now.instant, request_id, response) {
             self.apply_response(around, request_id, response, out);
         }
-        self.serve_followers(around, out);
         self.start_waiting(around, out);
     }
 
@@ -256,7 +253,6 @@ impl<T: Copy> Coordinator<T> {
     /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
     pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
-        self.shows.lost(node);
         let lost: Vec<_> = self.in_flight.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
         for (request_id, op) in lost {
             self.in_flight.remove(&request_id);
@@ -309,8 +305,11 @@ impl<T: Copy> Coordinator<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
-        let responses = [self.shows.next_deadline()];
-        queues.into_iter().chain(responses).chain([timer, self.abandoned.next_deadline()]).flatten().min()
+        queues
+            .into_iter()
+            .chain([timer, self.shared_polls.next_deadline(), self.abandoned.next_deadline()])
+            .flatten()
+            .min()
     }
 
     /// Starts scans that have waited for memory, wakes operations, and ends those that are at their
@@ -318,10 +317,10 @@ impl<T: Copy> Coordinator<T> {
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         self.abandoned.tick(around.now.instant);
         self.flow.tick(around.now.instant, &mut self.unsent);
-        self.serve_followers(around, out);
         self.sweep_queued(around, out);
         self.start_waiting(around, out);
         self.fire_timers(around, out);
+        self.tend_shared_polls(around, out);
     }
 
     /// Returns the operations of the selected client requests, the oldest first.
@@ -336,7 +335,9 @@ impl<T: Copy> Coordinator<T> {
         self.timers.insert((deadline, id));
         self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
         let account = reservation.account();
-        if op.is_watch() {
+        if op.is_round() {
+            self.shared_polls.rounds_count += 1;
+        } else if op.is_watch() {
             account.watch_began();
             self.watches.add(account.tenant())
         } else {
@@ -380,7 +381,9 @@ impl<T: Copy> Coordinator<T> {
             noted: StepCounters::default(),
             may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
             response_bytes_max: self.budget.response_bytes_max(),
-            shared_rows: &mut self.shared_rows,
+            shared_polls: &mut self.shared_polls,
+            op: id,
+            account: entry.reservation.account(),
             full_replicas: &mut self.full_replicas,
         };
 
@@ -407,11 +410,6 @@ impl<T: Copy> Coordinator<T> {
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
             let caller = entry.caller;
             let outgoing = OutgoingRequest { to, request_id, deadline, request, partition, tenant, horizon, caller };
-            if let ReplicaRequest::Watch(WatchRequest::Show { place, .. }) = &outgoing.request
-                && !self.shows.is_first(now, &outgoing, place, |first| self.flow.is_waiting(first))
-            {
-                continue;
-            }
             if to == around.me {
                 self.unsent.push_back(outgoing);
             } else if !self.flow.sheds(&outgoing) {
@@ -462,7 +460,10 @@ impl<T: Copy> Coordinator<T> {
             self.lingering_count -= usize::from(entry.lingers);
             self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
             let account = entry.reservation.account();
-            if entry.op.is_watch() {
+            if entry.op.is_round() {
+                self.shared_polls.rounds_count -= 1;
+            } else if let Op::Watch(watch) = &entry.op {
+                self.shared_polls.leave(now, id, watch);
                 account.watch_ended();
                 self.watches.remove(account.tenant())
             } else {

@@ -92,6 +92,13 @@ pub(crate) struct ClientTag {
     request: RequestId,
 }
 
+impl Default for ClientTag {
+    /// Returns the tag of work that belongs to no single request.
+    fn default() -> Self {
+        Self { connection: ConnectionId(u64::MAX), request: RequestId(0) }
+    }
+}
+
 /// Identifies another node's request within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerTag {

@@ -14,6 +14,7 @@ mod commands;
 mod connection;
 mod console;
 mod discovery;
+mod event_texts;
 mod files;
 mod forwarded;
 mod health;
@@ -122,9 +123,9 @@ pub(crate) struct HttpServer {
 impl HttpServer {
     pub(crate) fn new(setup: HttpSetup, web: Web) -> Self {
         let HttpSetup { secure, access, files, measured, connections_max, data_dir } = setup;
-        // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
+        // WebSockets and HTTP connections each use at most 3/8 of the process's files. The rest is for
         // data and other nodes.
-        let open_files = open_files_max();
+        let connections_max = connections_max.min(open_files_max() / 8 * 3);
         let site = Site {
             web,
             files: Arc::new(files),
@@ -132,11 +133,12 @@ impl HttpServer {
             long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
             short_work: FairSlots::new(1),
             keyspace_streams: Arc::default(),
-            limit: ConnectionLimit::new(connections_max.min(open_files / 2)),
+            event_texts: Arc::default(),
+            limit: ConnectionLimit::new(connections_max),
             measured: Arc::new(measured),
             history: Arc::default(),
         };
-        let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(open_files / 4));
+        let limit = ConnectionLimit::new(connections_max);
         Self { secure, access: Arc::new(access), limit, site, data_dir }
     }
 
@@ -147,6 +149,7 @@ impl HttpServer {
             commands,
             short_work: FairSlots::new(1),
             keyspace_streams: Arc::default(),
+            event_texts: Arc::default(),
             ..self.site.clone()
         });
         if sender.worker == WorkerId::FIRST {
@@ -267,9 +270,6 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
 
 /// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
-/// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,
-/// and a busy program hundreds.
-const CONNECTIONS_COUNT_MAX: usize = 4_096;
 /// Bytes that the kernel keeps for a connection, beyond those that are in flight.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 32 << 10;

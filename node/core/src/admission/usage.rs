@@ -90,10 +90,12 @@ impl Account {
 
     pub(crate) fn watch_began(&self) {
         self.0.credential.watches_count.fetch_add(1, Relaxed);
+        self.0.budget.watches_count.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn watch_ended(&self) {
         self.0.credential.watches_count.fetch_sub(1, Relaxed);
+        self.0.budget.watches_count.fetch_sub(1, Relaxed);
     }
 }
 

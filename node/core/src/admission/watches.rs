@@ -1,17 +1,17 @@
-//! Limits the watches of one event loop.
+//! Limits the watches of a node.
 //!
-//! Shape: a loop counts only the requests that wait in it, so a watch holds no capacity between two requests. A new watch is
+//! Shape: a node counts only the requests that wait in it, so a watch holds no capacity between two requests. A new watch is
 //! therefore refused at a limit that leaves headroom for those that continue, also from another node. The first few watches of
 //! each tenant may use a reserve instead, so that no client locks the others out.
 //! Source: docs/design/requests.md#watches.
 
-use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{PARTITIONS_COUNT, Tenant};
 use shoal_protocol::watch::Watch;
 
-use super::{RESERVE_PART, is_small};
+use super::{Account, Held, RESERVE_PART, Shares};
 
 /// The capacity that a watch asks for.
 #[derive(Clone, Copy, Debug)]
@@ -32,55 +32,64 @@ impl WatchDemand {
         }
     }
 
-    /// Checks that the watch fits into a loop beside `taken_count` requests of others.
+    /// Checks that the watch fits into the node of `account` beside `taken_count` requests of others.
     ///
     /// # Errors
     /// The limit `watches`.
-    pub fn check(self, taken_count: usize) -> Result<(), RequestError> {
-        let (actual, max) = ((taken_count + self.count) as u64, self.count_max() as u64);
+    pub fn check(self, account: &Account, taken_count: usize) -> Result<(), RequestError> {
+        let (actual, max) = ((taken_count + self.count) as u64, self.count_max(account) as u64);
         if actual <= max { Ok(()) } else { Err(RequestError::Limit { limit: "watches".into(), actual, max }) }
     }
 
-    const fn count_max(self) -> usize {
-        if self.is_new { WATCHES_MAX } else { 2 * WATCHES_MAX }
+    fn count_max(self, account: &Account) -> usize {
+        if self.is_new { watches_max(account) } else { 2 * watches_max(account) }
     }
 }
 
 /// The requests of watches in one event loop.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct WatchCounts {
-    /// The count of each tenant that has any.
-    tenants: BTreeMap<Tenant, usize>,
-    total: usize,
+    shares: Shares,
     /// The requests that are among the first few of their tenant.
     reserve_count: usize,
 }
 
 impl WatchCounts {
     pub(crate) const fn total(&self) -> usize {
-        self.total
+        self.shares.total()
     }
 
-    pub(crate) fn check(&self, tenant: Tenant, demand: WatchDemand) -> Result<(), RequestError> {
-        let own = self.tenants.get(&tenant).copied().unwrap_or(0);
-        let has_reserve = self.reserve_count + demand.count <= demand.count_max() / RESERVE_PART;
-        if has_reserve && is_small(WATCHES_MAX, own + demand.count) { Ok(()) } else { demand.check(self.total) }
+    pub(crate) fn check(&self, account: &Account, demand: WatchDemand) -> Result<(), RequestError> {
+        demand.check(account, account.0.budget.watches_count.load(Relaxed)).or_else(|error| {
+            // The subjects of one credential can use up the reserve, so other credentials do not depend on it.
+            let Held { credential, subject } = self.shares.of(account.tenant());
+            let has_reserve = self.reserve_count < demand.count_max(account) / RESERVE_PART;
+            let own = if has_reserve { subject } else { credential };
+            if own + demand.count <= FEW_COUNT { Ok(()) } else { Err(error) }
+        })
     }
 
     pub(crate) fn add(&mut self, tenant: Tenant) {
-        let own = self.tenants.entry(tenant).or_default();
-        *own += 1;
-        self.total += 1;
-        self.reserve_count += usize::from(is_small(WATCHES_MAX, *own));
+        self.shares.add(tenant, 1);
+        self.reserve_count += usize::from(self.is_few(tenant));
     }
 
     pub(crate) fn remove(&mut self, tenant: Tenant) {
-        let Some(own) = self.tenants.remove(&tenant) else { return };
-        self.total -= 1;
-        self.reserve_count -= usize::from(is_small(WATCHES_MAX, own));
-        self.tenants.extend((own > 1).then(|| (tenant, own - 1)));
+        self.reserve_count -= usize::from(self.is_few(tenant));
+        self.shares.remove(tenant, 1);
+    }
+
+    fn is_few(&self, tenant: Tenant) -> bool {
+        tenant.subject != 0 && self.shares.of(tenant).subject <= FEW_COUNT
     }
 }
 
-/// Requests of watches at which an event loop refuses new watches. A replica has capacity for ten times as many.
-pub(crate) const WATCHES_MAX: usize = 2_000;
+/// Returns the number of requests at which a node refuses new watches.
+fn watches_max(account: &Account) -> usize {
+    (account.0.budget.bytes_max / WATCH_BYTES).max(PARTITIONS_COUNT.into())
+}
+
+/// Memory for clients that a node needs for each watch. That covers a watch with a poll of its own, and leaves some for its rows.
+pub(crate) const WATCH_BYTES: usize = 4 << 10;
+/// The watches of a tenant that may use the reserve. Guess: those of a large page.
+const FEW_COUNT: usize = 64;

@@ -78,7 +78,7 @@ impl<T: Copy> Coordinator<T> {
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
                 self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
             }
-            Origin::Batch { .. } | Origin::Outside(_) | Origin::Write(_) => None,
+            Origin::Batch { .. } | Origin::Outside(_) | Origin::Write(_) | Origin::SharedPoll(_) => None,
         };
         match refusal {
             Some(error) => self.deliver(around, reply, Err(error), out),
@@ -94,7 +94,7 @@ impl<T: Copy> Coordinator<T> {
         let op = validate::permit(around, &rights, &request).and_then(|()| {
             if let DataRequest::Watch(watch) = &request {
                 account.check_watches(WatchDemand::of(watch).count)?;
-                self.watches.check(account.tenant(), WatchDemand::of(watch))?;
+                self.watches.check(&account, WatchDemand::of(watch))?;
             }
             let subject = request.subject();
             self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());

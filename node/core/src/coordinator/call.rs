@@ -9,6 +9,7 @@ use shoal_protocol::time::Instant;
 use super::admission::size;
 use super::confirming::Unconfirmed;
 use super::op::Op;
+use super::watch::shared::{READ_WITHIN, SharedPollId};
 use super::{ClusterView, Coordinator, Effect, Step};
 use crate::admission::{Account, Reservation};
 
@@ -27,6 +28,8 @@ pub enum Origin<T> {
     },
     /// To a write, which starts when it has the response to this read.
     Write(OpId),
+    /// To the shared poll of which this is a round.
+    SharedPoll(SharedPollId),
 }
 
 /// The place that is reserved for the response to a request.
@@ -101,6 +104,7 @@ impl<T: Copy> Coordinator<T> {
             match (entry.op.unconfirmed_keyspace(), result) {
                 (Some(keyspace), Ok(response)) => {
                     let is_pinned = entry.op.is_pinned();
+                    let deadline = if entry.op.is_round() { now + READ_WITHIN } else { deadline };
                     self.confirm(around, reply, Unconfirmed { keyspace, is_pinned, deadline, response }, out)
                 }
                 (_, result) => self.deliver(around, reply, result, out),
@@ -120,6 +124,10 @@ impl<T: Copy> Coordinator<T> {
         let ReplySlot { origin, reservation, .. } = reply;
         match origin {
             Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
+            Origin::SharedPoll(id) => {
+                drop(reservation);
+                self.end_round(around, id, result, out);
+            }
             Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
                 Op::Write(write) => write.start_after(cx, result),
                 Op::Read(_)

@@ -6,7 +6,6 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use super::op::Op;
 use super::{Coordinator, RunningOp};
 use crate::admission::Audit;
-use crate::admission::watches::WatchCounts;
 
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
@@ -16,11 +15,10 @@ impl<T: Copy> Coordinator<T> {
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
         ensure_count("confirmations", self.confirming_count, count(|entry| matches!(entry.op, Op::Confirming(_))))?;
 
-        let mut watches = WatchCounts::default();
-        for (_, entry) in self.ops.select(|_, entry| entry.op.is_watch()) {
-            watches.add(entry.reservation.account().tenant());
-        }
-        ensure("open watches", self.watches == watches)?;
+        let rounds_count = count(|entry| entry.op.is_round());
+        ensure_count("rounds of shared polls", self.shared_polls.rounds_count, rounds_count)?;
+        ensure_count("open watches", self.watches.total(), count(|entry| entry.op.is_watch()) - rounds_count)?;
+        self.shared_polls.check_invariants(|id| self.ops.get(id).is_some())?;
 
         for (id, entry) in self.ops.select(|_, _| true) {
             ensure("an operation has a timer for its deadline", self.timers.contains(&(entry.deadline, *id)))?;
@@ -49,5 +47,6 @@ impl<T: Copy> Coordinator<T> {
         }
         self.queued.audit(audit);
         self.abandoned.audit(audit);
+        self.shared_polls.audit(audit);
     }
 }

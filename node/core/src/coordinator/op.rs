@@ -2,7 +2,6 @@
 //! gets a variant here and a file of its own.
 
 use shoal_protocol::access::Rights;
-use shoal_protocol::address::Place;
 use shoal_protocol::backup::BackupRequest;
 use shoal_protocol::client::{DataRequest, Get};
 use shoal_protocol::error::RequestError;
@@ -149,7 +148,7 @@ impl Op {
             Self::Read(read) => read.on_response(cx, from, response),
             Self::Write(write) => write.on_response(cx, from, response),
             Self::Scan(scan) => scan.on_response(cx, id, response),
-            Self::Watch(watch) => watch.on_response(cx, from, response),
+            Self::Watch(watch) => watch.on_response(cx, from, id, response),
             Self::Changes(listing) => listing.on_response(cx, from, response),
             Self::Proposing(proposing) => proposing.on_response(cx, from, response),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
@@ -167,14 +166,6 @@ impl Op {
             Self::Proposing(proposing) => proposing.lost(cx, node),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
-    }
-
-    /// Lets a watch ask `node` once more for a changed object.
-    pub(super) fn show_again(&self, cx: &mut OpContext<'_>, node: NodeId, place: &Place) -> Step {
-        if let Self::Watch(watch) = self {
-            watch.show_again(cx, node, place);
-        }
-        Step::Pending
     }
 
     /// Responds to a write at its client's deadline, and lets it go on.
@@ -265,6 +256,11 @@ impl Op {
     /// Returns the error for further reads, if this is a batch and its response is full.
     pub(super) fn refuses_reads(&self) -> Option<RequestError> {
         if let Self::Batch(batch) = self { batch.refuses_reads() } else { None }
+    }
+
+    /// Returns whether this is a round of a shared poll, which counts as no client's watch.
+    pub(super) fn is_round(&self) -> bool {
+        matches!(self, Self::Watch(watch) if watch.is_round())
     }
 
     pub(super) const fn is_watch(&self) -> bool {

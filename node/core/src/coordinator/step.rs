@@ -8,9 +8,10 @@ use shoal_protocol::time::Instant;
 
 use super::metrics::StepCounters;
 use super::read::hedge::Hedge;
-use super::watch::shared_rows::SharedRows;
+use super::watch::shared::SharedPolls;
 use super::write::validators::FullReplicas;
-use super::{ClusterView, OutgoingRequest, PendingHandoff};
+use super::{ClusterView, OpId, OutgoingRequest, PendingHandoff};
+use crate::admission::Account;
 
 /// The result of a step.
 pub(crate) enum Step {
@@ -38,7 +39,9 @@ pub(crate) struct OpContext<'a> {
     pub(crate) may_linger: bool,
     /// Approximate limit for the objects in one response, in bytes.
     pub(crate) response_bytes_max: usize,
-    pub(crate) shared_rows: &'a mut SharedRows,
+    pub(crate) shared_polls: &'a mut SharedPolls,
+    pub(crate) op: OpId,
+    pub(crate) account: &'a Account,
     pub(crate) full_replicas: &'a mut FullReplicas,
 }
 

@@ -34,9 +34,11 @@ mod partial_reads;
 mod pending_handoffs;
 mod queries;
 mod scanning;
+mod shared_polls;
 mod shares;
 mod slow_validators;
 mod sums;
+mod validation;
 mod watching;
 mod words;
 
@@ -58,6 +60,7 @@ struct Scene {
     clocks_differ: bool,
     calendar: Calendar,
     requests: Vec<(RequestId, NodeId)>,
+    watches: shared_polls::WatchTraffic,
     trace: String,
     /// The last response to a caller.
     response: Option<Result<ClientResponse, RequestError>>,
@@ -99,6 +102,7 @@ impl Scene {
             clocks_differ: false,
             calendar: Calendar::default(),
             requests: Vec::new(),
+            watches: shared_polls::WatchTraffic::default(),
             trace: String::new(),
             response: None,
             tenant: "",
@@ -132,7 +136,9 @@ impl Scene {
         let mut out = Vec::new();
         act(&mut self.coordinator, around, &mut out);
 
-        while let Some(OutgoingRequest { to, request_id, request, .. }) = self.coordinator.poll_request() {
+        while let Some(outgoing) = self.coordinator.poll_request() {
+            self.watches.note_request(&outgoing);
+            let OutgoingRequest { to, request_id, request, .. } = outgoing;
             self.requests.push((request_id, to));
             self.trace.push_str(&format!("request {} {}\n", to.0, word(&request)));
         }
@@ -140,6 +146,7 @@ impl Scene {
             self.trace.push_str(&match effect {
                 Effect::Respond { to, result, reservation: _ } => {
                     let text = format!("response {to} {}\n", verdict(&result));
+                    self.watches.results.push(result.clone());
                     self.response = Some(result);
                     text
                 }
@@ -423,36 +430,4 @@ fn refused(request: DataRequest) -> String {
     scene.start(request);
     assert!(scene.requests.is_empty(), "{}", scene.trace);
     scene.trace.trim_start_matches("response 9 ").split(':').next().unwrap_or_default().to_owned()
-}
-
-#[test]
-fn bad_contexts_and_forged_deltas_fail_validation() {
-    let scene = Scene::new();
-    let seen = put(1).context().clone();
-    let elsewhere = Place { key: "other".into(), ..place() };
-    let foreign = EncodedContext::seal(&scene.keys, &elsewhere, &seen);
-    let unknown_key = ContextKeys(vec![ContextKey { id: 9, key: [9; 32] }]);
-    let made_up = EncodedContext::seal(&unknown_key, &place(), &seen);
-    let reading = |context| DataRequest::Get(Get { place: place(), r: None, min_ctx: Some(context) });
-    assert_eq!(refused(reading(foreign)), "context_mismatch");
-    assert_eq!(refused(reading(made_up)), "context_invalid");
-
-    let other = Actor::session(20_000, 2);
-    let covers_other = |contexts| {
-        let mut context = Context::default();
-        context.insert_range(other, 0, 7);
-        let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-        let delta = bind(&Operation::Delete, &mint, &Object::of_context(context)).unwrap().encode();
-        DataRequest::Write(client::Write { contexts, ..bound(delta) })
-    };
-    assert_eq!(refused(covers_other(Vec::new())), "forged_context");
-    let mint = Mint { dot: Dot { actor: other, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
-    let delta = bind(&Operation::Enable, &mint, &Object::default()).unwrap().encode();
-    let write = |delta| DataRequest::Write(bound(delta));
-    assert_eq!(refused(write(delta)), "foreign_session");
-    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(u64::MAX), total: None };
-    let operation = Operation::AddSibling { value: Value::json("1") };
-    let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
-    assert_eq!(refused(write(delta)), "clock_skew");
-    assert_eq!(refused(write("no delta".into())), "bad_request");
 }

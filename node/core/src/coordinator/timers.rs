@@ -40,6 +40,9 @@ impl<T: Copy> Coordinator<T> {
                 let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
                 entry.wake = None;
                 self.wake_fairly(around, id, bytes, out);
+            } else if entry.op.is_watch() {
+                entry.wake = None;
+                self.wake_fairly(around, id, 0, out);
             } else {
                 entry.wake = None;
                 self.step(around, id, out, Op::woken);

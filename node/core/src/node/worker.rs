@@ -234,7 +234,7 @@ impl WorkerState {
     }
 
     pub(super) fn is_behind(&self) -> bool {
-        self.coordinator.has_backlog() || !self.cpu.queue.is_empty()
+        !self.cpu.queue.is_empty()
     }
 
     pub(super) fn load(&self, cells: &[Replica<Requester>]) -> WorkerLoad {

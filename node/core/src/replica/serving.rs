@@ -15,7 +15,7 @@ use shoal_protocol::id::{Partition, Tenant};
 use shoal_protocol::object::{Digest, Footprint, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now};
-use shoal_protocol::watch::{WatchRequest, WatchResponse};
+use shoal_protocol::watch::{ShownRow, WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
 use super::backpressure::growth::Grown;
@@ -327,10 +327,12 @@ impl<T: Clone> Replica<T> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
         let object = visible.bytes();
-        let response = too_large(key, &object, bytes_max).unwrap_or_else(|| {
-            let Place { collection, key, .. } = place;
-            PeerResponse::Watch(WatchResponse::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
-        });
+        let digest = visible.digest().ok_or(Refusal::NotSynced)?;
+        let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
+        let object = bytes_max.is_none_or(|max| bytes <= max).then_some(object);
+        let Place { collection, key, .. } = place;
+        let row = ShownRow { collection, key, object, digest, bytes, at: self.mark(lsn.max(limit)) };
+        let response = PeerResponse::Watch(WatchResponse::Shown(Box::new(row)));
         self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
     }

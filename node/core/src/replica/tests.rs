@@ -390,10 +390,10 @@ fn a_key_without_a_row_is_shown_as_newer_than_every_reported_change() {
 
     bench.request(OTHER, ReplicaRequest::Watch(WatchRequest::Show { place: place(0), bytes_max: None }));
     bench.complete(&Object::default());
-    let [PeerResponse::Watch(WatchResponse::Shown { at, .. })] = bench.responses(OTHER)[..] else {
+    let [PeerResponse::Watch(WatchResponse::Shown(row))] = bench.responses(OTHER)[..] else {
         panic!("{:?}", bench.out)
     };
-    assert_eq!(at.lsn, through);
+    assert_eq!(row.at.lsn, through);
 }
 
 #[test]

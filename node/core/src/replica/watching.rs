@@ -2,7 +2,7 @@
 //!
 //! Shape: a request waits in the store until there is a change, or until its time is over. After the response,
 //! nothing about it is kept.
-//! Bound: at most `WATCHES_MAX` requests wait, and some more of tenants that have few.
+//! Bound: the waiting requests take `WAITING_BYTES_MAX`, and those of tenants that have few some more.
 //! Invariant: a mark counts only in the store that made it. A request with another store's mark is served
 //! at once with the current mark and a gap. The coordinator decides whether the client must start again.
 
@@ -18,14 +18,14 @@ use shoal_storage::{Changed, NewWatch, RowKey, WatchId};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
-use crate::admission::admits;
+use crate::admission::Shares;
 
 /// Requests that wait for a change.
 #[derive(Debug)]
 pub(super) struct Watchers<T> {
-    watchers: BTreeMap<WatchId, (T, WatchEnd, Option<Tenant>)>,
-    /// The number of requests of each tenant that has any.
-    counts: BTreeMap<Option<Tenant>, usize>,
+    watchers: BTreeMap<WatchId, (T, WatchEnd, Option<Tenant>, usize)>,
+    /// Their memory in bytes.
+    shares: Shares,
     ends: BTreeSet<(Instant, WatchId)>,
     by_number: BTreeMap<u64, WatchId>,
 }
@@ -39,7 +39,7 @@ pub(super) struct WatchEnd {
 
 impl<T> Default for Watchers<T> {
     fn default() -> Self {
-        Self { watchers: BTreeMap::new(), counts: BTreeMap::new(), ends: BTreeSet::new(), by_number: BTreeMap::new() }
+        Self { watchers: BTreeMap::new(), shares: Shares::default(), ends: BTreeSet::new(), by_number: BTreeMap::new() }
     }
 }
 
@@ -49,10 +49,8 @@ impl<T> Watchers<T> {
     }
 
     fn take(&mut self, id: WatchId) -> Option<T> {
-        let (requester, wait, tenant) = self.watchers.remove(&id)?;
-        if let Some(count @ 2..) = self.counts.remove(&tenant) {
-            self.counts.insert(tenant, count - 1);
-        }
+        let (requester, wait, tenant, bytes) = self.watchers.remove(&id)?;
+        self.shares.remove(tenant, bytes);
         self.ends.remove(&(wait.until, id));
         self.by_number.remove(&wait.watch_number);
         Some(requester)
@@ -66,8 +64,8 @@ impl<T> Watchers<T> {
 
 impl<T: Clone> Replica<T> {
     /// Responds when a key of `place` has changed after the mark `after`, or when the wait is over.
-    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
-        let RequestContext { from, partition, tenant, out, .. } = cx;
+    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, mut wait: WatchEnd) {
+        let RequestContext { now, from, deadline, partition, tenant, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
@@ -75,15 +73,22 @@ impl<T: Clone> Replica<T> {
         let is_own = |mark: &Mark| mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end();
         let Some(after) = after.filter(is_own) else {
             let through = self.store.watch_limit(partition, place);
-            return out.push(self.changed(from, Vec::new(), through, true));
+            return out.push(self.empty_report(from, through, true));
         };
-        let own_count = self.watches.counts.get(&tenant).copied().unwrap_or(0);
-        if !admits(WATCHES_MAX, self.watches.watchers.len(), own_count, 1) {
+        let bytes = REQUEST_BYTES + 2 * (place.collection.len() + place.key.len());
+        if !self.watches.shares.admits(WAITING_BYTES_MAX, tenant, bytes) {
             return out.push(refuse(from, Refusal::overloaded(Resource::Watches)));
         }
-        let id = self.store.watch(NewWatch { partition, place, after: after.lsn, tenant }, &mut self.store_effects);
-        self.watches.watchers.insert(id, (from, wait, tenant));
-        self.watches.counts.insert(tenant, own_count + 1);
+
+        // A probe waits for no change, but may take until its deadline to read the feed.
+        let waits = now.instant < wait.until;
+        if !waits {
+            wait.until = deadline;
+        }
+        let id =
+            self.store.watch(NewWatch { partition, place, after: after.lsn, tenant, waits }, &mut self.store_effects);
+        self.watches.watchers.insert(id, (from, wait, tenant, bytes));
+        self.watches.shares.add(tenant, bytes);
         self.watches.ends.insert((wait.until, id));
         self.watches.by_number.insert(wait.watch_number, id);
     }
@@ -99,11 +104,14 @@ impl<T: Clone> Replica<T> {
 
     /// Responds to a request for which the store has found changes.
     pub(super) fn watch_found(&mut self, found: Changed, out: &mut Vec<ReplicaEffect<T>>) {
-        let Changed { id, mut keys, through, is_gap } = found;
+        let Changed { id, mut keys, through, is_gap, has_more } = found;
         if let Some(from) = self.watches.take(id) {
-            let through = shorten(&mut keys).unwrap_or(through);
-            let keys = keys.into_iter().map(|(key, lsn)| (key.place(), lsn)).collect();
-            out.push(self.changed(from, keys, through, is_gap));
+            let shortened = shorten(&mut keys);
+            let (through, has_more) = (self.mark(shortened.unwrap_or(through)), has_more || shortened.is_some());
+            let places = keys.into_iter().map(|(key, lsn)| (key.place(), lsn));
+            let (collections, keys) = places.map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
+            let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more };
+            out.push(ReplicaEffect::Respond { to: from, response: PeerResponse::Watch(response) });
         }
     }
 
@@ -113,7 +121,7 @@ impl<T: Clone> Replica<T> {
             let through = self.store.unwatch(id);
             let Some(from) = self.watches.take(id) else { return };
             let response = match through {
-                Some(through) => self.changed(from, Vec::new(), through, false),
+                Some(through) => self.empty_report(from, through, false),
                 None => refuse(from, Refusal::Storage),
             };
             out.push(response);
@@ -125,9 +133,9 @@ impl<T: Clone> Replica<T> {
         Mark { store: self.store.leases().incarnation, lsn }
     }
 
-    fn changed(&self, to: T, keys: Vec<(Place, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
-        let (collections, keys) = keys.into_iter().map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
-        let response = WatchResponse::Changed { keys, through: self.mark(through), is_gap, collections };
+    fn empty_report(&self, to: T, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
+        let (keys, collections, through) = (Vec::new(), Vec::new(), self.mark(through));
+        let response = WatchResponse::Changed { keys, through, is_gap, collections, has_more: true };
         ReplicaEffect::Respond { to, response: PeerResponse::Watch(response) }
     }
 }
@@ -147,9 +155,10 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
 /// Bytes of names after which a report ends. Dozens of reports must fit into a tenant's share of a link
 /// (`watch_shares` in the server).
 const REPORT_BYTES_MAX: usize = 16 << 10;
-/// Most requests that wait at once. Each takes about 300 bytes, and is compared with every delta of its
-/// partition.
-const WATCHES_MAX: usize = 20_000;
+/// Memory of a waiting request without its names, here and in the store.
+const REQUEST_BYTES: usize = 640;
+/// Memory of all waiting requests: enough for the watches of three nodes with default settings.
+const WAITING_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 
 #[cfg(test)]
 mod tests {

@@ -29,6 +29,8 @@ use super::outbox::{FrameTooLarge, Outbox};
 pub(crate) struct Connections {
     worker: WorkerId,
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
+    /// The clients that have disconnected in this loop iteration.
+    pub(crate) gone: BTreeSet<ConnectionId>,
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
     /// HTTP requests that wait for a response. Each has a connection id of its own.
@@ -52,8 +54,8 @@ struct OutgoingLink {
 
 impl Connections {
     pub(crate) fn new(worker: WorkerId) -> Self {
-        let (clients, links, peers, http_requests, unsent_watches) = Default::default();
-        Self { worker, clients, links, peers, http_requests, http_requests_count: 0, unsent_watches }
+        let (clients, gone, links, peers, http_requests, unsent_watches) = Default::default();
+        Self { worker, clients, gone, links, peers, http_requests, http_requests_count: 0, unsent_watches }
     }
 
     pub(crate) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
@@ -292,8 +294,13 @@ mod tests {
     async fn the_reports_for_one_principal_cannot_fill_a_link() {
         let (connections, outbox) = connected();
         let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
-        let report =
-            PeerResponse::Watch(WatchResponse::Changed { keys, through, is_gap: false, collections: Vec::new() });
+        let report = PeerResponse::Watch(WatchResponse::Changed {
+            keys,
+            through,
+            is_gap: false,
+            collections: Vec::new(),
+            has_more: false,
+        });
         let response = |request, tenant| {
             outbox.add_watcher(RequestId(request), tenant);
             connections.respond_to_peer(LINK, RequestId(request), &report);

@@ -51,6 +51,7 @@ pub(super) struct Site {
     pub(super) short_work: FairSlots,
     /// Counts the streams that watch a whole keyspace: each holds a clone.
     pub(super) keyspace_streams: Arc<()>,
+    pub(super) event_texts: Arc<super::event_texts::EventTexts>,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
     /// Metrics that the server itself measures.

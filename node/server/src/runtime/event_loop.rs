@@ -234,7 +234,7 @@ impl EventLoop<'_> {
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
                 self.token_checks.remove(connection);
-                self.clients_gone([connection].into());
+                self.connections.gone.insert(connection);
             }
             Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
@@ -295,14 +295,16 @@ impl EventLoop<'_> {
         self.handle(Input::ClientsGone { connections });
     }
 
-    /// Ends the HTTP requests of disconnected clients. Nothing else reports them.
+    /// Ends the requests of disconnected clients, all at once, because that visits every open request. Those over HTTP must be
+    /// looked for.
     fn end_abandoned_requests(&mut self) {
+        let mut connections = std::mem::take(&mut self.connections.gone);
         if self.connections.has_http_requests() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
             self.looked_at = Instant::now();
-            let connections = self.connections.take_abandoned();
-            if !connections.is_empty() {
-                self.clients_gone(connections);
-            }
+            connections.extend(self.connections.take_abandoned());
+        }
+        if !connections.is_empty() {
+            self.clients_gone(connections);
         }
     }
 

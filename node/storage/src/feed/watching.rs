@@ -34,6 +34,8 @@ pub struct NewWatch<'a> {
     pub place: &'a Place,
     pub after: Lsn,
     pub tenant: Option<Tenant>,
+    /// Whether to wait if there is no change yet. Otherwise the watch ends when it has read the feed.
+    pub waits: bool,
 }
 
 /// Result of a watch, which has ended.
@@ -47,6 +49,8 @@ pub struct Changed {
     pub through: Lsn,
     /// Whether changes after the requested lsn may be missing because the feed was trimmed, or a changed row was removed.
     pub is_gap: bool,
+    /// Whether the feed goes on after `through`.
+    pub has_more: bool,
 }
 
 #[derive(Debug, Default)]
@@ -89,6 +93,7 @@ struct ReadyWatches {
 
 #[derive(Debug)]
 struct FeedWatch {
+    waits: bool,
     tenant: Option<Tenant>,
     /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
     scope: Vec<u8>,
@@ -158,13 +163,13 @@ impl FeedWatches {
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`.
     fn add(&mut self, request: NewWatch<'_>, joined: Lsn) -> WatchId {
-        let NewWatch { partition, place, after, tenant } = request;
+        let NewWatch { partition, place, after, tenant, waits } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
         let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
         self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
-        self.by_id.insert(id, FeedWatch { tenant, scope, through: after, joined });
+        self.by_id.insert(id, FeedWatch { waits, tenant, scope, through: after, joined });
         self.due.insert((joined, id));
         id
     }
@@ -224,13 +229,13 @@ impl FeedWatches {
         let is_gap = page.floor > watch.through;
         let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
         let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
-        if is_gap || !keys.is_empty() {
-            self.remove(id);
-            return Some(Changed { id, keys, through: page.next, is_gap });
-        }
-
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
         let joined = watch.joined.max(neighbours.joined);
+        if is_gap || !keys.is_empty() || (!watch.waits && page.finished && joined <= page.next) {
+            self.remove(id);
+            return Some(Changed { id, keys, through: page.next, is_gap, has_more: !page.finished });
+        }
+
         if page.finished && joined > page.next {
             // An unsynced delta hides an earlier delta of the same key. After a crash only the earlier one
             // may be left, so this part of the feed must be read again.
@@ -364,7 +369,7 @@ mod tests {
         let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
         let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
         watches.next = number;
-        watches.add(NewWatch { partition, place, after: Lsn(through), tenant }, Lsn(9));
+        watches.add(NewWatch { partition, place, after: Lsn(through), tenant, waits: true }, Lsn(9));
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -384,7 +389,7 @@ mod tests {
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places
             .each_ref()
-            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None }, Lsn(1)));
+            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None, waits: true }, Lsn(1)));
 
         while let Some(id) = watches.take_next(Lsn(1)) {
             assert_eq!(watches.read(id, &empty_page(1)), None);

@@ -217,6 +217,23 @@ impl Stage {
         changes
     }
 
+    /// Starts a client that watches a place at a node from now on.
+    pub fn add_watcher(&mut self, node: usize, place: Place) {
+        self.0.add_watcher(place, (node, 0));
+    }
+
+    /// Returns what `act` and the second after it cause: events of watchers, messages between nodes, and their bytes.
+    pub fn traffic(&mut self, act: impl FnOnce(&mut Self)) -> [u64; 3] {
+        let counts = |Self(Sim { world, .. }): &Self| {
+            [world.metrics.get("changes watched").copied().unwrap_or(0), world.work.messages, world.work.message_bytes]
+        };
+        let before = counts(self);
+        act(self);
+        self.pause(1);
+        assert_eq!(self.0.world.findings, [""; 0]);
+        std::array::from_fn(|at| counts(self)[at] - before[at])
+    }
+
     /// Changes a key of a consistent keyspace through a node.
     ///
     /// # Errors

@@ -26,18 +26,32 @@ pub(super) struct Watcher {
     watching: Watching,
     grant: Option<SessionGrant>,
     attempts: u64,
+    /// The node that it prefers, and how many of 100 requests go to a random one instead.
+    home: (usize, usize),
+    /// Whether its last request has had a response.
+    is_served: bool,
     seen: BTreeMap<Bytes, Object>,
     /// After a restart of the watch: the keys that were reported since then. All others are gone.
     named: Option<BTreeSet<Bytes>>,
 }
 
 impl Watcher {
-    fn new(client: usize, index: usize, place: Place) -> Self {
+    fn new(client: usize, index: usize, place: Place, home: (usize, usize)) -> Self {
         let watching = Watching::new(place, true);
-        Self { client, index, watching, grant: None, attempts: 0, seen: BTreeMap::new(), named: None }
+        Self {
+            client,
+            index,
+            watching,
+            grant: None,
+            attempts: 0,
+            home,
+            is_served: true,
+            seen: BTreeMap::new(),
+            named: None,
+        }
     }
 
-    /// Sends the next request to a random node. The previous request is given up.
+    /// Sends the next request, after a failure to a random node. The previous request is given up.
     pub(super) fn send_request(&mut self, world: &mut World) {
         self.attempts += 1;
         let wait = world.dice.pick(&[500, 3_000].map(Duration::from_millis));
@@ -49,7 +63,8 @@ impl Watcher {
                 ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request }))
             }
         };
-        let node = world.dice.index(world.nodes());
+        let stays = std::mem::take(&mut self.is_served) && world.dice.index(100) >= self.home.1;
+        let node = if stays { self.home.0 } else { world.dice.index(world.nodes()) };
         world.send_request(self.client, node, (self.client as u64) << 32 | self.attempts, message);
         self.wake(world, wait + Duration::from_millis(500));
     }
@@ -78,6 +93,7 @@ impl Watcher {
             return self.wake(world, pause);
         };
 
+        self.is_served = true;
         for event in events {
             match event {
                 WatchEvent::Changed(row) => {
@@ -108,7 +124,7 @@ impl Watcher {
 }
 
 impl Sim {
-    /// Starts a watcher for every collection, and for every key without a collection.
+    /// Starts three watchers for every collection, and for every key without a collection. Two of them mostly share a node.
     pub(super) fn begin_watches(&mut self) {
         let mut places = BTreeSet::new();
         for key in &self.history.keys {
@@ -116,13 +132,20 @@ impl Sim {
             let watched = if is_single { key.place.key.clone() } else { Bytes::new() };
             places.insert(Place { key: watched, ..key.place.clone() });
         }
-        // Their numbers follow those of the clients and the administrator.
-        let first = self.clients.len() + 1;
-        for (index, place) in places.into_iter().enumerate() {
-            let mut watcher = Watcher::new(first + index, index, place);
-            watcher.send_request(&mut self.world);
-            self.watchers.push(watcher);
+        for place in places {
+            let node = self.world.dice.index(self.world.nodes());
+            for roaming in [0, 10, 100] {
+                self.add_watcher(place.clone(), (node, roaming));
+            }
         }
+    }
+
+    pub(super) fn add_watcher(&mut self, place: Place, home: (usize, usize)) {
+        // Their numbers follow those of the clients and the administrator.
+        let index = self.watchers.len();
+        let mut watcher = Watcher::new(self.clients.len() + 1 + index, index, place, home);
+        watcher.send_request(&mut self.world);
+        self.watchers.push(watcher);
     }
 
     /// Checks that the last state of each key that a watcher received is the current one.

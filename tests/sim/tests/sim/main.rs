@@ -28,3 +28,4 @@ mod stories;
 mod sweeps;
 mod traces;
 mod walks;
+mod watches;

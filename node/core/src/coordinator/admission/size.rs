@@ -6,8 +6,8 @@ use shoal_protocol::error::RequestError;
 
 use crate::admission::Reservation;
 use crate::coordinator::op::Op;
-use crate::coordinator::overloaded;
 use crate::coordinator::step::Step;
+use crate::coordinator::{OP_BYTES, overloaded};
 
 /// Counts the bytes of a step's result in `reservation`. If there is no capacity for them, a read is refused; the
 /// second value tells whether this has happened. A read that `is_for_page` may overdraw like its scan.
@@ -29,6 +29,8 @@ pub(crate) fn reserve(reservation: &mut Reservation, op: &Op, step: Step, is_for
         // Never refused, because a replica may have the write. The client's next reads are refused instead.
         Op::Write(_) if needed > reservation.bytes() => reservation.set(needed),
         Op::Write(_) => {}
+        // A watch waits for long, and gives back what its probe has needed.
+        Op::Watch(_) if needed <= OP_BYTES && OP_BYTES < reservation.bytes() => reservation.set(OP_BYTES),
         Op::Proposing(proposing) if proposing.is_write() => {}
         // Otherwise one large row could keep a backup from passing it while another client holds the budget.
         Op::Scan(_) if matches!(step, Step::Respond(_)) && reservation.overdraw_to(needed) => reservation.set(needed),

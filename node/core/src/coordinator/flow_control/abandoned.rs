@@ -65,13 +65,11 @@ impl<T: Copy> Coordinator<T> {
                     deadline: now,
                     request,
                     partition: None,
-                    tenant: None,
+                    tenant: Some(ended.reservation.account().tenant()),
                     horizon: sent.horizon,
                     caller: ended.caller,
                 });
-            } else if ended.op.is_watch() && self.flow.withdraw(sent.to, request_id) {
-                self.shows.withdrawn(request_id);
-            } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_)) {
+            } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)) {
                 self.flow.withdraw(sent.to, request_id);
             } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(sent.to, request_id) && is_abandoned {
                 let mut page = ended.reservation.account().reservation();

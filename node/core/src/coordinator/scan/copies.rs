@@ -1,6 +1,7 @@
 //! Decides whether a row belongs to the result, from the copies that replicas have shown or from a read.
 //!
-//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal.
+//! Shape: differing objects are merged, and each replica is sent what it lacks. Summaries decide only if they are equal,
+//! or describe the object that another replica has sent.
 //! An entry of an index decides nothing.
 //! Invariants: conditions are checked on the merged object, never on one replica's. In a consistent keyspace, only a
 //! read adds a row to the result.
@@ -10,7 +11,7 @@ use shoal_protocol::client::Got;
 use shoal_protocol::conditional::Standing;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::index::IndexEntry;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest, RowSummary};
 use shoal_protocol::time::WallTime;
 use shoal_storage::rules::Rule;
@@ -89,8 +90,8 @@ impl Examiner<'_, '_> {
         }
 
         // Equal objects have equal bytes, so most rows need no merge.
-        let is_same = copies.shown.windows(2).all(|pair| pair[0].1 == pair[1].1);
-        let object = match copies.contents().next() {
+        let is_same = copies.shown.windows(2).all(|pair| pair[0].1 == pair[1].1) || self.is_one_object(copies);
+        let object = match copies.contents().min_by_key(|content| content.object().is_none()) {
             Some(Content::Object(object)) if is_same => object.clone(),
             Some(Content::Summary(_)) if is_same || Rule::DifferingSummariesAreRead.is_broken() => {
                 return self.summaries(copies);
@@ -121,6 +122,17 @@ impl Examiner<'_, '_> {
         // In a consistent keyspace, the proposer has decided what has expired.
         let wall = if self.selection.is_consistent() { WallTime(0) } else { self.cx.around.now.wall };
         self.object(named_at, &got.object, wall)
+    }
+
+    /// Returns whether each replica has sent the same object or its summary.
+    fn is_one_object(&self, copies: &RowCopies) -> bool {
+        let Some(object) = copies.contents().find_map(Content::object) else { return false };
+        let digest = || Digest::of_encoded(self.cx.around.digest_key, &self.selection.place(&copies.position), object);
+        copies.shown.iter().all(|(_, content)| match content {
+            Some(Content::Object(other)) => other == object,
+            Some(Content::Summary(summary)) => summary.digest == digest(),
+            Some(Content::Entry | Content::TooLarge) | None => false,
+        })
     }
 
     fn summaries(&self, copies: &RowCopies) -> Verdict {

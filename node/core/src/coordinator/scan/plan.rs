@@ -52,6 +52,8 @@ pub(super) struct Portion {
     pub(super) bytes_max: u32,
     /// The coordinator's time, which decides what has expired.
     pub(super) wall: WallTime,
+    /// Whether another node sends the same rows, so that the digests of large ones are enough.
+    pub(super) is_second_copy: bool,
 }
 
 impl QueryPlan {
@@ -184,6 +186,8 @@ fn scan_request(selection: &Selection, partition: Partition, after: Option<Index
     let is_short = (scan.limit as usize) < partitions_count / 2;
     let above_bytes = if !selection.reads_fields() && selection.pinned.is_none() && (!scan.values || is_short) {
         Some(0)
+    } else if portion.is_second_copy && selection.pinned.is_none() {
+        Some(SECOND_COPY_BYTES_MAX.min(portion.bytes_max / 2 * 3))
     } else {
         // A response has at least one row, and there is no memory for a large one from each partition.
         (partitions_count > 1).then_some(portion.bytes_max / 2 * 3)
@@ -216,3 +220,5 @@ const SELECTIVE_COUNT_MAX: usize = 1_000;
 const LISTS_COUNT_MAX: usize = 4 * PARTITIONS_COUNT as usize;
 /// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about four times as many.
 const ENTRY_BYTES: u32 = 256;
+/// Bytes of rows that several nodes send whole. Guess: their digests would cost more.
+const SECOND_COPY_BYTES_MAX: u32 = 64 << 10;

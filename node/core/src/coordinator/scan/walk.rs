@@ -178,6 +178,7 @@ impl ListWalk {
         for at in std::mem::take(&mut self.agenda.drained) {
             let portion = self.portion(cx, &self.lists[at], wanted);
             let Feeds { list, feeds, .. } = &mut self.lists[at];
+            let sender = feeds.keys().copied().find(|node| *node != cx.around.me);
             for (node, feed) in feeds {
                 let low_count = if reads_ahead { feed.received_count / 2 } else { 0 };
                 if feed.state != FeedState::Idle || feed.rows.len() > low_count || !cx.around.alive.contains(node) {
@@ -186,6 +187,7 @@ impl ListWalk {
                 let after = feed.rows.back().map(|(position, _)| position).or(self.progress.passed.as_ref());
                 feed.state = FeedState::Waiting(cx.next_request_id());
                 self.requests.insert(cx.next_request_id(), (at, *node));
+                let portion = Portion { is_second_copy: *node != cx.around.me && Some(*node) != sender, ..portion };
                 cx.send_request(*node, self.plan.request(selection, *list, after, portion));
             }
         }
@@ -201,6 +203,7 @@ impl ListWalk {
             rows_max: u32::try_from(rows.min(wanted).min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
             bytes_max: u32::try_from(bytes.min(pool)).unwrap_or(u32::MAX),
             wall: cx.around.now.wall,
+            is_second_copy: false,
         }
     }
 

@@ -5,7 +5,7 @@ use shoal_protocol::client::{Scan, ScanScope};
 use shoal_protocol::watch;
 
 use super::*;
-use crate::admission::watches::WATCHES_MAX;
+use crate::admission::watches::WATCH_BYTES;
 
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
@@ -224,7 +224,8 @@ fn a_batch_reads_no_more_than_a_response_carries() {
 
 #[test]
 fn new_watches_are_refused_at_the_limit_while_old_ones_and_other_clients_go_on() {
-    let mut scene = Scene::new();
+    const WATCHES_MAX: usize = 2_000;
+    let mut scene = Scene::with_budget(WATCHES_MAX * WATCH_BYTES);
     let cursor = scene.cursor();
     let mut refusal = |tenant, count, watch: &watch::Watch| {
         (0..count).for_each(|_| scene.request_as(tenant, DataRequest::Watch(watch.clone())));

@@ -46,7 +46,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::State { .. } => "an object".into(),
         PeerResponse::Rows { rows, finished } => format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" }),
         PeerResponse::Watch(WatchResponse::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
-        PeerResponse::Watch(WatchResponse::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
+        PeerResponse::Watch(WatchResponse::Shown(row)) => format!("an object of {}", row.at.lsn.0),
         PeerResponse::Metadata { .. }
         | PeerResponse::Summaries { .. }
         | PeerResponse::Voted(_)

@@ -1,14 +1,15 @@
-//! The cursor of a watch: a mark for each replica, tied to the place that is watched.
+//! The cursor of a watch: a mark for each replica, tied to the place that is watched, and perhaps a receipt.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
-use shoal_protocol::address::Place;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId};
-use shoal_protocol::watch::Mark;
+use shoal_protocol::watch::{Mark, RECEIPT_BYTES, RECEIPT_TAG, without_receipt};
+
+use super::shared::SharedPollId;
 
 pub(super) type Marks = BTreeMap<NodeId, ReplicaProgress>;
 
@@ -21,12 +22,30 @@ pub(super) struct ReplicaProgress {
 }
 
 impl ReplicaProgress {
+    pub(super) fn has_reached(&self, other: &Self) -> bool {
+        self.through.store == other.through.store && self.through.lsn >= other.through.lsn
+    }
+
     pub(super) fn stop_before(&mut self, lsn: Lsn) {
         self.through.lsn = self.through.lsn.min(Lsn(lsn.0.saturating_sub(1)));
     }
 }
 
 /// The client's position: it comes with each response and is sent back with the next request.
+#[derive(Debug, Default)]
+pub(super) struct WatchCursor {
+    pub(super) marks: Marks,
+    pub(super) receipt: Option<WatchReceipt>,
+}
+
+/// Says that the client has got the rows of a range of rounds, and no others since.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WatchReceipt {
+    pub(super) poll: SharedPollId,
+    pub(super) after: u64,
+    pub(super) through: u64,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Cursor {
     version: u8,
@@ -34,28 +53,55 @@ struct Cursor {
     marks: Marks,
 }
 
-pub(super) fn encode(place_hash: u64, marks: Marks) -> Bytes {
-    codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks }).freeze()
-}
-
-/// Returns the marks of a client's cursor.
-pub(super) fn decode(bytes: &Bytes, place_hash: u64) -> Result<Marks, RequestError> {
-    let reason = match (bytes.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(bytes)) {
-        Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
-            return Ok(marks);
+impl WatchCursor {
+    pub(super) fn encode(self, place_hash: u64) -> Bytes {
+        let marks = codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks: self.marks });
+        let Some(WatchReceipt { poll, after, through }) = self.receipt else { return marks.freeze() };
+        let mut bytes = Vec::with_capacity(RECEIPT_BYTES + marks.len());
+        bytes.put_u8(RECEIPT_TAG);
+        for number in [poll.0, after, through] {
+            bytes.put_u64(number);
         }
-        Some(Ok(_)) => "the cursor is of another place or version",
-        Some(Err(_)) | None => "the cursor is damaged",
-    };
-    Err(RequestError::BadRequest { reason: reason.into() })
+        bytes.put_slice(&marks);
+        bytes.into()
+    }
+
+    pub(super) fn decode(bytes: &Bytes, place_hash: u64) -> Result<Self, RequestError> {
+        let rest = without_receipt(bytes);
+        let receipt = (rest.len() < bytes.len()).then(|| {
+            let mut numbers = &bytes[1..];
+            WatchReceipt { poll: SharedPollId(numbers.get_u64()), after: numbers.get_u64(), through: numbers.get_u64() }
+        });
+        let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest)) {
+            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
+                return Ok(Self { marks, receipt });
+            }
+            Some(Ok(_)) => "the cursor is of another place or version",
+            Some(Err(_)) | None => "the cursor is damaged",
+        };
+        Err(RequestError::BadRequest { reason: reason.into() })
+    }
+
+    /// Continues at `marks` in a shared poll.
+    pub(super) fn move_to(&mut self, poll: SharedPollId, marks: Marks) {
+        let receipt = self.receipt.filter(|receipt| receipt.poll == poll);
+        *self = Self { marks, receipt: receipt.or(Some(WatchReceipt { poll, after: 0, through: 0 })) };
+    }
 }
 
-/// Returns the number that ties a cursor to what is watched. The numbers of a keyspace's partitions differ in one byte
-/// only, so that their cursors can be compressed together.
-pub(super) fn place_hash(place: &Place, partition: Option<u16>) -> u64 {
-    place.row_hash() ^ u64::from(partition.unwrap_or(0))
+pub(super) fn lsns_sum(marks: &Marks) -> u64 {
+    marks.values().map(|seen| seen.through.lsn.0).fold(0, u64::saturating_add)
 }
 
+/// Returns whether the replicas have had many writes between earlier marks and these. Their feeds may soon drop the earlier ones.
+pub(super) fn has_aged(earlier_lsns_sum: u64, marks: &Marks) -> bool {
+    lsns_sum(marks).saturating_sub(earlier_lsns_sum) > AGING_LSNS
+}
+
+/// Guess: a tenth of what the feeds of three replicas keep.
+const AGING_LSNS: u64 = 10_000;
+/// Memory of one replica's mark. A client can invent hundreds of replicas.
+pub(super) const MARK_BYTES: usize = 128;
 const CURSOR_VERSION: u8 = 1;
 /// Space for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;

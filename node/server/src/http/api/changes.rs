@@ -82,7 +82,7 @@ pub(super) async fn watch(
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
     let (streams, count) = (&caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
     if is_whole {
-        WatchDemand { count, is_new }.check((Arc::strong_count(streams) - 1) * count)?;
+        WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
     }
     // The limit of watches bounds this memory. A refusal would hit a client whose other streams just list their content.
     let mut memory = account.reservation();
@@ -155,7 +155,8 @@ impl ChangeStream {
     /// Appends the position as an id, and ends the event.
     async fn with_id(&mut self, text: String) -> Result<String, Problem> {
         let position = self.watcher.position().clone();
-        let id = self.caller.beside(codec::encode(&position).len(), move || format!("id: {position}\n\n")).await?;
+        let (bytes, write) = (codec::encode(&position).len(), move || format!("id: {position}\n\n"));
+        let id = if bytes <= SHORT_POSITION_BYTES { write() } else { self.caller.beside(bytes, write).await? };
         (self.position_sent_at, self.is_ahead) = (Some(Instant::now()), false);
         Ok(text + &id)
     }
@@ -166,8 +167,13 @@ impl ChangeStream {
         let mut text = String::new();
         for events in pieces(events, bytes_of) {
             let (bytes, conflict, now) = (events.iter().map(bytes_of).sum(), self.conflict, self.caller.now());
-            let write = move || events.iter().map(|event| text_of(conflict, now, event)).collect::<Result<String, _>>();
-            let piece = self.caller.beside(bytes, write).await??;
+            let texts = Arc::clone(&self.caller.site.event_texts);
+            let piece = if let Some(piece) = texts.find(now, &events) {
+                piece
+            } else {
+                let write = move |event: &WatchEvent| text_of(conflict, now, event);
+                self.caller.beside(bytes, move || texts.find_or_write(now, &events, write)).await??
+            };
             self.caller.held.count_text(text.len() + piece.len())?;
             step().await;
             text += &piece;
@@ -197,7 +203,8 @@ impl WatchSender for LocalSender {
             if part.failures_count > 0 {
                 sleep(AGAIN_AFTER).await;
             }
-            let deadline_ms = part.wait.and_then(|wait| wait.as_millis().try_into().ok());
+            // Only a response lets the stream notice that its token was revoked.
+            let deadline_ms = part.wait.and_then(|wait| wait.min(QUIET_POSITION_EVERY).as_millis().try_into().ok());
             caller.request(deadline_ms, ClientRequest::Data(part.request)).await
         })
     }
@@ -233,6 +240,8 @@ const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
 /// An id follows events of this length at once. The next ones may find no capacity and end the stream, which must not
 /// repeat these.
 const LARGE_TEXT_BYTES: usize = 1 << 20;
+/// Writing a position of this length takes less time than waiting for a turn.
+const SHORT_POSITION_BYTES: usize = 512;
 /// Memory of a stream's request in flight. Guess.
 const REQUEST_BYTES: usize = 1_536;
 /// A position is in the stream, in its requests, and in its next id.
