@@ -282,12 +282,6 @@ impl Proposal {
             if let Change::Patch { filter: Some(filter), .. } = &write.change { filter.len() } else { 0 };
         write.change.value().map_or(0, |value| value.bytes.len()) + filter_bytes
     }
-
-    /// Returns whether the write brings content. Only the proposer knows whether another write would take space.
-    #[must_use]
-    pub fn brings_content(&self) -> bool {
-        self.write.as_ref().is_some_and(|write| write.change.brings_content())
-    }
 }
 
 impl ConditionalWrite {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::backup::{FeedKeys, PeerChanges};
 use crate::causality::Context;
-use crate::client::{MemberStatus, brings_content};
+use crate::client::MemberStatus;
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::healing::RepairReport;
 use crate::id::{
@@ -267,25 +267,6 @@ impl ReplicaRequest {
             | Self::Lookup(_)
             | Self::Propose(_)
             | Self::Vote { .. } => None,
-        }
-    }
-
-    /// Returns whether the request writes content that no replica has accepted yet.
-    #[must_use]
-    pub fn brings_new_content(&self) -> bool {
-        match self {
-            Self::Validate { delta, .. } => brings_content(delta),
-            Self::Mint { operation, .. } | Self::Bind { operation, .. } => operation.brings_content(),
-            Self::Propose(proposal) => proposal.brings_content(),
-            Self::Apply { .. }
-            | Self::StoreHint { .. }
-            | Self::Get { .. }
-            | Self::Held { .. }
-            | Self::Watch(_)
-            | Self::Scan(_)
-            | Self::ChangedKeys(_)
-            | Self::Lookup(_)
-            | Self::Vote { .. } => false,
         }
     }
 

@@ -42,7 +42,6 @@ mod traced;
 mod work;
 mod worker;
 mod workers;
-mod writers;
 
 use std::time::Duration;
 
@@ -70,7 +69,6 @@ use self::work::Routing;
 pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
 pub use self::workers::Addressed;
 use self::workers::Workers;
-use self::writers::Writers;
 use crate::admission::Budget;
 use crate::cluster::leases::Leases;
 pub use crate::cluster::leases::LeasesError;
@@ -210,7 +208,6 @@ pub struct Node {
     workers: Workers,
     /// The memory limit for clients.
     budget: Budget,
-    writers: Writers,
     cluster_work: ClusterWork,
     lookups: Lookups,
     measuring: quotas::Measuring,
@@ -290,7 +287,6 @@ impl Node {
             )?,
             workers: Workers::new(config.workers_count, rng.next_u64(), &budget, repair_seed),
             budget,
-            writers: Writers::new(),
             cluster_work: ClusterWork::new(),
             lookups: Lookups::default(),
             measuring: Default::default(),
@@ -305,6 +301,7 @@ impl Node {
             rng,
             config,
         };
+        node.cells.iter_mut().for_each(|(_, cell)| cell.belong_to(&node.budget, damaged.len()));
         node.repairs.anti_entropy.resume_scrub(&scrub.unwrap_or_default());
 
         // Begin the work that the stored state calls for.

@@ -55,8 +55,7 @@ pub(crate) use self::salvage::{Salvage, Unshared};
 pub use self::voting::vote;
 
 use self::authors::Authors;
-use self::backpressure::growth::Growth;
-use self::backpressure::wal_shares::WalShares;
+use self::backpressure::queue::WriteQueue;
 use self::backup::KeysRequest;
 use self::oversize::Oversize;
 use self::pages::RunningScan;
@@ -73,7 +72,7 @@ use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
 use self::watching::Watchers;
-use crate::admission::Quantum;
+use crate::admission::{Budget, Quantum};
 use crate::cluster::quotas::Quotas;
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -163,8 +162,7 @@ pub struct Replica<T> {
     /// The bytes of read repair that were taken since the disk became full.
     repaired_when_full: usize,
     writes_near_limits: u64,
-    growth: Growth,
-    wal_shares: WalShares,
+    pub(crate) writes: WriteQueue<T>,
     /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
     samples: ChaCha8Rng,
     last_space: LastSpace,
@@ -205,8 +203,7 @@ impl<T: Clone> Replica<T> {
             quotas: Quotas::default(),
             repaired_when_full: 0,
             writes_near_limits: 0,
-            growth: Growth::default(),
-            wal_shares: WalShares::default(),
+            writes: WriteQueue::new(),
             samples: ChaCha8Rng::seed_from_u64(!process),
             last_space: LastSpace::default(),
             oversize: Oversize::new(process),
@@ -221,6 +218,17 @@ impl<T: Clone> Replica<T> {
             unleased: Vec::new(),
             store_effects: Vec::new(),
         })
+    }
+
+    /// Makes this one of the `stores_count` cells of a node.
+    pub(crate) fn belong_to(&mut self, budget: &Budget, stores_count: usize) {
+        self.writes.meter = budget.meter();
+        self.last_space.stores_count = stores_count;
+    }
+
+    /// Returns whether a tenant has used its share of a scarce disk.
+    pub(crate) fn may_only_remove(&self, tenant: Tenant) -> bool {
+        self.store.free_space() > shoal_storage::DiskSpace::Enough && self.last_space.is_stopped(Some(tenant))
     }
 
     /// Returns the store, from which the node reads blobs, leases and statistics.
@@ -242,7 +250,7 @@ impl<T: Clone> Replica<T> {
     /// Returns how many requests wait for their quantum, a row, a sync, an author, a lease, a page or a delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
-        let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len();
+        let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len() + self.writes.len();
         unserved
             + self.unsynced.len()
             + self.backpressure.len()
@@ -278,7 +286,12 @@ impl<T: Clone> Replica<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let unleased = self.unleased.iter().map(|incoming| incoming.deadline + PAST);
-        let queues = [self.backpressure.next_deadline(), self.watches.next_deadline(), self.parked.next_deadline()];
+        let queues = [
+            self.backpressure.next_deadline(),
+            self.watches.next_deadline(),
+            self.parked.next_deadline(),
+            self.writes.next_deadline(),
+        ];
         queues.into_iter().flatten().chain(self.scheduler.next_deadline()).chain(unleased).min()
     }
 
@@ -292,6 +305,7 @@ impl<T: Clone> Replica<T> {
             self.leave_at(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
+        self.wake_writes(now, out);
         self.wake_scheduled(now);
     }
 
@@ -316,7 +330,7 @@ impl<T: Clone> Replica<T> {
     /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
     /// had to arrive before the change. A vote must be given before it. Repair may be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
-        let unleased = std::mem::take(&mut self.unleased).into_iter();
+        let unleased = std::mem::take(&mut self.unleased).into_iter().chain(self.writes.take_all());
         let is_write = |incoming: &IncomingRequest<T>| {
             matches!(
                 incoming.request,
@@ -338,7 +352,11 @@ impl<T: Clone> Replica<T> {
         let mut events = Vec::new();
         let scanner = if let StoreDone::Scanned(read) = &done { Some(self.scanner(read.id)) } else { None };
         self.store.take_used_bytes();
+        let unsynced_bytes = self.store.unsynced_bytes();
         self.store.handle(done, &mut self.store_effects, &mut events);
+        if self.store.unsynced_bytes() < unsynced_bytes {
+            self.writes.window.synced(now.instant, self.store.synced(), unsynced_bytes - self.store.unsynced_bytes());
+        }
         let joined_bytes = self.store.take_used_bytes();
         if scanner.is_some() {
             self.charge(scanner, joined_bytes);
@@ -347,6 +365,7 @@ impl<T: Clone> Replica<T> {
         for event in events {
             self.event(now, event, out);
         }
+        self.wake_writes(now, out);
         self.wake_scheduled(now);
     }
 
@@ -382,7 +401,10 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Repair(RepairEvent::Feed { id, page }) => out.push(self.on_feed_page(id, page)),
             StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
             StoreEvent::LookedUp { id, page } => out.extend(self.looked_up(id, page)),
-            StoreEvent::FreeSpace => self.repaired_when_full = 0,
+            StoreEvent::FreeSpace => {
+                self.repaired_when_full = 0;
+                self.last_space.follow(self.store.free_space());
+            }
             StoreEvent::Persisted { persist_id } => {
                 let is_refills = self.refills.persisted(persist_id);
                 out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(persist_id) });
@@ -412,9 +434,10 @@ impl<T: Clone> Replica<T> {
             }
         }
         self.authors.replace();
-        self.wal_shares = WalShares::default();
+        self.writes.window = Default::default();
         self.salvage.recent.clear();
-        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|incoming| incoming.from);
+        let unleased =
+            std::mem::take(&mut self.unleased).into_iter().chain(self.writes.take_all()).map(|incoming| incoming.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|scan| scan.from);
         let scans = scans.chain(std::mem::take(&mut self.feeds).into_values().map(|waiting| waiting.from));
         let scans = scans.chain(std::mem::take(&mut self.lookups).into_values().map(|(from, _)| from));

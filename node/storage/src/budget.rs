@@ -68,9 +68,16 @@ impl Default for StoreBudget {
 /// refused.
 #[must_use]
 pub fn slowdown(pressure: f32) -> Duration {
-    SLOWDOWN_MAX.mul_f32(pressure.clamp(0.0, 1.0).powi(2))
+    SLOWDOWN_MAX.mul_f32(pressure.clamp(0.0, PRESSURE_FULL).powi(2))
 }
 
+/// The pressure at which a store has no room for writes. Acks are delayed from 0 on.
+pub const PRESSURE_FULL: f32 = 1.0;
+/// The most pressure that scarce disk space causes. The WAL can be large already when space becomes scarce.
+pub(crate) const PRESSURE_SCARCE: f32 = 1.75;
+/// The pressure at which even the reserve for small writers is used up.
+pub const PRESSURE_CEILING: f32 = 2.0 * PRESSURE_FULL;
+const _: () = assert!(PRESSURE_FULL < PRESSURE_SCARCE && PRESSURE_SCARCE < PRESSURE_CEILING);
 /// Least flush debt of a full memtable: sixteen objects of the largest size.
 const FLUSH_DEBT_MIN: usize = 64 << 20;
 /// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed of a

@@ -422,7 +422,7 @@ pub enum DiskSpace {
     /// Enough for all writes.
     #[default]
     Enough,
-    /// Less than twice the reserve: clients that wrote much of late may only remove.
+    /// Less than twice the reserve: each tenant may add only a little.
     Scarce,
     /// Less than the reserve: client writes that need more space are refused.
     Low,

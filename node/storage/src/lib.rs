@@ -67,7 +67,7 @@ use read::cache::Cache;
 use read::loads::Loads;
 use read::scan::{ScanMemtables, Scans, join_page};
 
-pub use budget::{StoreBudget, slowdown};
+pub use budget::{PRESSURE_CEILING, PRESSURE_FULL, StoreBudget, slowdown};
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use effect::{
     DiskSpace, FeedContent, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, PersistId, ReadEffect, Recovered,
@@ -334,11 +334,16 @@ impl Store {
     }
 
     /// Returns the write backpressure (see `slowdown`): 0 until the memtables or the WAL are
-    /// half full, 1 when they are full. At 1 the caller must refuse client writes; it still stores deltas
-    /// from peers.
+    /// half full, 1 when they are full. The caller must then hold writes back.
     #[must_use]
     pub fn pressure(&self) -> f32 {
         self.memtables.pressure(self.free_space())
+    }
+
+    /// Returns the memory between `PRESSURE_FULL` and `PRESSURE_CEILING`.
+    #[must_use]
+    pub const fn reserve_bytes(&self) -> usize {
+        self.budget.memtables_bytes_max() - self.budget.memtable_bytes_max()
     }
 
     /// Returns the memory of the WAL's records that wait for the disk.

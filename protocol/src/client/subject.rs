@@ -31,24 +31,6 @@ impl ClientRequest {
             Self::Keyspace(_) | Self::Cluster(_) | Self::Access(_) => 0,
         }
     }
-
-    /// Whether the request writes content, which takes space. A batch does if one of its items does.
-    #[must_use]
-    pub fn brings_content(&self) -> bool {
-        match self {
-            Self::Data(DataRequest::Write(write)) => brings_content(&write.delta),
-            Self::Data(DataRequest::Operate(operate)) => operate.operation.brings_content(),
-            Self::Data(DataRequest::OperateOnCopy(operate)) => operate.operation.brings_content(),
-            Self::Data(DataRequest::Propose(proposal)) => proposal.brings_content(),
-            Self::Batch(items) => items.iter().any(BatchItem::brings_content),
-            Self::Data(DataRequest::Get(_) | DataRequest::Scan(_) | DataRequest::Watch(_))
-            | Self::Keyspace(_)
-            | Self::Cluster(_)
-            | Self::Access(_) => false,
-            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Data(DataRequest::Backup(_) | DataRequest::Find(_) | DataRequest::GetPart(..)) => false,
-        }
-    }
 }
 
 impl DataRequest {
@@ -146,14 +128,6 @@ impl BatchItem {
             Self::Get(_) => 0,
             Self::Write(write) => write.delta.len(),
             Self::Operate(operate) => operate.operation.bytes_count(),
-        }
-    }
-
-    fn brings_content(&self) -> bool {
-        match self {
-            Self::Get(_) => false,
-            Self::Write(write) => brings_content(&write.delta),
-            Self::Operate(operate) => operate.operation.brings_content(),
         }
     }
 }

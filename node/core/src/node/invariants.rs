@@ -19,6 +19,7 @@ impl Node {
     pub fn check_invariants(&self) -> Result<(), Violation> {
         for (_, replica) in self.cells.iter() {
             replica.store().check_invariants()?;
+            replica.writes.check_invariants()?;
         }
 
         let mut audit = Audit::default();

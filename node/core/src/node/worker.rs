@@ -22,11 +22,10 @@ use shoal_protocol::time::{Instant, Now};
 use self::clients::Accounts;
 pub(super) use self::routing::WorkerWork;
 use self::scheduling::Scheduling;
-use shoal_storage::{CellId, DiskSpace};
+use shoal_storage::CellId;
 
 use super::calls::ReceivedResponse;
 use super::work::{PassedWork, StepContext, Work};
-use super::writers::WriteSpace;
 use super::{ClientTag, Effect, Input, Node, PeerTag, Requester};
 use crate::admission::Budget;
 use crate::cluster::leases::Acked;
@@ -108,10 +107,6 @@ pub struct WorkerLoad {
     requests_count: usize,
     /// Requests that wait in cells.
     waiting_count: usize,
-    /// The highest pressure of a store.
-    pressure: f32,
-    /// The space on the fullest disk.
-    free_space: DiskSpace,
 }
 
 impl WorkerLoad {
@@ -121,8 +116,6 @@ impl WorkerLoad {
         Self {
             requests_count: self.requests_count + other.requests_count,
             waiting_count: self.waiting_count + other.waiting_count,
-            pressure: self.pressure.max(other.pressure),
-            free_space: self.free_space.max(other.free_space),
         }
     }
 }
@@ -238,12 +231,7 @@ impl WorkerState {
     }
 
     pub(super) fn load(&self, cells: &[Replica<Requester>]) -> WorkerLoad {
-        let of_cell = |cell: &Replica<Requester>| WorkerLoad {
-            requests_count: 0,
-            waiting_count: cell.waiting_count(),
-            pressure: cell.store().pressure(),
-            free_space: cell.store().free_space(),
-        };
+        let of_cell = |cell: &Replica<Requester>| WorkerLoad { requests_count: 0, waiting_count: cell.waiting_count() };
         let own = WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
         cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
     }
@@ -302,16 +290,6 @@ impl WorkerRun<'_> {
         }
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
             cx.pass(PassedWork::Sweep);
-        }
-    }
-
-    /// Returns the memory and disk space that are left for writes. A write is admitted before its cell is known, so the
-    /// fullest store counts.
-    fn write_space(&self) -> WriteSpace {
-        let stores = || self.cells.iter().map(Replica::store);
-        WriteSpace {
-            pressure: stores().map(|store| store.pressure()).fold(self.state.others.pressure, f32::max),
-            free_space: stores().map(|store| store.free_space()).fold(self.state.others.free_space, Ord::max),
         }
     }
 }

@@ -16,7 +16,6 @@ use shoal_protocol::watch::WatchRequest;
 use shoal_storage::RowKey;
 
 use super::IncomingRequest;
-use super::backpressure::wal_shares::WalShares;
 use crate::admission::Quantum;
 
 /// The queues of all tenants that have waiting requests or reads in flight.
@@ -72,7 +71,6 @@ pub(super) struct Gate<'a> {
     pub(super) quantum: &'a mut Quantum,
     /// Returns whether a tenant would have too many requests that wait for rows.
     pub(super) lacks_row: &'a dyn Fn(Tenant, &RowKey) -> bool,
-    pub(super) wal_shares: &'a WalShares,
 }
 
 /// A request that does not wait in its queue.
@@ -145,7 +143,7 @@ impl<T> Scheduler<T> {
             Need::Vote(_) => false,
             Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
         };
-        let is_ready = !queue.waits_for_store(gate, tenant, &need, &incoming.request);
+        let is_ready = !queue.waits_for_store(gate, tenant, &need);
         if is_ready && !is_behind_others && (gate.quantum.has_time() || matches!(need, Need::Vote(_))) {
             return Some(Released::Served(incoming));
         }
@@ -276,19 +274,16 @@ impl<T> TenantQueue<T> {
     /// Returns the queue with the oldest request that can go on, or has expired.
     fn ready_kind(&self, gate: &Gate<'_>, tenant: Tenant) -> Option<usize> {
         let ready = self.queues.iter().filter_map(VecDeque::front).filter(|Queued { need, incoming, .. }| {
-            incoming.deadline < gate.now || !self.waits_for_store(gate, tenant, need, &incoming.request)
+            incoming.deadline < gate.now || !self.waits_for_store(gate, tenant, need)
         });
         ready.min_by_key(|queued| queued.since).map(|queued| queued.need.queue())
     }
 
-    fn waits_for_store(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need, request: &ReplicaRequest) -> bool {
-        let is_new_write = matches!(request, ReplicaRequest::Validate { .. } | ReplicaRequest::Mint { .. });
+    fn waits_for_store(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need) -> bool {
         match need {
             Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
             Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
-                self.unsynced.1 >= UNSYNCED_BYTES_MAX
-                    || (gate.lacks_row)(tenant, key)
-                    || is_new_write && gate.wal_shares.is_full_for(gate.now, tenant)
+                self.unsynced.1 >= UNSYNCED_BYTES_MAX || (gate.lacks_row)(tenant, key)
             }
         }
     }

@@ -18,9 +18,8 @@ use shoal_protocol::time::{Hlc, Instant, Now};
 use shoal_protocol::watch::{ShownRow, WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
-use super::backpressure::growth::Grown;
+use super::backpressure::queue::Passage;
 use super::backpressure::space::{ROW_BYTES, check_space};
-use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
 use super::scheduler::{Arrival, Gate, Released, Scheduler};
 use super::validating::{WriterTerms, check, check_actor, check_date};
@@ -110,6 +109,7 @@ impl<T: Clone> Replica<T> {
 
     /// Serves the waiting requests of a tenant until the quantum ends.
     pub(crate) fn resume(&mut self, now: Now, tenant: Tenant, out: &mut Vec<ReplicaEffect<T>>) {
+        self.release_writes(now, tenant, out);
         while let Some(next) = self.at_gate(now, |scheduler, gate| scheduler.next(gate, tenant)) {
             self.release(now, next, out);
         }
@@ -118,7 +118,6 @@ impl<T: Clone> Replica<T> {
     /// Asks for a ticket for each tenant whose requests no longer wait for the store.
     pub(super) fn wake_scheduled(&mut self, now: Now) {
         self.scheduler.tidy(self.store.synced());
-        self.wal_shares.synced(self.store.synced());
         self.at_gate(now, Scheduler::wake);
     }
 
@@ -135,10 +134,7 @@ impl<T: Clone> Replica<T> {
         out: &mut Vec<ReplicaEffect<T>>,
     ) {
         let may_wait = |tenant| {
-            !self.quantum.has_time()
-                || self.scheduler.knows(tenant)
-                || self.parked.is_full_for(now.instant, tenant)
-                || self.wal_shares.is_full_for(now.instant, tenant)
+            !self.quantum.has_time() || self.scheduler.knows(tenant) || self.parked.is_full_for(now.instant, tenant)
         };
         match incoming.tenant {
             Some(tenant) if may_wait(tenant) => {
@@ -160,15 +156,7 @@ impl<T: Clone> Replica<T> {
     fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Scheduler<T>, &mut Gate<'_>) -> R) -> R {
         let lacks_row =
             |tenant, key: &RowKey| self.parked.is_full_for(now.instant, tenant) && self.store.cached_bytes(key) == 0;
-        run(
-            &mut self.scheduler,
-            &mut Gate {
-                now: now.instant,
-                quantum: &mut self.quantum,
-                lacks_row: &lacks_row,
-                wal_shares: &self.wal_shares,
-            },
-        )
+        run(&mut self.scheduler, &mut Gate { now: now.instant, quantum: &mut self.quantum, lacks_row: &lacks_row })
     }
 
     /// Serves the mints that waited for a lease.
@@ -178,35 +166,42 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    fn serve(&mut self, now: Now, mut incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+    fn serve(&mut self, now: Now, incoming: IncomingRequest<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        match self.writes.passage(&self.store, &incoming) {
+            Some(passage) => self.serve_passed(now, incoming, passage, out),
+            None => {
+                self.writes.push(now.instant, incoming, out);
+                self.wake_writes(now, out);
+            }
+        }
+    }
+
+    /// Serves a request that has passed the write queue.
+    pub(super) fn serve_passed(
+        &mut self,
+        now: Now,
+        mut incoming: IncomingRequest<T>,
+        passage: Passage,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) {
         let written_bytes = incoming.request.written_bytes().unwrap_or(0);
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
         let unsynced_bytes = self.store.unsynced_bytes();
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
-        let (pressure, flush_debt) = (self.store.pressure(), self.store.flush_debt());
-        let is_flush_behind = self.store.is_flush_behind();
-        let served = match self.growth.check(pressure, is_flush_behind, incoming.tenant, &incoming.request) {
-            Ok(()) => self.attempt(now, &mut incoming, out),
-            Err(why) => Err(why.into()),
-        };
+        let flush_debt = self.store.flush_debt();
+        let served = self.attempt(now, &mut incoming, out);
 
         // A small delta can make the store decode a large entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(incoming.tenant, bytes);
-        let flush_debt = self.store.flush_debt() - flush_debt;
         // A repeated write grows only the WAL, and a small removal can log a large delta.
         let appended = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
-        if let Some(tenant) = incoming.tenant.filter(|_| appended > 0) {
-            self.wal_shares.wrote(now.instant, tenant);
-            if unsynced_bytes + appended >= COUNTED_QUEUE_BYTES {
-                self.wal_shares.count(tenant, self.store.last_appended(), appended);
-            }
-        }
-        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_debt > 0) {
-            let grown = Grown { bytes: grown.max(written_bytes).max(appended), flush_debt };
-            self.growth.add(self.store.flushed_through(), incoming.tenant, grown);
+        if appended > 0 {
+            self.writes.window.appended(now.instant, self.store.last_appended());
+            let cost = appended.max(grown) + (self.store.flush_debt() - flush_debt) as usize;
+            self.writes.charge(incoming.tenant.into(), passage, cost);
         }
         if let Some(tenant) = incoming.tenant.filter(|_| bytes >= COUNTED_BYTES) {
             let shows = matches!(incoming.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));

@@ -7,6 +7,7 @@ mod minting;
 mod reading;
 mod salvage;
 mod voting;
+mod write_queue;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
@@ -40,12 +41,16 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
+        Self::with(StoreBudget::default())
+    }
+
+    fn with(budget: StoreBudget) -> Self {
         let leases = StoreLeases { incarnation: Actor(9), dots_end: 0, lsns_end: 0 };
         let (memtable, rows, blobs, free_space) =
             (Memtable::default(), RowsAt::default(), BTreeMap::new(), DiskSpace::Enough);
         let recovered =
             Recovered { created: true, cluster: None, leases, memtable, free_space, rows, blobs, damaged_records: 0 };
-        let mut store = Store::new(StoreBudget::default(), recovered, &mut Vec::new());
+        let mut store = Store::new(budget, recovered, &mut Vec::new());
         store.set_digest_key(DigestKey([1; 32]), &mut Vec::new());
         let replica = Replica::new(1, store, Limits::default(), None).unwrap();
         Self { replica, now: Now { instant: Instant(1), wall: WallTime(1) }, out: Vec::new(), dots_count: 0 }
@@ -243,82 +248,6 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
     let is_refused = |response: &&PeerResponse| **response == PeerResponse::Refused(Refusal::UnknownView);
     let validated_count = bench.responses(HOG).iter().filter(|response| ***response == PeerResponse::Validated).count();
     assert_eq!(bench.responses(HOG).into_iter().filter(is_refused).count() + validated_count, 100);
-}
-
-#[test]
-fn a_principal_gets_a_share_of_the_queue_of_the_wal_only_while_others_write() {
-    let validated_count = |bench: &Bench| bench.responses(HOG).len();
-    let flooded = |first_writer| {
-        let mut bench = Bench::new();
-        bench.write(first_writer, 0, 1);
-        for key in 1..=20 {
-            bench.write(HOG, key, 1_000_000);
-            bench.complete(&Object::default());
-            bench.now.instant = bench.now.instant + PAST;
-        }
-        bench
-    };
-    assert_eq!(validated_count(&flooded(HOG)), 21);
-
-    let mut bench = flooded(OTHER);
-    assert_eq!((validated_count(&bench), bench.replica.scheduler.len()), (5, 15));
-    bench.write(OTHER, 0, 1);
-    assert_eq!(bench.responses(OTHER), [&PeerResponse::Validated; 2]);
-
-    let through = bench.replica.store.last_appended();
-    bench.replica.wal_shares.synced(through);
-    bench.next_iteration();
-    assert!(bench.replica.scheduler.len() < 15);
-}
-
-#[test]
-fn only_the_principal_that_has_filled_the_memtables_is_refused() {
-    let mut bench = Bench::new();
-    let is_refused = |bench: &Bench, tenant| matches!(bench.responses(tenant).last(), Some(PeerResponse::Refused(_)));
-    for key in 1..400 {
-        bench.write(HOG, key, 1_000_000);
-        bench.complete(&Object::default());
-        bench.now.instant = bench.now.instant + PAST;
-    }
-    assert!(is_refused(&bench, HOG) && bench.replica.store.pressure() < 1.5);
-
-    bench.write(OTHER, 0, 100_000);
-    bench.complete(&Object::default());
-    assert_eq!(bench.responses(OTHER), [&PeerResponse::Validated]);
-}
-
-#[test]
-fn deltas_that_another_replica_has_validated_cannot_fill_the_memtables_for_all() {
-    let apply = |bench: &mut Bench, tenant, key, bytes| {
-        let delta = field(u64::from(key) + 1, bytes).encode();
-        bench.request(tenant, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
-    };
-    for (count, bytes) in [(500, 1_000_000), (45_000, 7_000)] {
-        let mut bench = Bench::new();
-        (1..count).for_each(|key| apply(&mut bench, HOG, key, bytes));
-        assert!(!bench.responses(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
-
-        apply(&mut bench, OTHER, 0, 100_000);
-        assert!(bench.responses(OTHER).is_empty(), "the ack waits for the sync");
-    }
-}
-
-#[test]
-fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
-    let mut bench = Bench::new();
-    let accept = |bench: &mut Bench, tenant, key| {
-        let value = Some(Value::json("1".repeat(7_000)));
-        let object =
-            Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }.object().encode();
-        bench.request(tenant, ReplicaRequest::Vote { place: place(key), request: VoteRequest::Accept { object } });
-        bench.complete(&Object::default());
-        bench.now.instant = bench.now.instant + PAST;
-    };
-    (1..45_000).for_each(|key| accept(&mut bench, HOG, key));
-    assert!((1.5..1.7).contains(&bench.replica.store.pressure()), "{}", bench.replica.store.pressure());
-
-    accept(&mut bench, OTHER, 0);
-    assert!(bench.responses(OTHER).is_empty(), "the vote waits for the sync");
 }
 
 #[test]

@@ -75,6 +75,12 @@ impl<T: Clone> Replica<T> {
             || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
         if free_space >= DiskSpace::Low || free_space == DiskSpace::Scarce && deletes() {
             self.last_space.grow(cx.tenant, bytes.len().saturating_sub(held.len()))?;
+        } else if free_space == DiskSpace::Scarce {
+            let added = self.last_space.add(cx.tenant, key, (!is_new).then_some(held.len()), bytes.len());
+            // The proposer lets a stopped tenant renew its locks.
+            if is_new || bytes.len() > held.len() + STORED_RESULTS_BYTES {
+                added?;
+            }
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);

@@ -17,7 +17,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
 
 use super::{Delta, Memtable, MemtableEntry};
-use crate::budget::StoreBudget;
+use crate::budget::{PRESSURE_SCARCE, StoreBudget};
 use crate::effect::{DiskSpace, WalRecord};
 use crate::index::postings::Postings;
 use crate::invariants::{Violation, ensure, ensure_count};
@@ -316,7 +316,7 @@ impl Memtables {
             DiskSpace::Enough | DiskSpace::None => 0.0,
             DiskSpace::Scarce | DiskSpace::Low => {
                 let wal = wal * (self.budget.wal_bytes as f32 / self.budget.scarce_wal_bytes() as f32);
-                (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(LOW_SPACE_WAL_PRESSURE_MAX)
+                (2.0 * wal * LOW_SPACE_WAL_PART - 1.0).min(PRESSURE_SCARCE)
             }
         };
         (2.0 * wal - 1.0).max(low_space_wal).max(memory).max(0.0)
@@ -339,8 +339,6 @@ impl Memtables {
 const FROZEN_MAX: usize = 8;
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
 const LOW_SPACE_WAL_PART: f32 = 8.0;
-/// The WAL can be large already when space becomes scarce. This pressure stops all large writers, and no others.
-const LOW_SPACE_WAL_PRESSURE_MAX: f32 = 1.75;
 /// Memory of a record beside its key and its delta.
 const RECORD_BYTES: usize = size_of::<WalRecord>();
 /// Rows of a piece: one chunk of the rows file. Source: docs/design/storage.md#rows.

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Tenant;
@@ -99,16 +98,10 @@ impl WorkerRun<'_> {
         {
             return Some(RequestError::NotServing { reason: DRAINING.into() });
         }
-        let writes = matches!(request, ClientRequest::Batch(_))
-            || matches!(request, ClientRequest::Data(request) if request.subject().right == Right::Write);
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }
-        if let Err(error) = self.node.cluster_work.admit(now.instant, account.tenant(), rights, request) {
-            return Some(error);
-        }
-        let left = self.write_space();
-        writes.then(|| self.node.writers.admit(now.instant, account.tenant(), request, left).err()).flatten()
+        self.node.cluster_work.admit(now.instant, account.tenant(), rights, request).err()
     }
 
     /// Checks that a client may begin one more request.

@@ -21,17 +21,11 @@ impl WorkerRun<'_> {
         if !self.node.admits_call(cx, peer, &call, self.is_full_for(call.tenant)) {
             return;
         }
-        let (tenant, requester) = (call.tenant, peer.requester(&call));
+        let requester = peer.requester(&call);
         let PeerRequest::Replica(request) = call.request else { return cx.pass(PassedWork::PeerCall(peer, call)) };
 
-        let now = cx.now.instant;
-        let left = self.write_space();
-        match tenant.map(|of| self.node.writers.admit_replicated(now, of, &request, left)) {
-            Some(Err(why)) => self.refuse(cx, requester, why),
-            Some(Ok(())) | None => {
-                self.serve(cx, requester, now + Duration::from_millis(u64::from(call.deadline_ms)), request);
-            }
-        }
+        let deadline = cx.now.instant + Duration::from_millis(u64::from(call.deadline_ms));
+        self.serve(cx, requester, deadline, request);
     }
 
     /// Returns whether too many requests wait in the cells. A client with short queues can exceed the limit by a

@@ -40,7 +40,6 @@ impl WorkerRun<'_> {
         self.state.cpu.quantum.spend(tenant, 0);
         let tenant = Some(tenant);
         if to == self.node.config.node {
-            self.count_own_write(tenant, &request);
             let from = Requester::Proposer { request_id, tenant };
             self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
         } else {
@@ -59,7 +58,8 @@ impl WorkerRun<'_> {
         proposal: Proposal,
     ) -> ProposerInput<Requester> {
         let tenant = from.tenant().unwrap_or(Tenant::BACKGROUND);
-        let may_only_remove = proposal.write.is_some() && self.node.writers.may_only_remove(tenant, self.write_space());
+        let cell = &self.cells[self.node.cells.position(self.node.cells.id_of(partition))];
+        let may_only_remove = cell.may_only_remove(tenant);
         ProposerInput::Proposed(ProposalRequest { from, deadline, partition, tenant, may_only_remove, proposal })
     }
 }
@@ -81,9 +81,9 @@ mod tests {
     use super::*;
     use crate::node::rig::{Rig, now};
 
-    fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &'static str, change: Change) -> Result<Outcome, RequestError> {
+    fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &str, change: Change) -> Result<Outcome, RequestError> {
         let idempotency_key = IdempotencyKey { slot: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
-        let place = Place { keyspace, collection: "".into(), key: key.into() };
+        let place = Place { keyspace, collection: "".into(), key: key.to_owned().into() };
         let write = Some(Box::new(ConditionalWrite { change, fence: None, idempotency_key }));
         let response =
             rig.request(ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false })))?;
@@ -92,19 +92,18 @@ mod tests {
     }
 
     #[test]
-    fn refused_writes_count_with_the_stored_value_and_a_stopped_writer_creates_no_row() {
+    fn only_growth_uses_up_scarce_space_and_a_stopped_writer_creates_no_row() {
         let mut rig = Rig::start(1);
         rig.is_storing = true;
         let core = rig.consistent_keyspace();
         let delete = |condition| Change::Delete { condition };
 
         let value = Value::json("1".repeat(VERSIONED_BYTES_MAX));
-        decide(&mut rig, core, "long", Change::Put { value, condition: Condition::Always }).unwrap().unwrap();
-        for _ in 0..260 {
-            decide(&mut rig, core, "long", delete(Condition::Absent)).unwrap().unwrap_err();
-        }
-
+        let put = || Change::Put { value: value.clone(), condition: Condition::Always };
         rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
+        (0..300).for_each(|_| _ = decide(&mut rig, core, "long", put()).unwrap());
+        assert!((0..300).any(|key| decide(&mut rig, core, &key.to_string(), put()) == Err(RequestError::DiskFull)));
+
         let appended_count = rig.appended_count;
         for change in
             [delete(Condition::Always), delete(Condition::Present), Change::Add { by: 1, least: None, most: None }]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_protocol::conditional::Voted;
-use shoal_protocol::id::{Partition, Tenant};
+use shoal_protocol::id::Partition;
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_storage::CellId;
 
@@ -124,20 +124,10 @@ impl WorkerRun<'_> {
             let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             return cx.out.push(Effect::Call { to, request: request_id, call: PeerCall { tenant, ..call } });
         }
-        self.count_own_write(tenant, &request);
         if let Some(partition) = partition {
             self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
         } else {
             self.serve(cx, from, deadline, request);
-        }
-    }
-
-    /// Counts a write that this worker asks of its own cells. Other writes are counted when their replica requests
-    /// arrive.
-    pub(super) fn count_own_write(&mut self, tenant: Option<Tenant>, request: &ReplicaRequest) {
-        if let Some(tenant) = tenant.filter(|_| request.written_bytes().is_some()) {
-            let left = self.write_space();
-            self.node.writers.count(tenant, request, left);
         }
     }
 

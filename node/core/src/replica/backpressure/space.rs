@@ -1,15 +1,16 @@
 //! Decides which writes a disk takes when its space is scarce.
 //!
+//! Each tenant may then add only a share of content, so that one cannot take the rest of the disk from all others.
 //! A removal can make its row larger: it adds dots, resets of counters, and removals that wait for writes that never
 //! come. So each tenant may add only a little in this way, until there is enough space again.
 //! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
-
-use std::collections::BTreeMap;
 
 use shoal_protocol::id::Tenant;
 use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::Refusal;
 use shoal_storage::{DiskSpace, RowKey, Store};
+
+use crate::admission::Shares;
 
 /// A write to one row, with the state of the disk.
 #[derive(Clone, Copy, Debug)]
@@ -17,35 +18,82 @@ pub(crate) struct RowWrite<'a> {
     tenant: Option<Tenant>,
     key: &'a RowKey,
     free_space: DiskSpace,
+    is_lww: bool,
 }
 
 impl<'a> RowWrite<'a> {
     pub(crate) fn new(tenant: Option<Tenant>, key: &'a RowKey, store: &Store) -> Self {
-        Self { tenant, key, free_space: store.free_space() }
+        Self {
+            tenant,
+            key,
+            free_space: store.free_space(),
+            is_lww: store.free_space() > DiskSpace::Enough && store.is_lww(key),
+        }
     }
 }
 
 /// The bytes by which each tenant has used the last space of the disk.
 #[derive(Debug, Default)]
 pub(crate) struct LastSpace {
-    /// `None` stands for repair and handoff.
-    grown: BTreeMap<Option<Tenant>, usize>,
+    /// By removals.
+    grown: Shares,
+    /// By other writes, multiplied by the number of stores on the disk.
+    added: Shares,
+    pub(crate) stores_count: usize,
 }
 
 impl LastSpace {
     /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
     /// something as soon as space is scarce, because one of an absent key would add a row.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let RowWrite { tenant, key, free_space } = write;
+        let RowWrite { tenant, key, free_space, is_lww } = write;
         check_space(free_space, delta)?;
         if free_space == DiskSpace::Enough {
-            self.grown.clear();
             Ok(())
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
             self.remove(key, tenant, current, delta)
         } else {
-            Ok(())
+            let mut merged = merge(current, delta);
+            if is_lww {
+                merged.prune_lww();
+            }
+            self.add(
+                tenant,
+                key,
+                (!current.context().is_empty()).then(|| current.encode().len()),
+                merged.encode().len(),
+            )
+        }
+    }
+
+    /// Counts the growth of a row whose object had `before` bytes, if it existed. Refuses it if the tenant is stopped.
+    pub(crate) fn add(
+        &mut self,
+        tenant: Option<Tenant>,
+        key: &RowKey,
+        before: Option<usize>,
+        after: usize,
+    ) -> Result<(), Refusal> {
+        // The names are in the row and in the feed.
+        let bytes = before.map_or(ROW_BYTES + 2 * key.as_bytes().len() + after, |before| after.saturating_sub(before));
+        if bytes > 0 && self.is_stopped(tenant) {
+            return Err(Refusal::Full);
+        }
+        self.added.add(tenant, bytes * self.stores_count.max(1));
+        Ok(())
+    }
+
+    /// Returns whether a tenant or its credential has added its share.
+    pub(crate) fn is_stopped(&self, tenant: Option<Tenant>) -> bool {
+        let added = self.added.of(tenant);
+        added.subject >= ADDED_BYTES_MAX || added.credential >= 2 * ADDED_BYTES_MAX
+    }
+
+    /// Renews all shares if there is enough space again.
+    pub(crate) fn follow(&mut self, free_space: DiskSpace) {
+        if free_space == DiskSpace::Enough {
+            (self.grown, self.added) = Default::default();
         }
     }
 
@@ -79,8 +127,9 @@ impl LastSpace {
         if bytes == 0 {
             return Ok(());
         }
-        let grown = self.grown.entry(tenant).or_default();
-        (*grown < GROWN_BYTES_MAX).then(|| *grown += bytes.max(GROWTH_BYTES_MIN)).ok_or(Refusal::Full)
+        let grown = self.grown.of(tenant);
+        let has_share = grown.subject < GROWN_BYTES_MAX && grown.credential < 4 * GROWN_BYTES_MAX;
+        has_share.then(|| self.grown.add(tenant, bytes.max(GROWTH_BYTES_MIN))).ok_or(Refusal::Full)
     }
 }
 
@@ -97,6 +146,8 @@ const WAL_BLOCK_BYTES: usize = 4_096;
 const GROWTH_BYTES_MIN: usize = 128;
 /// A tenant's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
 const GROWN_BYTES_MAX: usize = 1 << 20;
+/// A tenant's share of content. A credential that uses its two shares at three replicas fills 3/8 of the default reserve.
+const ADDED_BYTES_MAX: usize = 16 * GROWN_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {
@@ -114,7 +165,7 @@ mod tests {
     }
 
     const fn write_to(key: &RowKey, free_space: DiskSpace, tenant: u64) -> RowWrite<'_> {
-        RowWrite { tenant: Some(Tenant::of(tenant)), key, free_space }
+        RowWrite { tenant: Some(Tenant::of(tenant)), key, free_space, is_lww: false }
     }
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
@@ -186,6 +237,25 @@ mod tests {
         assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");
         assert!(deletes(DiskSpace::None, 2, &counter));
-        assert!(deletes(DiskSpace::Enough, 1, &counter) && deletes(DiskSpace::Scarce, 1, &counter));
+        space.follow(DiskSpace::Enough);
+        assert_eq!(space.grow(Some(Tenant::of(1)), 1), Ok(()));
+    }
+
+    #[test]
+    fn a_tenant_that_fills_a_scarce_disk_may_only_overwrite_and_remove_and_others_go_on() {
+        // A value that has expired takes space, too.
+        let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(1 << 20)) };
+        let (replace, nothing, key) = (Operation::Replace { value }, Object::default(), key());
+        let (row, mut space) = (delta(1, &replace, &nothing), LastSpace { stores_count: 4, ..LastSpace::default() });
+        let mut taken_count = |credential, subject, current: &Object, delta: &Object| {
+            let write = RowWrite {
+                tenant: Some(Tenant { subject, ..Tenant::of(credential) }),
+                ..write_to(&key, DiskSpace::Scarce, 0)
+            };
+            (0..9).filter(|_| space.admit(write, current, delta).is_ok()).count()
+        };
+        assert_eq!([1, 2, 3].map(|subject| taken_count(1, subject, &nothing, &row)), [4, 4, 0]);
+        assert_eq!(taken_count(1, 1, &row, &delta(2, &Operation::Delete, &row)), 9);
+        assert_eq!(taken_count(2, 0, &row, &delta(2, &replace, &row)), 9);
     }
 }

@@ -22,9 +22,10 @@ fn a_principal_cannot_queue_more_flush_debt_than_two_memtables_hold() {
     let (mut bench, large) = (Bench::new(), large());
     let taken_count = (1..1_000).take_while(|key| {
         bench.touch(HOG, *key, &large);
-        bench.refusals_count(HOG) == 0
+        bench.replica.writes.len() == 0
     });
-    assert_eq!(taken_count.count(), 2 * StoreBudget::default().bytes.div_ceil(large.weight()));
+    // Three more come from the reserve.
+    assert_eq!(taken_count.count(), 2 * StoreBudget::default().bytes.div_ceil(large.weight()) + 3);
 
     (1_000..1_003).for_each(|key| bench.touch(OTHER, key, &large));
     assert_eq!((bench.responses(OTHER).len(), bench.refusals_count(OTHER)), (3, 0));
@@ -36,6 +37,7 @@ fn the_deltas_of_one_key_cannot_fill_a_memtable() {
     let mut is_taken = |tenant, key, n| {
         let delta = field(n, 1 << 20).encode();
         bench.request(tenant, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
+        bench.sync();
         bench.refusals_count(tenant) == 0
     };
     // The first six deltas begin a flush, which does not end here.

@@ -1,0 +1,89 @@
+//! The WAL's window: how many bytes may wait for a sync. The WAL is written in order, so each ack waits for all of them.
+//!
+//! Shape: as in delay-based congestion control, the window is the measured rate times a target delay. One record at a
+//! time is timed until it is synced. The target grows with the latency of the disk, so that a distant disk stays busy.
+//! Source: docs/design/admission.md#writes.
+
+use std::time::Duration;
+
+use shoal_protocol::id::Lsn;
+use shoal_protocol::time::Instant;
+use shoal_storage::Store;
+
+#[derive(Debug)]
+pub(crate) struct WalWindow {
+    bytes: usize,
+    /// The smoothed time of small syncs.
+    latency: Duration,
+    /// The timed record, when it began to wait, and the bytes synced since.
+    timed: Option<(Lsn, Instant, usize)>,
+}
+
+impl Default for WalWindow {
+    fn default() -> Self {
+        Self { bytes: WINDOW_BYTES_MAX / 8, latency: Duration::ZERO, timed: None }
+    }
+}
+
+impl WalWindow {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) const fn is_full(&self, store: &Store) -> bool {
+        store.unsynced_bytes() >= self.bytes
+    }
+
+    pub(crate) fn appended(&mut self, now: Instant, lsn: Lsn) {
+        self.timed.get_or_insert((lsn, now, 0));
+    }
+
+    /// Notes a sync of `bytes`.
+    pub(crate) fn synced(&mut self, now: Instant, through: Lsn, bytes: usize) {
+        self.timed = self.timed.map(|(lsn, since, sum)| (lsn, since, sum + bytes));
+        let Some((_, since, bytes)) = self.timed.take_if(|(lsn, ..)| *lsn <= through) else { return };
+        let delay = now.since(since);
+        if self.bytes == WINDOW_BYTES_MIN {
+            // No smaller window is left to try.
+            self.latency = delay;
+        } else if bytes < WINDOW_BYTES_MIN {
+            self.latency = (self.latency * 3 + delay) / 4;
+        }
+
+        // A small sync tells nothing about the rate, and a quick one only that it is at least so high.
+        let target = DELAY_MIN.max(self.latency * 4);
+        let fitting =
+            (bytes as u128 * target.as_micros() / delay.as_micros().max(1)).min(WINDOW_BYTES_MAX as u128) as usize;
+        if bytes >= WINDOW_BYTES_MIN && (fitting > self.bytes || delay > target) {
+            self.bytes = fitting.max(WINDOW_BYTES_MIN);
+        }
+    }
+}
+
+/// The least target delay. Guess: ten syncs of a usual disk, and too short for a user to notice.
+const DELAY_MIN: Duration = Duration::from_millis(25);
+/// A sync of this size takes little longer than an empty one.
+pub(super) const WINDOW_BYTES_MIN: usize = 64 << 10;
+/// With the least delay, this allows 1.3 GB a second.
+pub(super) const WINDOW_BYTES_MAX: usize = 32 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_follows_the_rate_and_the_latency_of_the_disk() {
+        let (mut window, mut now) = (WalWindow::default(), Instant(0));
+        for (latency_us, bytes_per_us, wanted_ms) in [(1_000, 500, 24..26), (1_000, 8, 24..26), (60_000, 100, 120..300)]
+        {
+            let mut delay_us = 0;
+            for lsn in (0..200).map(Lsn) {
+                window.appended(now, lsn);
+                delay_us = latency_us + window.bytes() as u64 / bytes_per_us;
+                now = Instant(now.0 + delay_us);
+                window.synced(now, lsn, window.bytes());
+            }
+            assert!(wanted_ms.contains(&(delay_us / 1_000)), "{delay_us} us with {window:?}");
+        }
+    }
+}
