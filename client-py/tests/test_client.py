@@ -474,8 +474,19 @@ class Blocking(unittest.TestCase):
         self.assertEqual([self.shoal.clear(self.collection, prefix="a", dry_run=dry_run) for dry_run in (True, False)], [2, 2])
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], ["b"])
 
+    def test_a_rate_quota_is_retried_and_a_storage_quota_is_not(self) -> None:
+        refusals: list[dict[str, object]] = [{"quota": "stored_bytes", "scope": "app", "limit": 5}, {"quota": "rate", "retry_after_ms": 1}]
+
+        def respond(_: httpx.Request) -> httpx.Response:
+            problem = {"code": "quota_exceeded", "detail": "", **refusals.pop()}
+            return httpx.Response(429, json=problem, headers={"Content-Type": "application/problem+json"})
+
+        with self.assertRaises(ShoalError) as raised:
+            self.connect(transport=httpx.MockTransport(respond)).put(self.key, 1)
+        self.assertEqual([raised.exception.problem[name] for name in ("quota", "scope", "limit")], ["stored_bytes", "app", 5])
+
     def test_clear_repeats_the_deletes_that_must_wait(self) -> None:
-        refusals = [[{"code": "rate_limited", "detail": "wait", "retry_after_ms": 1}]]
+        refusals = [[{"code": "quota_exceeded", "detail": "wait", "retry_after_ms": 1}]]
         real = httpx.HTTPTransport()
 
         def respond(request: httpx.Request) -> httpx.Response:

@@ -132,6 +132,14 @@ impl Error {
         Self::Unknown { operation: operation.cloned().map(Box::new), reason }
     }
 
+    /// Returns how long to wait after `overloaded`, or after `quota_exceeded` for a rate or for connections. The client has
+    /// already retried as far as its deadline and its budget allow.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<std::time::Duration> {
+        let Self::Request(error) = self else { return None };
+        error.retry_after_ms().map(|ms| std::time::Duration::from_millis(ms.into()))
+    }
+
     /// Returns the bound operation of an unknown outcome.
     #[must_use]
     pub fn operation(&self) -> Option<&BoundOperation> {
@@ -196,7 +204,6 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("unknown", 6),
     ("unavailable", 4),
     ("overloaded", 4),
-    ("rate_limited", 4),
     ("quota_exceeded", 4),
     ("not_serving", 4),
     ("disk_full", 4),

@@ -35,7 +35,7 @@ mod quic;
 #[cfg(feature = "quic")]
 mod transport;
 
-pub use shoal_protocol::access::{Credential, Grant};
+pub use shoal_protocol::access::{Credential, Grant, LimitsChange, TenantLimits};
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
 pub use shoal_protocol::client::{
@@ -43,7 +43,7 @@ pub use shoal_protocol::client::{
     QuorumMode, Routes, Status, Written,
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
-pub use shoal_protocol::error::RequestError;
+pub use shoal_protocol::error::{Quota, RequestError, Resource};
 pub use shoal_protocol::id::ReplicationClass;
 #[cfg(feature = "quic")]
 pub use shoal_protocol::index::{IndexInfo, IndexSpec};

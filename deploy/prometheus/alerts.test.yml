@@ -177,6 +177,18 @@ tests:
               summary: "n1 has saved dropped values that may be acknowledged writes"
               runbook: docs/runbooks/away-node.md
 
+  - name: a quota is reported if it is exceeded for long, and not after one burst
+    interval: 1m
+    input_series:
+      - { series: 'shoal_tenant_quota_exceeded_total{credential="shop", quota="rate"}', values: "0+10x30" }
+      - { series: 'shoal_tenant_quota_exceeded_total{credential="import", quota="rate"}', values: "0x17 500x12" }
+    alert_rule_test:
+      - alertname: ShoalQuotaExceeded
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: ticket, credential: shop, quota: rate }
+            exp_annotations: { summary: "requests of shop keep exceeding the quota rate", runbook: docs/tenants.md }
+
   - name: slow requests are reported for each operation
     interval: 1m
     input_series:

@@ -46,6 +46,14 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests fail because nodes, memory or disk space are missing"
           runbook: docs/metrics.md
 
+      - alert: ShoalQuotaExceeded
+        expr: sum by (credential, quota) (rate(shoal_tenant_quota_exceeded_total[5m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "requests of {{ $labels.credential }} keep exceeding the quota {{ $labels.quota }}"
+          runbook: docs/tenants.md
+
       - alert: ShoalSlow
         expr: histogram_quantile(0.99, sum by (le, operation) (rate(shoal_quorum_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

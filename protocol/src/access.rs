@@ -28,7 +28,7 @@ pub enum Right {
     Read,
     /// Write data.
     Write,
-    /// Create, change and drop keyspaces. On `*`, also administer the cluster.
+    /// Change and drop keyspaces. On `*`, also create them and administer the cluster.
     Admin,
 }
 
@@ -215,7 +215,7 @@ pub struct Credential {
 }
 
 /// The weight and the quotas of all credentials with one name (docs/tenants.md). Each node applies them by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TenantLimits {
     /// The share of a busy node, relative to other credentials; 1 to 10,000.
     pub weight: u16,
@@ -230,6 +230,46 @@ pub struct TenantLimits {
 impl Default for TenantLimits {
     fn default() -> Self {
         Self { weight: Tenant::WEIGHT, rate: None, watches: None, connections: None }
+    }
+}
+
+/// A change of `TenantLimits`. `None` keeps a value, and `UNLIMITED` removes a quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitsChange {
+    /// The new weight, 1 to `WEIGHT_MAX`.
+    pub weight: Option<u16>,
+    /// Operations per second, at least 1.
+    pub rate: Option<u32>,
+    /// Most watches, at least 1.
+    pub watches: Option<u32>,
+    /// Most connections, at least 1.
+    pub connections: Option<u32>,
+}
+
+impl LimitsChange {
+    /// The value that removes a quota.
+    pub const UNLIMITED: u32 = u32::MAX;
+    /// The highest weight.
+    pub const WEIGHT_MAX: u16 = 10_000;
+
+    /// Returns the limits after this change.
+    ///
+    /// # Errors
+    /// `bad_request`: a value is out of range.
+    pub fn applied_to(self, limits: TenantLimits) -> Result<TenantLimits, RequestError> {
+        let weight = self.weight.unwrap_or(limits.weight);
+        if !(1..=Self::WEIGHT_MAX).contains(&weight) || [self.rate, self.watches, self.connections].contains(&Some(0)) {
+            let reason = format!("a weight is 1 to {}, and a quota at least 1", Self::WEIGHT_MAX);
+            return Err(RequestError::BadRequest { reason });
+        }
+
+        let quota = |new: Option<u32>, old| new.or(old).filter(|limit| *limit != Self::UNLIMITED);
+        Ok(TenantLimits {
+            weight,
+            rate: quota(self.rate, limits.rate),
+            watches: quota(self.watches, limits.watches),
+            connections: quota(self.connections, limits.connections),
+        })
     }
 }
 
@@ -264,6 +304,9 @@ impl Credential {
             return Err(RequestError::BadRequest {
                 reason: "the name of a credential must not contain control characters".into(),
             });
+        }
+        if BUILT_IN_TENANTS.iter().any(|(_, name)| *name == self.name) {
+            return Err(RequestError::BadRequest { reason: format!("the name `{}` is reserved", self.name) });
         }
         if self.name.len() > NAME_BYTES_MAX {
             return limit("credential_name", self.name.len(), NAME_BYTES_MAX);
@@ -309,6 +352,9 @@ pub fn token_hash(token: &str) -> [u8; 32] {
     *blake3::hash(token.as_bytes()).as_bytes()
 }
 
+/// The tenants that have no credential, with their names in metrics.
+pub const BUILT_IN_TENANTS: [(Tenant, &str); 2] =
+    [(Tenant::OPERATOR, "(operator)"), (Tenant::BACKGROUND, "(background)")];
 /// Prefix of all tokens, so that people and secret scanners recognize them.
 pub const TOKEN_PREFIX: &str = "shoal_";
 /// Longest name of a credential in bytes.

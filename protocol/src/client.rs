@@ -195,6 +195,9 @@ pub enum ClientResponse {
     Explained(Explanation),
     /// All valid credentials, in id order.
     Credentials(Vec<Credential>),
+    /// The weights and quotas of all valid credentials, by name.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Limits(std::collections::BTreeMap<String, crate::access::TenantLimits>),
     /// The outcome of a conditional write.
     Decided(Outcome),
     /// The rate limit of repair that the cluster has now.

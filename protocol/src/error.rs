@@ -156,13 +156,6 @@ pub enum RequestError {
         /// Time to wait in ms.
         retry_after_ms: u32,
     },
-    /// The client has sent more requests to this node than its token allows. Nothing changed. Try again after
-    /// the given time.
-    #[error("too many requests; try again in {retry_after_ms} ms")]
-    RateLimited {
-        /// Time to wait in ms.
-        retry_after_ms: u32,
-    },
     /// The request would exceed a quota that an operator has set (docs/tenants.md). Nothing changed.
     #[error("quota `{}` of `{scope}` exceeded: the limit is {limit}", .quota.name())]
     QuotaExceeded {
@@ -303,10 +296,17 @@ impl RequestError {
         matches!(self, Self::Limit { limit, .. } if limit == "frame")
     }
 
+    /// Returns whether the credential has sent more operations than its quota allows.
+    #[must_use]
+    pub const fn is_rate_limit(&self) -> bool {
+        matches!(self, Self::QuotaExceeded { quota: Quota::Rate { .. }, .. })
+    }
+
     /// Returns whether a node has no capacity for another watch. Another node may have.
     #[must_use]
     pub fn is_watch_limit(&self) -> bool {
         matches!(self, Self::Limit { limit, .. } if limit == "watches")
+            || matches!(self, Self::QuotaExceeded { quota: Quota::Watches, .. })
     }
 
     /// Returns whether a write was refused because its key has many gaps of other sessions. A write without a session
@@ -343,7 +343,6 @@ impl RequestError {
             Self::Unknown { .. } => "unknown",
             Self::Unavailable { .. } => "unavailable",
             Self::Overloaded { .. } => "overloaded",
-            Self::RateLimited { .. } => "rate_limited",
             Self::QuotaExceeded { .. } => "quota_exceeded",
             Self::NotServing { .. } => "not_serving",
             Self::DiskFull => "disk_full",
@@ -364,10 +363,11 @@ impl RequestError {
     #[must_use]
     pub const fn retry_after_ms(&self) -> Option<u32> {
         if let Self::Overloaded { retry_after_ms, .. }
-        | Self::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }
-        | Self::RateLimited { retry_after_ms } = self
+        | Self::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. } = self
         {
             Some(*retry_after_ms)
+        } else if matches!(self, Self::QuotaExceeded { quota: Quota::Connections, .. }) {
+            Some(Resource::Connections.retry_after_ms())
         } else {
             None
         }
@@ -387,7 +387,6 @@ impl RequestError {
             Self::Unknown { .. }
                 | Self::Unavailable { .. }
                 | Self::Overloaded { .. }
-                | Self::RateLimited { .. }
                 | Self::QuotaExceeded { quota: Quota::Rate { .. } | Quota::Connections, .. }
                 | Self::NotServing { .. }
                 | Self::HintsFull
@@ -435,5 +434,12 @@ mod tests {
         let body = codec::encode(&Err::<(), _>(Newer::OutOfQuota { limit: 5 }));
         assert!(decode_response::<()>(&body).unwrap().unwrap_err().may_have_happened());
         assert!(decode_response::<()>(&body[1..]).is_err());
+    }
+
+    #[test]
+    fn refusals_have_the_texts_from_which_javascript_reads_their_fields() {
+        let full = RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: "app/a".into(), limit: 5 };
+        assert_eq!(full.to_string(), "quota `stored_bytes` of `app/a` exceeded: the limit is 5");
+        assert_eq!(RequestError::overloaded(Resource::Cpu).to_string(), "overloaded (cpu); try again in 50 ms");
     }
 }

@@ -25,7 +25,7 @@ from ._errors import PendingWrite, ShoalError, UnknownOutcome
 T = TypeVar("T")
 
 #: The codes after which another node, or a later attempt, may succeed.
-RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
+RETRYABLE = {"unavailable", "overloaded", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
 #: The refusals that say that a key is not as it was read.
 CHANGED = {"changed", "exists", "absent"}
 #: The refusals of a consistent keyspace. They hold for all attempts of a write.
@@ -104,6 +104,11 @@ Step = Send | Sleep | Lock | Start
 Call = Generator[Step, Any, T]
 
 
+def is_retryable(error: ShoalError) -> bool:
+    """Returns whether a later attempt may succeed. A quota that passes by itself names a delay."""
+    return error.code in RETRYABLE or "retry_after_ms" in error.problem
+
+
 def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]:
     """Waits for a lock, and returns the function that releases it."""
     release: Callable[[], None] | None = yield Lock(name, deadline - time.monotonic(), count)
@@ -168,7 +173,7 @@ class Cluster:
 
     def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
         """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts."""
-        return error.code in RETRYABLE or error.code == "untrusted" and failures_count < len(self.urls)
+        return is_retryable(error) or error.code == "untrusted" and failures_count < len(self.urls)
 
     def pause_after(self, node: int, failures_count: int) -> float:
         """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""

@@ -11,6 +11,7 @@ class ShoalError(Exception):
         super().__init__(code, detail)
         self.code, self.detail = code, detail
         #: The node's response, if there is one. After an unmet condition it has the key's `version`, `value` or `fence`.
+        #: After `overloaded` it has `resource` and `retry_after_ms`; after `quota_exceeded`, `quota`, `scope` and `limit`.
         self.problem: dict[str, Any] = {}
 
     def __str__(self) -> str:

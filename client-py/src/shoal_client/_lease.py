@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from operator import itemgetter
 from typing import Any
 
-from ._calls import RETRYABLE, Call, Cluster, Failure, Request, Sleep, Start
+from ._calls import Call, Cluster, Failure, Request, Sleep, Start, is_retryable
 from ._data import Address, Json, encode_json
 from ._errors import ShoalError
 
@@ -89,7 +89,7 @@ class Lease:
                     yield from self._apply({"renew": self.fence})
                 return
             except ShoalError as error:
-                if error.code not in {"held", "not_held", *RETRYABLE} or time.monotonic() >= give_up_at:
+                if not (error.code in {"held", "not_held"} or is_retryable(error)) or time.monotonic() >= give_up_at:
                     raise
             if not self._is_left:
                 pause = min(self._seconds / 10, WAIT_SECONDS_MAX) * random.uniform(0.5, 1.5)

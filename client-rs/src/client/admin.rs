@@ -1,8 +1,9 @@
 //! Administration: keyspaces, indexes, layouts, credentials, routes and status.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_protocol::access::{self, Credential, Grant, Proof};
+use shoal_protocol::access::{self, Credential, Grant, LimitsChange, Proof, TenantLimits};
 use shoal_protocol::address::{Address, KeyspaceName};
 use shoal_protocol::client::{
     AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceChange, KeyspaceInfo, KeyspaceRequest,
@@ -263,6 +264,35 @@ impl Client {
             .cluster_request(ClientRequest::Access(AccessRequest::Revoke { id }), Repeat::CountsOnce)
             .await?;
         credentials(response).map(drop)
+    }
+
+    /// Returns the weights and quotas of all valid credentials, by name.
+    ///
+    /// # Errors
+    /// `forbidden` without `admin:*`, or no node responded.
+    pub async fn limits(&self) -> Result<BTreeMap<String, TenantLimits>, Error> {
+        self.request_limits(AccessRequest::Limits, Repeat::Reads).await
+    }
+
+    /// Changes the weight or the quotas of all tokens and signing keys with this name, and returns the new limits. Every
+    /// reachable node then applies them, also to open connections (docs/tenants.md).
+    ///
+    /// # Errors
+    /// `bad_request`: no credential has this name, or a value is out of range. `forbidden` without `admin:*`,
+    /// `unavailable` without a majority. After `unknown`, repeat the call.
+    pub async fn set_limits(&self, name: &str, change: LimitsChange) -> Result<TenantLimits, Error> {
+        let all =
+            self.request_limits(AccessRequest::SetLimits { name: name.into(), change }, Repeat::CountsOnce).await?;
+        all.get(name).copied().ok_or_else(|| Error::unknown(None, &"the credential was revoked meanwhile"))
+    }
+
+    async fn request_limits(
+        &self,
+        request: AccessRequest,
+        repeat: Repeat,
+    ) -> Result<BTreeMap<String, TenantLimits>, Error> {
+        let response = self.engine.cluster_request(ClientRequest::Access(request), repeat).await?;
+        if let ClientResponse::Limits(all) = response { Ok(all) } else { Err(not_a("list of limits")) }
     }
 
     async fn administer(&self, request: ClientRequest, repeat: Repeat) -> Result<KeyspaceInfo, Error> {

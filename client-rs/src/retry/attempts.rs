@@ -213,8 +213,8 @@ impl Attempts {
                 // the next node adds no load.
                 let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. })
                     || error.is_watch_limit();
-                // The limit is on this client, not on the node, so other nodes would refuse as well. It also bounds the load.
-                is_throttled = matches!(error, RequestError::RateLimited { .. });
+                // The client is meant to slow down, not to move its load to another node. The quota bounds its retries.
+                is_throttled = error.is_rate_limit();
                 self.costs_budget = !is_throttled && (!did_nothing || self.failures >= self.nodes_count);
                 self.may_have_happened |= self.repeat != Repeat::Reads && error.may_have_happened();
                 pause_min = Duration::from_millis(error.retry_after_ms().unwrap_or(0).into());
@@ -295,7 +295,7 @@ const LEFT_MAX: u32 = 3;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::error::Resource;
+    use shoal_protocol::error::{Quota, Resource};
 
     use proptest::prelude::*;
     use rand_chacha::ChaCha8Rng;
@@ -338,11 +338,15 @@ mod tests {
         assert!(matches!(attempts.step(at(1), &mut budget), Step::Wait(until) if until >= at(3_001)));
     }
 
+    fn above_rate(retry_after_ms: u32) -> RequestError {
+        RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, scope: "app".into(), limit: 1 }
+    }
+
     #[test]
     fn a_rate_limited_client_waits_instead_of_trying_another_node() {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-        attempts.ended(at(1), End::Responded(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
+        attempts.ended(at(1), End::Responded(above_rate(700)), &mut rng);
         let Step::Wait(until) = attempts.step(at(1), &mut budget) else { panic!("does not wait") };
         assert!(until >= at(701));
         assert_eq!(attempts.step(until, &mut budget), Step::Start);
@@ -353,7 +357,7 @@ mod tests {
         let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
         while budget.spend() {}
         assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
-        attempts.ended(at(1), End::Responded(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
+        attempts.ended(at(1), End::Responded(above_rate(700)), &mut rng);
         assert_eq!(attempts.step(at(1_000), &mut budget), Step::Start);
     }
 

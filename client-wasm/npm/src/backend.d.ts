@@ -58,7 +58,7 @@ export interface Index extends Readonly<IndexDefinition> {
 
 /**
  * The secondary indexes of a keyspace, of which it can have 8. Browsers need none for the collections that they keep.
- * Calls fail with a `ShoalError`: `offline` if no node responds, `forbidden` if the token lacks `admin` for a change.
+ * Calls fail with a `ShoalError`: `offline` if no node responds, `forbidden` if the token lacks `admin` for a change, or `admin:*` to create a keyspace.
  *
  * ```js
  * await new Indexes({ nodes, keyspace: 'docs', token }).create('due', { collection: 'todos', path: 'due' }, { wait: true });

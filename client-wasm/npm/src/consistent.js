@@ -66,7 +66,7 @@ export class Nodes {
 
       if (isRestamped) operation.idempotency_key = result.idempotency_key;
       if (this.#node === node) this.#node++;
-      if (failures >= this.#urls.length) await sleep(result.retry_after_ms ?? PAUSE_MS);
+      if (failures >= this.#urls.length || result.quota === 'rate') await sleep(result.retry_after_ms ?? PAUSE_MS);
     }
   }
 

@@ -1,15 +1,21 @@
 // Errors with their codes. `retryable`: the same call may succeed later.
 
-const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'rate_limited', 'not_serving', 'not_available_offline', 'unknown', 'no_token']);
+const RETRYABLE = new Set(['offline', 'unavailable', 'timeout', 'overloaded', 'not_serving', 'not_available_offline', 'unknown', 'no_token']);
 
 export class ShoalError extends Error {
-  constructor(code, message, problem) {
+  constructor(code, message, problem = fieldsOf(message)) {
     super(message);
     this.name = 'ShoalError';
     this.code = code;
     if (problem) this.problem = problem;
-    this.retryable = RETRYABLE.has(code);
+    this.retryable = RETRYABLE.has(code) || ['rate', 'connections'].includes(problem?.quota);
   }
+}
+
+// Returns the fields of `overloaded` and `quota_exceeded`. The replica and other tabs pass on only the text of a `RequestError`.
+function fieldsOf(message) {
+  const [, resource, ms, quota, scope, limit] = /^overloaded \((\w+)\D+(\d+)|^quota `(\w+)` of `(.*)`\D+(\d+)$/.exec(message) ?? [];
+  return resource ? { resource, retry_after_ms: +ms } : quota && { quota, scope, limit: +limit };
 }
 
 // Returns the result of `work(signal)`. After `ms`, aborts the signal and fails with `timeout` and this message.

@@ -53,8 +53,22 @@ export function pathOf(...parts) {
   return parts.map(encodeURIComponent).join('/');
 }
 
+// Sends a request. If the nodes name a delay, waits that long and repeats it.
+export async function request(options, path, signal, ...rest) {
+  for (const deadline = performance.now() + RESPONSE_TIMEOUT_MS; ; ) {
+    try {
+      return await askEach(options, path, signal, ...rest);
+    } catch (error) {
+      // Clients that were refused together should not return together.
+      const ms = error?.problem?.retry_after_ms + 100 * Math.random();
+      if (!(performance.now() + ms < deadline)) throw error;
+      await new Promise((done) => setTimeout(done, ms));
+    }
+  }
+}
+
 // Asks one node after the other, until one responds or refuses for good. That one moves to the front of `urls`.
-export async function request({ urls, token }, path, signal, method, content) {
+async function askEach({ urls, token }, path, signal, method, content) {
   const text = await token();
   const headers = text ? { authorization: `Bearer ${text}` } : {};
   let error = new ShoalError('offline', 'no node responds');
@@ -66,7 +80,7 @@ export async function request({ urls, token }, path, signal, method, content) {
     if (body) urls.unshift(...urls.splice(urls.indexOf(url), 1));
     if (body && response.ok) return body;
     if (body?.code) error = new ShoalError(body.code, body.detail, body);
-    if (!error.retryable) break;
+    if (!error.retryable || body?.quota === 'rate') break;
   }
   throw error;
 }

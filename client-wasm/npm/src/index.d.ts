@@ -507,6 +507,12 @@ export class ShoalError extends Error {
   readonly code: string;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
-  /** Details: a versioned key's `version`, `value` or `fence`, the `place` of a `bad_query`, the `command` for `needs_index`. */
-  readonly problem?: Readonly<{ version?: number; value?: number; fence?: number; place?: string; command?: string }>;
+  /**
+   * Details: a versioned key's `version`, `value` or `fence`, the `place` of a `bad_query`, the `command` for `needs_index`,
+   * `resource` and `retry_after_ms` for `overloaded`, and `quota`, `scope` and `limit` for `quota_exceeded`.
+   */
+  readonly problem?: Readonly<{
+    version?: number; value?: number; fence?: number; place?: string; command?: string; resource?: string; retry_after_ms?: number;
+    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number;
+  }>;
 }

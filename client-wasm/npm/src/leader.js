@@ -311,7 +311,7 @@ export class Leader {
     // The message quotes the stable name of the limit (`RequestError::Limit`).
     const isFull = code === 'overloaded' || (code === 'limit' && text.includes('`watches`'));
     if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled();
-    if (!text || code === 'rate_limited') return;
+    if (!text || text.startsWith('quota `rate`')) return;
     // The state first, so that the caller of `sync` finds it.
     this.#report();
     this.#term.tell({ type: 'refused', keyspace, name, code, text });

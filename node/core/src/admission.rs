@@ -21,14 +21,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use shoal_protocol::id::Tenant;
 
-pub(crate) use self::buckets::LeakyBuckets;
+pub use self::buckets::LeakyBuckets;
+pub(crate) use self::buckets::{LeakyBucket, TenantBuckets};
 pub(crate) use self::cpu::{Backlog, CpuQueue, QUANTUM_BYTES, Quantum};
 pub use self::fair_queue::FairQueue;
 pub(crate) use self::invariants::Audit;
 pub use self::shares::{Held, Shares, admits, is_small};
 use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
-use self::usage::CredentialAccount;
-pub use self::usage::{Meter, Totals, Used};
+pub use self::usage::{CountedConnection, CredentialUsage, Meter, Totals, Used};
+use self::usage::{CredentialAccount, OpenCounts};
 pub use self::watches::WatchDemand;
 
 /// The memory limit for all clients. Clones share their counters.
@@ -60,6 +61,7 @@ struct Balance {
     budget: Arc<BudgetCounters>,
     held: AtomicUsize,
     requests_count: AtomicUsize,
+    open: OpenCounts,
 }
 
 /// Bytes counted for one account until this value is dropped.
@@ -113,6 +115,7 @@ impl Budget {
             budget: Arc::clone(&self.0),
             held: AtomicUsize::new(0),
             requests_count: AtomicUsize::new(0),
+            open: OpenCounts::default(),
         });
         accounts.insert(tenant, Arc::downgrade(&balance));
         Account(balance)

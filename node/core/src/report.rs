@@ -33,14 +33,14 @@ pub(crate) use self::topic::{NodeQuery, Topic};
 use self::topic::{Respondent, Responses};
 pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreMetrics};
 use crate::admission::Audit;
-use crate::admission::{LeakyBuckets, Reservation};
+use crate::admission::{Reservation, TenantBuckets};
 
 /// Requests that wait for the responses of nodes. `T` is the caller's name for a request.
 #[derive(Debug)]
 pub(crate) struct Gatherings<T> {
     open: Vec<Gathering<T>>,
     key_reads: KeyReads,
-    confirmations: LeakyBuckets,
+    confirmations: TenantBuckets,
     /// The number of the last request to a node.
     requests_count: u64,
 }
@@ -90,7 +90,7 @@ impl<T> Gatherings<T> {
         Self {
             open: Vec::new(),
             key_reads: KeyReads::new(),
-            confirmations: LeakyBuckets::new(CONFIRMATIONS_BURST),
+            confirmations: TenantBuckets::new(CONFIRMATIONS_BURST),
             requests_count: 0,
         }
     }
@@ -133,7 +133,7 @@ impl<T> Gatherings<T> {
     /// Counts a status that all members are to confirm, unless its tenant asks for that too often. The number of open
     /// requests does not limit this, because a client can hang up.
     pub(crate) fn admit_status(&mut self, now: Instant, tenant: Tenant) -> bool {
-        self.confirmations.add(now, Some(tenant), CONFIRMATION_INTERVAL).is_ok()
+        self.confirmations.add(now, tenant, CONFIRMATION_INTERVAL).is_ok()
     }
 
     /// Drops the requests of clients that have gone.

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use constant_time_eq::constant_time_eq_32;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use shoal_core::admission::Account;
 use shoal_core::node::Principal;
 use shoal_protocol::access::{Credential, Proof, Rights, TOKEN_PREFIX, token, token_hash};
 use shoal_protocol::client::SessionGrant;
@@ -132,17 +133,19 @@ impl PresentedCredentials {
         self.shown.verdict.get()?.as_deref().ok()
     }
 
-    /// Assigns the permit of the connection to a principal.
-    pub(crate) fn belongs_to(&self, principal: &Principal) {
-        if let Some(permit) = &self.shown.permit {
-            permit.belongs_to(&principal.name);
-        }
+    /// Assigns the permit of the connection to a tenant, unless it has one.
+    ///
+    /// # Errors
+    /// `quota_exceeded`.
+    pub(crate) fn belongs_to(&self, account: impl FnOnce() -> Account) -> Result<(), RequestError> {
+        let unassigned = self.shown.permit.as_ref().filter(|permit| permit.tenant().is_none());
+        unassigned.map_or(Ok(()), |permit| permit.belongs_to(&account()))
     }
 
     /// Returns the client for which the credentials stand. Until they are verified, this is the client's address.
     pub(crate) fn holder(&self) -> ClientKey {
         match self.principal() {
-            Some(principal) => ClientKey::Principal(principal.name.as_str().into()),
+            Some(principal) => ClientKey::Tenant(principal.tenant),
             None => self
                 .shown
                 .permit

@@ -27,6 +27,7 @@ mod problem;
 mod request_id;
 mod routes;
 mod secure;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -187,7 +188,7 @@ async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
                 let (secure, routes, shares) = (secure.clone(), Rc::clone(&routes), Rc::clone(&shares));
                 spawn_local(async move {
                     let conversation = pin!(converse(stream, link, &secure, routes));
-                    let is_known = || permit.principal().is_some() || permit.address().is_some();
+                    let is_known = || permit.tenant().is_some() || permit.address().is_some();
                     let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
                     if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {

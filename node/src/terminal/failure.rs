@@ -89,6 +89,11 @@ impl Failure {
         &self.message
     }
 
+    /// Returns whether the credential is above its rate. The message begins with the stable name of the quota.
+    pub(crate) fn is_rate_limit(&self) -> bool {
+        self.code() == "quota_exceeded" && self.message.starts_with("quota `rate`")
+    }
+
     /// Returns the write whose outcome is unknown.
     pub(crate) fn operation(&self) -> Option<&BoundOperation> {
         self.operation.as_deref()

@@ -6,11 +6,11 @@
 
 use std::fmt;
 use std::io::IsTerminal;
-use std::num::NonZeroU32;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
-use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
+use shoal_core::admission::LeakyBuckets;
 use shoal_protocol::access::is_formatting;
-use tracing::callsite::Identifier;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -40,11 +40,22 @@ pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
 }
 
 /// Limits the lines from each place in a library. Lines for debugging are not limited.
-struct LibraryLimit(DefaultKeyedRateLimiter<Identifier>);
+struct LibraryLimit {
+    lines: Mutex<LeakyBuckets<&'static str>>,
+    began: Instant,
+}
 
 impl LibraryLimit {
+    const INTERVAL: Duration = Duration::from_millis(60_000 / LIBRARY_LINES_PER_MINUTE as u64);
+
     fn new() -> Self {
-        Self(RateLimiter::keyed(Quota::per_minute(LIBRARY_LINES_PER_MINUTE)))
+        let lines = LeakyBuckets::new(Self::INTERVAL * (LIBRARY_LINES_PER_MINUTE - 1));
+        Self { lines: Mutex::new(lines), began: Instant::now() }
+    }
+
+    fn admits(&self, place: &'static str) -> bool {
+        let now = shoal_protocol::time::Instant(0) + self.began.elapsed();
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner).add(now, place, Self::INTERVAL).is_ok()
     }
 }
 
@@ -52,7 +63,7 @@ impl<S: Subscriber> Layer<S> for LibraryLimit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let place = event.metadata();
         let is_ours = place.target().starts_with("shoal") || place.target() == "audit";
-        is_ours || *place.level() >= Level::DEBUG || self.0.check_key(&place.callsite()).is_ok()
+        is_ours || *place.level() >= Level::DEBUG || self.admits(place.name())
     }
 }
 
@@ -76,7 +87,7 @@ pub(crate) fn escaped(text: &str) -> String {
     shown
 }
 
-const LIBRARY_LINES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
+const LIBRARY_LINES_PER_MINUTE: u32 = 10;
 
 #[cfg(test)]
 mod tests {

@@ -186,4 +186,15 @@ pub enum AccessRequest {
         /// The credential's id.
         id: CredentialId,
     },
+    /// List the weights and quotas. Response: `Limits`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Limits,
+    /// Change the weight or the quotas of all credentials with one name. Response: `Limits`, once a majority has stored that.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    SetLimits {
+        /// The name of a valid credential.
+        name: String,
+        /// The new values.
+        change: crate::access::LimitsChange,
+    },
 }

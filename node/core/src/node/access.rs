@@ -68,7 +68,6 @@ impl Principal {
         match request {
             ClientRequest::Keyspace(request) => match request {
                 KeyspaceRequest::Indexes { name, request: IndexRequest::Create { .. } | IndexRequest::Drop { .. } }
-                | KeyspaceRequest::Create { name, .. }
                 | KeyspaceRequest::Set { name, .. }
                 | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
                 KeyspaceRequest::Show { name } | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
@@ -78,6 +77,8 @@ impl Principal {
                         rights.check(Right::Read, name, None)
                     }
                 }
+                // A keyspace takes an id for ever, and a new replication class adds partitions to every node.
+                KeyspaceRequest::Create { .. } => rights.check_everywhere(Right::Admin),
                 KeyspaceRequest::List => Ok(()),
             },
             ClientRequest::Cluster(request) => match request {
@@ -179,6 +180,10 @@ impl Node {
 
     pub(super) fn credentials_report(&self) -> ClientResponse {
         ClientResponse::Credentials(self.credentials().cloned().collect())
+    }
+
+    pub(super) fn limits_report(&self) -> ClientResponse {
+        ClientResponse::Limits(self.cluster.metadata.state().tenant_limits())
     }
 
     /// Returns the keyspaces that a caller with these rights may see, sorted by name.
@@ -333,7 +338,9 @@ mod tests {
                 let (proof, grants) = (Proof::Token([1; 32]), vec![Grant::everywhere(Right::Admin)]);
                 AccessRequest::Add(Credential { name: "x".into(), proof, grants, expires_at: None })
             }
-            AccessRequest::Add(_) => return None,
+            AccessRequest::Add(_) => AccessRequest::Limits,
+            AccessRequest::Limits => AccessRequest::SetLimits { name: "x".into(), change: Default::default() },
+            AccessRequest::SetLimits { .. } => return None,
         })
     }
 
@@ -431,5 +438,15 @@ mod tests {
             panic!()
         };
         assert_eq!(listed.iter().map(|info| info.name.as_str()).collect::<String>(), "abcde");
+    }
+
+    #[test]
+    fn only_an_admin_of_everything_creates_keyspaces() {
+        let create = KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec: spec() };
+        let is_allowed = |grant: &str| {
+            let principal = Principal { rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+            principal.check_rights(&ClientRequest::Keyspace(create.clone())).is_ok()
+        };
+        assert_eq!(["admin:app", "write:*", "admin:*"].map(is_allowed), [false, false, true]);
     }
 }

@@ -77,6 +77,7 @@ impl Node {
         let WaitingClient { tag, deadline } = client;
         let request = self.routing.calls.fresh(Owner::Metadata);
         let report: Report = match command {
+            IntentCommand::SetLimits(..) => Self::limits_report,
             IntentCommand::Register(_) | IntentCommand::Revoke(_) => Self::credentials_report,
             IntentCommand::SetRepairRate(_) => {
                 |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())

@@ -120,6 +120,10 @@ impl Node {
             ClientRequest::Access(AccessRequest::Add(credential)) => {
                 self.intend(now, waiting, IntentCommand::Register(credential), out);
             }
+            ClientRequest::Access(AccessRequest::Limits) => respond(tag, Ok(self.limits_report()), out),
+            ClientRequest::Access(AccessRequest::SetLimits { name, change }) => {
+                self.intend(now, waiting, IntentCommand::SetLimits(name, change), out);
+            }
             ClientRequest::Access(AccessRequest::Revoke { id }) => {
                 self.intend(now, waiting, IntentCommand::Revoke(id), out);
             }

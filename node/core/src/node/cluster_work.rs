@@ -1,6 +1,6 @@
 //! Limits the rate of requests that make the whole cluster work: changes of keyspaces, and costly reports.
 //!
-//! Shape: one leaky bucket for each tenant. All workers share it, because a client can choose its worker.
+//! Shape: one leaky bucket for each credential. All workers share it, because a client can choose its worker.
 //! Operators have no limit.
 
 use std::sync::{Mutex, PoisonError};
@@ -14,15 +14,15 @@ use shoal_protocol::index::IndexRequest;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
 
-use crate::admission::LeakyBuckets;
+use crate::admission::TenantBuckets;
 
 /// The costly requests that tenants have made recently.
 #[derive(Debug)]
-pub(super) struct ClusterWork(Mutex<LeakyBuckets>);
+pub(super) struct ClusterWork(Mutex<TenantBuckets>);
 
 impl ClusterWork {
     pub(super) const fn new() -> Self {
-        Self(Mutex::new(LeakyBuckets::new(BURST)))
+        Self(Mutex::new(TenantBuckets::new(BURST)))
     }
 
     /// Counts a request, if it is costly.
@@ -38,7 +38,7 @@ impl ClusterWork {
     ) -> Result<(), RequestError> {
         match interval_of(request) {
             Some(interval) if rights.check_everywhere(Right::Admin).is_err() => {
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, Some(tenant), interval)
+                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, tenant, interval)
             }
             Some(_) | None => Ok(()),
         }

@@ -33,7 +33,7 @@ impl Node {
     /// Returns this node's metrics.
     #[must_use]
     pub fn metrics(&self, now: Instant) -> NodeMetrics {
-        self.report_view(now).metrics(now)
+        self.report_view(now).metrics(now, self.budget.usage())
     }
 
     /// Returns this node's report on the layouts, without sizes.

@@ -1,14 +1,11 @@
 //! A rate limit, in bytes and in objects per second. Repair has one, and handoff has one.
 //!
-//! Shape: two levels, which rise with time, up to the amount of one second. What was moved is subtracted
-//! afterwards, because its size is not known earlier. While a level is below zero, nothing more may be requested.
-//! Units: bytes, objects, µs.
-//! Invariant: in any time span, no more is moved than the rates allow for it, plus the amount of one second, plus the
-//! responses that were in flight when a level fell below zero.
-
-use std::time::Duration;
+//! Shape: two leaky buckets, each with a burst of one second. What was moved is added afterwards, because its size is not
+//! known earlier.
 
 use shoal_protocol::time::Instant;
+
+use crate::admission::LeakyBucket;
 
 /// An amount of data that was sent or received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,58 +24,42 @@ impl Moved {
 
 #[derive(Debug)]
 pub(super) struct RateLimit {
-    /// Bytes and objects per second.
-    rates: [u64; 2],
-    /// How much may be moved now, in millionths of a byte and of an object.
-    levels: [i128; 2],
-    filled_at: Instant,
+    bytes: LeakyBucket,
+    objects: LeakyBucket,
 }
 
 impl RateLimit {
     pub(super) fn new(bytes_per_s: u64, objects_per_s: u64) -> Self {
-        let rates = [bytes_per_s.max(1), objects_per_s.max(1)];
-        Self { rates, levels: rates.map(full), filled_at: Instant(0) }
+        let [bytes, objects] = [bytes_per_s, objects_per_s].map(|rate| LeakyBucket::new(rate, rate));
+        Self { bytes, objects }
     }
 
     pub(super) const fn rate(&self) -> Moved {
-        Moved { bytes: self.rates[0], objects: self.rates[1] }
+        Moved { bytes: self.bytes.per_s(), objects: self.objects.per_s() }
     }
 
-    /// Changes the rates. A level below zero rises at the new rate.
     pub(super) fn set_rate(&mut self, now: Instant, rate: Moved) {
-        self.ready_at(now);
-        self.rates = [rate.bytes.max(1), rate.objects.max(1)];
+        self.bytes.set_rate(now, rate.bytes, rate.bytes);
+        self.objects.set_rate(now, rate.objects, rate.objects);
     }
 
     /// Returns when something may be requested; `now` if that is possible at once.
     pub(super) fn ready_at(&mut self, now: Instant) -> Instant {
-        let passed = i128::try_from(now.since(self.filled_at).as_micros()).unwrap_or(i128::MAX / (1 << 64));
-        self.filled_at = now;
-        let mut wait_us = 0;
-        for (level, rate) in self.levels.iter_mut().zip(self.rates) {
-            *level = (*level + passed * i128::from(rate)).min(full(rate));
-            if *level < 0 {
-                wait_us = wait_us.max(-*level / i128::from(rate) + 1);
-            }
-        }
-        now + Duration::from_micros(u64::try_from(wait_us).unwrap_or(u64::MAX / 2))
+        self.bytes.leak(now);
+        self.objects.leak(now);
+        now + self.bytes.wait(now).max(self.objects.wait(now))
     }
 
     pub(super) fn spend(&mut self, moved: Moved) {
-        for (level, spent) in self.levels.iter_mut().zip([moved.bytes, moved.objects]) {
-            *level -= i128::from(spent) * MILLION;
-        }
+        self.bytes.add(moved.bytes);
+        self.objects.add(moved.objects);
     }
 }
 
-fn full(rate: u64) -> i128 {
-    i128::from(rate) * MILLION
-}
-
-const MILLION: i128 = 1_000_000;
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -10,6 +10,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::{DiskSpace, RowCounts, SizedCollection};
 
 use super::{Audience, ReportView, StoreMetrics};
+use crate::admission::CredentialUsage;
 use crate::coordinator::{Coordinator, CoordinatorMetrics, HotCollection};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
@@ -27,11 +28,13 @@ pub struct NodeMetrics {
     pub largest: Vec<(KeyspaceName, SizedCollection)>,
     /// The rows on this node of each keyspace that has any, in the order of the names.
     pub keyspaces: BTreeMap<KeyspaceName, RowCounts>,
+    /// What each credential uses of this node, in the order of the names.
+    pub tenants: Vec<CredentialUsage>,
 }
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's metrics.
-    pub(crate) fn metrics(&self, now: Instant) -> NodeMetrics {
+    pub(crate) fn metrics(&self, now: Instant, tenants: Vec<CredentialUsage>) -> NodeMetrics {
         let name = |keyspace: KeyspaceId| self.view.metadata.keyspace_by_id(keyspace).map(|info| info.name.clone());
         let hottest =
             Coordinator::hottest(&self.coordinators).into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
@@ -39,6 +42,7 @@ impl<T: Copy> ReportView<'_, T> {
             status: self.status(now, Audience::Anyone),
             requests: self.coordinators.iter().map(|one| one.metrics()).sum(),
             hottest: hottest.collect(),
+            tenants,
             largest: self.largest_collections().map(|(keyspace, one)| (keyspace.clone(), one.clone())).collect(),
             keyspaces: self.stores.keyspaces.iter().filter_map(|(id, counts)| Some((name(*id)?, *counts))).collect(),
         }

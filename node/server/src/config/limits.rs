@@ -13,7 +13,6 @@ use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::object::DEPTH_MAX;
 
 use super::ConfigError;
-pub use crate::limits::rates::RateLimits;
 use crate::os::memory;
 
 /// All limits of a server.
@@ -27,8 +26,6 @@ pub struct ServerLimits {
     pub node: NodeLimits,
     /// Limits of its files.
     pub disk: DiskLimits,
-    /// Limits of each token.
-    pub rate: RateLimits,
 }
 
 /// Limits of one connection.
@@ -204,11 +201,6 @@ limits! {
     link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;
     /// How long a client or node can read nothing of what waits for it before its connection ends.
     link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
-    /// Operations per second that one token can send to this node. Items of a batch count one by one; further
-    /// requests fail with `rate_limited`.
-    token_operations_per_s: rate.operations_per_s, "COUNT", RATE_MAX;
-    /// Maximum operations of one token at once, if this is more than the operations of a second.
-    token_burst: rate.burst, "COUNT", RATE_MAX;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
     /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows file; beyond that,
@@ -264,8 +256,6 @@ const GROWN_BYTES_MAX: usize = 2 << 30;
 /// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of three kinds, and
 /// the buffers of a WebSocket alone can take a quarter of this. They count in no share.
 const MEMORY_PER_CONNECTION: u64 = 2 << 20;
-/// One operation per nanosecond.
-const RATE_MAX: usize = 1_000_000_000;
 /// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `anti_entropy_period_ms`.
 const DAY_MS: usize = 24 * 60 * 60 * 1_000;
 

@@ -8,16 +8,17 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{BatchItem, ClientCall, ClientRequest, DataRequest, check_batch};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Tenant;
 
 use super::links::frame_limit;
 use crate::limits::connection_limit::ClientKey;
 use crate::limits::slots::FairSlots;
 
-/// Decodes a request of this principal.
+/// Decodes a request of this tenant.
 ///
 /// # Errors
 /// The request is invalid, above a limit, or of a newer version.
-pub(crate) async fn decode_call(body: Bytes, principal: &str, slots: &FairSlots) -> Result<ClientCall, RequestError> {
+pub(crate) async fn decode_call(body: Bytes, tenant: Tenant, slots: &FairSlots) -> Result<ClientCall, RequestError> {
     let bytes = body.len();
     let checked = move |call: ClientCall| check_size(&call.request, bytes).map(|()| call);
     if let Some(call) = codec::decode_if_simple(&body) {
@@ -29,7 +30,7 @@ pub(crate) async fn decode_call(body: Bytes, principal: &str, slots: &FairSlots)
         Err(error) if error.is_unknown_variant() => Err(RequestError::Unsupported),
         Err(error) => Err(RequestError::BadRequest { reason: error.to_string() }),
     };
-    let slot = slots.take(ClientKey::Principal(principal.into())).await;
+    let slot = slots.take(ClientKey::Tenant(tenant)).await;
     slot.run(decode).await.map_err(|error| RequestError::NotServing { reason: error.to_string() })?
 }
 
@@ -82,10 +83,10 @@ mod tests {
         let decode = |count| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
             let request = ClientRequest::Batch(vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); count]);
-            decode_call(codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(), "ada", &slots)
+            decode_call(codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(), "ada".into(), &slots)
         };
 
-        let taken = slots.take(ClientKey::Principal("bob".into())).await;
+        let taken = slots.take(ClientKey::Tenant("bob".into())).await;
         assert!(matches!(decode(10).now_or_never(), Some(Ok(_))));
         assert!(decode(BATCH_COUNT_MAX).now_or_never().is_none());
         drop(taken);
@@ -96,12 +97,12 @@ mod tests {
     #[tokio::test]
     async fn a_very_large_request_with_few_values_is_queued() {
         let slots = FairSlots::new(1);
-        let _taken = slots.take(ClientKey::Principal("bob".into())).await;
+        let _taken = slots.take(ClientKey::Tenant("bob".into())).await;
         let waits = |key_bytes| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; key_bytes].into() };
             let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
             let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
-            decode_call(body, "ada", &slots).now_or_never().is_none()
+            decode_call(body, "ada".into(), &slots).now_or_never().is_none()
         };
         assert_eq!([1 << 20, 8 << 20].map(waits), [false, true]);
     }

@@ -63,7 +63,9 @@ where
             .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
-        permit.belongs_to(&principal.name);
+        if let Some(account) = outbox.account() {
+            permit.belongs_to(&account).map_err(LinkEnd::Refused)?;
+        }
         let caller = Caller { session: welcome.session.actor, principal, features };
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
@@ -225,9 +227,14 @@ async fn take_client_call(
         send_response(outbox, request, &Err::<ClientResponse, _>(error))
     };
 
+    let overloaded = |resource| match outbox.account() {
+        Some(account) => account.refuse(RequestError::overloaded(resource)),
+        None => RequestError::overloaded(resource),
+    };
+
     let is_in_doubt = match admit(&frame, None, outbox)? {
         Capacity::Yes => false,
-        Capacity::No => return refuse(RequestError::overloaded(Resource::Requests)),
+        Capacity::No => return refuse(overloaded(Resource::Requests)),
         Capacity::OnlyForStatus => true,
     };
 
@@ -238,13 +245,13 @@ async fn take_client_call(
             outbox.enlarge(request, list_bytes(&call.request))
         }
     };
-    let error = match decode_call(frame.body, &caller.principal.name, &sender.decoder).await {
+    let error = match decode_call(frame.body, caller.principal.tenant, &sender.decoder).await {
         Ok(call) if has_capacity(&call) => {
             let place = sender.reserve().await?;
             place.send(Event::Input(Input::ClientCall { connection, request, caller: caller.clone(), call }));
             return Ok(());
         }
-        Ok(_) => RequestError::overloaded(Resource::Requests),
+        Ok(_) => overloaded(Resource::Memory),
         Err(error) => error,
     };
     outbox.settle(request);

@@ -146,6 +146,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/repair", get(cluster::repair)),
         ("get", "/v1/collections", get(cluster::collections)),
         ("get", "/v1/explain/{*address}", get(cluster::explain)),
+        ("get", "/v1/tenants", get(super::tenants::list)),
         ("get", "/v1/openapi.json", get(async |_: HttpCaller| ([(CONTENT_TYPE, JSON)], DESCRIPTION))),
     ]
 }

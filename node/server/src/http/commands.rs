@@ -89,7 +89,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_with_many_commands_lets_others_wait_for_one_round_only_even_if_its_requests_are_not_polled() {
         let (commands, mut receiver) = CommandSender::new();
-        let client = |name: &str| ClientKey::Principal(name.into());
+        let client = |name: &str| ClientKey::Tenant(name.into());
         let status = || RouteCommand::Status(oneshot::channel().0);
         let many = (0..10 * COUNT_MAX).map(|_| commands.send(client("hog"), status()));
         let mut many = Box::pin(unconstrained(join_all(many)));

@@ -53,6 +53,7 @@ const FILES: &[(&str, &str)] = texts![
     "paging.js",
     "runbook.js",
     "style.css",
+    "tenants.js",
     "values.js",
     "runbooks/away-node.txt",
     "runbooks/damaged-disk.txt",

@@ -2,7 +2,7 @@
 //!
 //! Shape: each metric of the status becomes a gauge of the same name, unless `FAMILIES` describes it
 //! otherwise. Values have base units, which are part of the names.
-//! Invariants: labels contain only names of this program and of nodes, never data, because metrics are kept
+//! Invariants: labels contain only names of this program, nodes and credentials, never data, because metrics are kept
 //! for long and read by people without access to the data. Every metric is in docs/metrics.md.
 
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ pub(super) struct NodeCollector(pub(super) NodeMetrics);
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_status(&mut encoder)?;
+        super::tenants::encode(&mut encoder, &self.0.tenants)?;
         self.encode_requests(&mut encoder)
     }
 }

@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::json;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{Quota, RequestError};
 
 /// A response that is an error.
 #[derive(Clone, Debug)]
@@ -159,7 +159,10 @@ impl From<RequestError> for Problem {
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
             "superseded" | "counter_changed" => StatusCode::CONFLICT,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
-            "rate_limited" => StatusCode::TOO_MANY_REQUESTS,
+            "quota_exceeded" if matches!(error, RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }) => {
+                StatusCode::INSUFFICIENT_STORAGE
+            }
+            "quota_exceeded" => StatusCode::TOO_MANY_REQUESTS,
             "overloaded" | "unavailable" | "not_serving" | "hints_full" => StatusCode::SERVICE_UNAVAILABLE,
             "disk_full" => StatusCode::INSUFFICIENT_STORAGE,
             "unknown" | "timeout" | "stale" => StatusCode::GATEWAY_TIMEOUT,
@@ -170,6 +173,10 @@ impl From<RequestError> for Problem {
             problem.with(json!({ "place": place }))
         } else if let RequestError::NeedsIndex { command, .. } = error {
             problem.with(json!({ "command": command }))
+        } else if let RequestError::Overloaded { resource, .. } = error {
+            problem.with(json!({ "resource": resource.name() }))
+        } else if let RequestError::QuotaExceeded { quota, scope, limit } = error {
+            problem.with(json!({ "quota": quota.name(), "scope": scope, "limit": limit }))
         } else {
             problem
         }
@@ -206,5 +213,14 @@ mod tests {
                 && detail.ends_with("€ for a number")
                 && detail.len() < 2 * DETAIL_BYTES_MAX
         );
+    }
+
+    #[test]
+    fn a_refusal_names_its_resource_or_quota() {
+        let document = |error| json!(Problem::from(error).document());
+        let busy = document(RequestError::overloaded(shoal_protocol::error::Resource::Memory));
+        assert_eq!(json!([busy["status"], busy["resource"], busy["retry_after_ms"]]), json!([503, "memory", 1_000]));
+        let full = document(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: "app".into(), limit: 5 });
+        assert_eq!(json!([full["status"], full["quota"], full["retry_after_ms"]]), json!([507, "stored_bytes", null]));
     }
 }

@@ -1,9 +1,10 @@
 //! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
 //!
-//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the
+//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a tenant once the
 //! client is authenticated. Clients that are not authenticated (*unauthenticated clients*) lose their permits first:
-//! the address with the most connections loses its oldest one. If there are few unauthenticated clients, the principal
-//! with the most connections loses its oldest one. So a single client can use all permits, but cannot keep others out.
+//! the address with the most connections loses its oldest one. If there are few unauthenticated clients, the credential
+//! with the most connections loses one: the oldest of its subject that has the most. So a single client can use all
+//! permits, but cannot keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
 use std::cmp::Reverse;
@@ -12,6 +13,9 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use shoal_core::admission::{Account, CountedConnection};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Tenant;
 use tokio::sync::Notify;
 
 use super::time_shares::Payer;
@@ -33,10 +37,17 @@ struct Permits {
     /// The numbers of each holder's permits.
     held: BTreeMap<ClientKey, BTreeSet<u64>>,
     /// The ranks of the holders, so that a flood of connections needs no search.
-    unauthenticated: BTreeSet<HolderRank>,
-    principals: BTreeSet<HolderRank>,
-    unauthenticated_count: usize,
+    unauthenticated: Holders,
+    credentials: BTreeMap<u64, Holders>,
+    /// The count of permits and the id of each credential.
+    by_count: BTreeSet<(usize, u64)>,
     last: u64,
+}
+
+#[derive(Debug, Default)]
+struct Holders {
+    ranks: BTreeSet<HolderRank>,
+    permits_count: usize,
 }
 
 /// The count of a holder's permits, and the number of its oldest one. The highest rank loses that permit.
@@ -54,7 +65,7 @@ pub(crate) enum ClientKey {
     /// A client that is not authenticated, with its address. If a proxy has not forwarded that address, the
     /// connection gets a number of its own.
     Unauthenticated(Option<IpAddr>, u64),
-    Principal(Arc<str>),
+    Tenant(Tenant),
 }
 
 impl ClientKey {
@@ -70,7 +81,7 @@ pub(crate) struct ConnectionPermit {
     number: u64,
     /// The client's address. On the connection of a proxy, it changes with each request.
     address: Mutex<Option<IpAddr>>,
-    principal: OnceLock<Arc<str>>,
+    tenant: OnceLock<CountedConnection>,
     is_nodes: AtomicBool,
     lost: Arc<Notify>,
 }
@@ -97,8 +108,8 @@ impl ConnectionLimit {
             number,
             PermitEntry { holder: ClientKey::unauthenticated(address, number), lost: Arc::clone(&lost) },
         );
-        let (principal, is_nodes) = Default::default();
-        Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), principal, is_nodes, lost })
+        let (tenant, is_nodes) = Default::default();
+        Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), tenant, is_nodes, lost })
     }
 
     fn permits(&self) -> MutexGuard<'_, Permits> {
@@ -109,12 +120,13 @@ impl ConnectionLimit {
 impl Permits {
     /// Returns the connection that loses its permit to the next one.
     fn loser(&self, count_max: usize) -> Option<u64> {
-        let largest = self.principals.last().filter(|(count, _)| *count > count_max / SMALL_PART);
-        let (_, Reverse(oldest)) = match largest {
-            Some(largest) if self.unauthenticated_count <= count_max / UNAUTHENTICATED_PART => largest,
-            Some(_) | None => self.unauthenticated.last()?,
+        let holders = match self.by_count.last().filter(|(count, _)| *count > count_max / SMALL_PART) {
+            Some((_, largest)) if self.unauthenticated.permits_count <= count_max / UNAUTHENTICATED_PART => {
+                self.credentials.get(largest)?
+            }
+            Some(_) | None => &self.unauthenticated,
         };
-        Some(*oldest)
+        holders.ranks.last().map(|(_, Reverse(oldest))| *oldest)
     }
 
     fn insert(&mut self, number: u64, entry: PermitEntry) {
@@ -134,12 +146,18 @@ impl Permits {
         let rank = |numbers: &BTreeSet<u64>| Some((numbers.len(), Reverse(*numbers.first()?)));
         let (before, rank_before) = (numbers.len(), rank(&numbers));
         change(&mut numbers);
-        let ranks = if matches!(holder, ClientKey::Unauthenticated(..)) {
-            self.unauthenticated_count = self.unauthenticated_count + numbers.len() - before;
-            &mut self.unauthenticated
-        } else {
-            &mut self.principals
+
+        let Holders { ranks, permits_count } = match holder {
+            ClientKey::Unauthenticated(..) => &mut self.unauthenticated,
+            ClientKey::Tenant(tenant) => self.credentials.entry(tenant.credential).or_default(),
         };
+        let count_after = *permits_count + numbers.len() - before;
+        if let ClientKey::Tenant(tenant) = holder {
+            self.by_count.remove(&(*permits_count, tenant.credential));
+            self.by_count.insert((count_after, tenant.credential));
+        }
+        *permits_count = count_after;
+
         if let Some(rank) = rank_before {
             ranks.remove(&rank);
         }
@@ -151,19 +169,21 @@ impl Permits {
 }
 
 impl ConnectionPermit {
-    /// Notes that the connection belongs to this principal.
-    pub(crate) fn belongs_to(&self, name: &str) {
-        self.principal.get_or_init(|| {
-            let name: Arc<str> = name.into();
-            self.move_to(ClientKey::Principal(Arc::clone(&name)));
-            name
-        });
+    /// Notes that the connection belongs to this tenant.
+    ///
+    /// # Errors
+    /// `quota_exceeded`: its credential has too many connections. This one stays unauthenticated.
+    pub(crate) fn belongs_to(&self, account: &Account) -> Result<(), RequestError> {
+        if self.tenant.set(account.count_connection()?).is_ok() {
+            self.move_to(ClientKey::Tenant(account.tenant()));
+        }
+        Ok(())
     }
 
     /// Notes the address of the client whose request a proxy has sent on this connection.
     pub(crate) fn forwards_for(&self, address: Option<IpAddr>) {
         *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
-        if self.principal.get().is_none() {
+        if self.tenant.get().is_none() {
             self.move_to(self.unauthenticated());
         }
     }
@@ -181,9 +201,9 @@ impl ConnectionPermit {
         self.limit.permits().remove(self.number);
     }
 
-    /// Returns the name of the connection's principal; `None` until the client is authenticated.
-    pub(crate) fn principal(&self) -> Option<&str> {
-        self.principal.get().map(AsRef::as_ref)
+    /// Returns the connection's tenant; `None` until the client is authenticated.
+    pub(crate) fn tenant(&self) -> Option<Tenant> {
+        self.tenant.get().map(CountedConnection::tenant)
     }
 
     /// Returns the client's address; `None` if a proxy has not forwarded it.
@@ -198,8 +218,8 @@ impl ConnectionPermit {
 
     /// Returns the party to which the time of this connection is charged now.
     pub(crate) fn payer(&self) -> Payer {
-        match self.principal.get() {
-            Some(name) => Payer::Client(ClientKey::Principal(Arc::clone(name))),
+        match self.tenant() {
+            Some(tenant) => Payer::Client(ClientKey::Tenant(tenant)),
             None if self.is_nodes.load(Relaxed) => Payer::Nodes,
             None => Payer::Client(self.unauthenticated()),
         }
@@ -225,15 +245,16 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// While unauthenticated clients have at most one in this many permits, a principal above `SMALL_PART` loses a permit
+/// While unauthenticated clients have at most one in this many permits, a credential above `SMALL_PART` loses a permit
 /// first.
 const UNAUTHENTICATED_PART: usize = 8;
-/// A principal with no more than one in this many permits loses none.
+/// A credential with no more than one in this many permits loses none.
 const SMALL_PART: usize = 32;
 
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use shoal_core::admission::Budget;
 
     use super::*;
 
@@ -249,7 +270,7 @@ mod tests {
     fn unauthenticated_clients_give_way_first_and_of_them_the_oldest_of_the_busiest_address() {
         let limit = ConnectionLimit::new(64);
         let known = limit.enter(address(1)).unwrap();
-        known.belongs_to("ada");
+        known.belongs_to(&Budget::new(0).account("ada")).unwrap();
         let quiet = limit.enter(address(2)).unwrap();
         let crowd: Vec<ConnectionPermit> = (0..62).map(|_| limit.enter(address(3)).unwrap()).collect();
         let next = limit.enter(address(4)).unwrap();
@@ -283,7 +304,7 @@ mod tests {
         let limit = ConnectionLimit::new(64);
         let enter = |name: &str| {
             let permit = limit.enter(address(1))?;
-            permit.belongs_to(name);
+            permit.belongs_to(&Budget::new(0).account(name)).unwrap();
             Some(permit)
         };
         let all: Vec<ConnectionPermit> = (0..64).map(|_| enter("hog").unwrap()).collect();
@@ -293,7 +314,21 @@ mod tests {
         assert!(is_lost(&all[8]) && !others.iter().any(is_lost));
         drop((all, others, bob));
         let many: Vec<ConnectionPermit> = (0..64).map(|number| enter(&number.to_string()).unwrap()).collect();
-        assert!(limit.enter(address(1)).is_none(), "each principal has a small share");
+        assert!(limit.enter(address(1)).is_none(), "each tenant has a small share");
         drop(many);
+    }
+
+    #[test]
+    fn the_subjects_of_one_credential_give_way_to_another_beginning_with_the_one_that_has_most() {
+        let limit = ConnectionLimit::new(64);
+        let enter = |credential, subject| {
+            let permit = limit.enter(address(1)).unwrap();
+            permit.belongs_to(&Budget::new(0).account(Tenant { subject, ..Tenant::of(credential) })).unwrap();
+            permit
+        };
+        let crowd: Vec<_> = (0..64_u64).map(|subject| enter(1, subject.min(62))).collect();
+        let service: Vec<_> = (0..20).map(|_| enter(2, 0)).collect();
+        assert!((0..64).filter(|at| is_lost(&crowd[*at])).eq((0..19).chain([62])));
+        assert!(!service.iter().any(is_lost));
     }
 }

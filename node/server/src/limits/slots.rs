@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     fn client(name: &str) -> ClientKey {
-        ClientKey::Principal(name.into())
+        ClientKey::Tenant(name.into())
     }
 
     #[test]

@@ -253,7 +253,7 @@ mod tests {
     const QUANTUM_STEPS_COUNT: usize = (QUANTUM.as_micros() / STEP.as_micros()) as usize;
 
     fn principal(name: &str) -> Payer {
-        Payer::Client(ClientKey::Principal(name.into()))
+        Payer::Client(ClientKey::Tenant(name.into()))
     }
 
     fn unauthenticated(last: u8) -> Payer {
@@ -326,7 +326,7 @@ mod tests {
         let all = async {
             let shares = TimeShares::start();
             let slots = FairSlots::new(1);
-            let key = |name: &str| ClientKey::Principal(name.into());
+            let key = |name: &str| ClientKey::Tenant(name.into());
             let taken = slots.take(key("ada")).await;
             let count = flood(&shares, std::iter::repeat_n(principal("hog"), 500));
             let for_hog = slots.clone();

@@ -3,7 +3,7 @@
 //! QUIC keeps up to a window of data that has arrived behind a missing packet, and another one of data that is not
 //! acknowledged. The other end decides whether they fill up. So a connection begins with narrow windows. A node gets wide
 //! ones at once. A client gets them when it has moved much data, if the pool of wide windows has capacity for its
-//! principal. quinn keeps each write as a segment, and searches the unacknowledged ones from the first. So small writes
+//! tenant. quinn keeps each write as a segment, and searches the unacknowledged ones from the first. So small writes
 //! narrow the send window.
 //! Source: docs/design/wire.md#quic-settings. Units: bytes.
 
@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 
 use quinn::{Connection, VarInt};
 use shoal_core::admission::{Budget, Reservation};
+use shoal_protocol::id::Tenant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::endpoint::WINDOW_BYTES_MAX;
@@ -81,10 +82,10 @@ impl WindowPool {
         }
     }
 
-    /// Reserves wide windows for one more connection of a principal. A connection is busy in one direction at a time, so
+    /// Reserves wide windows for one more connection of a tenant. A connection is busy in one direction at a time, so
     /// one window is counted.
-    fn reserve(&self, principal: &str) -> Option<Reservation> {
-        self.budget.account(principal).reserve(WINDOW_BYTES_MAX as usize)
+    fn reserve(&self, tenant: impl Into<Tenant>) -> Option<Reservation> {
+        self.budget.account(tenant).reserve(WINDOW_BYTES_MAX as usize)
     }
 }
 
@@ -101,7 +102,7 @@ impl<'a> Windows<'a> {
         self.moved_bytes.set(self.moved_bytes.get() + bytes);
         if self.moved_bytes.get() >= NARROW_BYTES as usize && self.wide.get().is_none() {
             self.moved_bytes.set(0);
-            if let Some(reservation) = self.permit.principal().and_then(|principal| self.pool.reserve(principal)) {
+            if let Some(reservation) = self.permit.tenant().and_then(|tenant| self.pool.reserve(tenant)) {
                 self.wide.get_or_init(|| reservation);
                 self.check.widen(self.pool.receive_bytes);
                 self.connection.set_receive_window(VarInt::from_u32(self.pool.receive_bytes));

@@ -329,12 +329,8 @@ impl EventLoop<'_> {
             if let Some(id) = id {
                 self.audit.name(of, id);
             }
-            let admitted = match self.stage {
-                StopStage::Serving => self.common.rates.admit(now.instant, &caller.principal, &call.request),
-                StopStage::Draining(_) | StopStage::Leaving(_) | StopStage::Parting(_) => Err(stopping()),
-            };
-            if let Err(error) = admitted {
-                return self.respond(*connection, *request, &Err(error), None);
+            if self.stage != StopStage::Serving {
+                return self.respond(*connection, *request, &Err(stopping()), None);
             }
         }
         self.handle(input);
@@ -369,6 +365,7 @@ impl EventLoop<'_> {
         let now = self.common.node.clock.now().instant;
         self.tracer.on_response((connection, request), result.as_ref().err().map(RequestError::code), now);
         self.meter.on_response((connection, request), result, now);
+        self.count_refusals((connection, request), result, now);
         self.audit.on_response((connection, request), result, now);
         self.connections.respond_to_client(connection, request, result, reservation);
     }

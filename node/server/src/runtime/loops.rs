@@ -39,7 +39,6 @@ use crate::connection::connections::Connections;
 use crate::connection::event::{EventSender, LinkResources};
 use crate::connection::gossip::GossipLinks;
 use crate::http::{HttpServer, Web};
-use crate::limits::rates::Rates;
 use crate::os::clock::CpuTime;
 use crate::os::storage_threads::StorageThreads;
 use crate::peer::address_book::{AddressBook, Addresses};
@@ -55,7 +54,6 @@ pub(crate) struct Common {
     /// This node's id and boot nonce. They identify a connection of the node to itself.
     pub(crate) own: (NodeId, u64),
     pub(crate) authenticator: Authenticator,
-    pub(crate) rates: Rates,
     pub(crate) links: LinkCounts,
     /// The loops that have responded to their last client during a stop.
     pub(crate) drained_count: AtomicUsize,

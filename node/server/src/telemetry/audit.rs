@@ -7,19 +7,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
-use governor::state::keyed::HashMapStateStore;
-use governor::{Quota, RateLimiter};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use shoal_core::admission::LeakyBuckets;
 use shoal_core::node::{ConnectionId, Principal};
 use shoal_protocol::access::Rights;
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::RequestId;
+use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::index::IndexRequest;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
@@ -28,7 +27,6 @@ use tracing::field::display;
 use tracing::{Value, info, warn};
 
 use crate::auth::Auth;
-use crate::limits::rates::{Limiter, ManualClock};
 
 /// The requests in flight that may need a line once they are served.
 #[derive(Debug)]
@@ -38,7 +36,8 @@ pub(crate) struct Audit {
     refusals: RefusalCounts,
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
-    lines: Limiter<String, HashMapStateStore<String>>,
+    lines: LeakyBuckets<String>,
+    throttled_lines: LeakyBuckets<Tenant>,
     /// For each principal, the refusals and failed changes without a line since its last line.
     untold_counts: BTreeMap<String, u64>,
 }
@@ -72,8 +71,9 @@ impl Audit {
     }
 
     fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
-        let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
-        Self { auth, in_flight: Table::default(), refusals, lines, untold_counts: BTreeMap::new() }
+        let lines = LeakyBuckets::new(Duration::from_secs(1) / LINES_PER_S * (LINES_PER_S - 1));
+        let throttled_lines = LeakyBuckets::new(Duration::ZERO);
+        Self { auth, in_flight: Table::default(), refusals, lines, throttled_lines, untold_counts: BTreeMap::new() }
     }
 
     pub(crate) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
@@ -159,15 +159,21 @@ impl Audit {
         }
     }
 
+    /// Names the principal of a request that admission control has refused, once a minute. Metrics name no subjects.
+    pub(crate) fn throttled(&mut self, now: Instant, of: (ConnectionId, RequestId), error: &RequestError) {
+        if let Some(AuditedRequest { by, .. }) = self.in_flight.get(&of)
+            && self.throttled_lines.add(now, by.tenant, Duration::from_secs(60)).is_ok()
+        {
+            let (by, credential, address) = fields(by);
+            info!(target: "audit", by, credential, address, error = %excerpt(error), "throttled");
+        }
+    }
+
     /// Returns how many lines of a principal were left out since its last one; `None` if this line is left out, too.
     fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
-        self.lines.clock().set(now);
-        if self.lines.len() >= BUCKETS_COUNT_MAX {
-            self.lines.retain_recent();
-        }
-        if self.lines.check_key(&by.to_owned()).is_err() {
+        if self.lines.add(now, by.to_owned(), Duration::from_secs(1) / LINES_PER_S).is_err() {
             // Some principals never get another line. The metric still counts their refusals.
-            if self.untold_counts.len() >= BUCKETS_COUNT_MAX {
+            if self.untold_counts.len() >= UNTOLD_COUNT_MAX {
                 self.untold_counts.pop_first();
             }
             *self.untold_counts.entry(by.to_owned()).or_default() += 1;
@@ -225,7 +231,8 @@ fn change(request: &ClientRequest) -> Option<String> {
                 Some(format!("register credential {id} ({name}): {}", grants.join(" ")))
             }
             AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
-            AccessRequest::List => None,
+            AccessRequest::SetLimits { name, change } => Some(format!("set limits of {name:.255}: {change:?}")),
+            AccessRequest::List | AccessRequest::Limits => None,
         },
         ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
         ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
@@ -238,12 +245,12 @@ fn change(request: &ClientRequest) -> Option<String> {
     }
 }
 
-/// When there are this many buckets, those of idle principals are removed.
-const BUCKETS_COUNT_MAX: usize = 1_024;
+/// Most principals whose omitted lines are counted.
+const UNTOLD_COUNT_MAX: usize = 1_024;
 /// Most bytes of a refusal in a line; enough for every text without a long name.
 const ERROR_BYTES_MAX: usize = 200;
 /// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.
-const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
+const LINES_PER_S: u32 = 10;
 
 #[cfg(test)]
 mod tests {
@@ -279,7 +286,7 @@ mod tests {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
             audit.on_response(of, &result, Instant(0));
         }
-        assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S.get()));
+        assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S));
     }
 
     #[test]

@@ -231,7 +231,7 @@ impl PartitionBackup<'_, '_> {
 
     /// Prepares the next attempt of a pinned read, without the replicas that have failed.
     async fn recover(&mut self, retries: &mut Retries, error: Error) -> Result<(), Failure> {
-        let is_busy = ["overloaded", "rate_limited"].contains(&error.code());
+        let is_busy = error.retry_after().is_some();
         retries.pause(error).await?;
         if !is_busy && let Ok(present) = self.await_replicas(&self.position).await {
             retries.pinned_count += 1;

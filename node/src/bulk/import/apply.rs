@@ -150,7 +150,8 @@ impl<'a> Applier<'a> {
             match reason {
                 None => return Ok(refused),
                 // The cluster responds, and only slows the import down.
-                Some(error) if open.len() < open_count || error.code() == "rate_limited" => waited = Duration::ZERO,
+                Some(_) if open.len() < open_count => waited = Duration::ZERO,
+                Some(Error::Request(error)) if error.is_rate_limit() => waited = Duration::ZERO,
                 Some(error) if waited >= RETRY_FOR => return Err(error.into()),
                 Some(_) => {}
             }
@@ -369,7 +370,7 @@ impl<'a> Applier<'a> {
         }
         let stored = loop {
             match self.connect.open().await {
-                Err(failure) if failure.code() == "rate_limited" => sleep(PAUSE_FIRST).await,
+                Err(failure) if failure.is_rate_limit() => sleep(PAUSE_FIRST).await,
                 opened => break opened?.suspend(),
             }
         };
@@ -473,8 +474,9 @@ fn is_the_lines(error: &Error) -> bool {
 
 /// Whether a later attempt may succeed.
 pub(crate) fn may_pass(error: &Error) -> bool {
-    ["unavailable", "overloaded", "rate_limited", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
-        .contains(&error.code())
+    error.retry_after().is_some()
+        || ["unavailable", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
+            .contains(&error.code())
 }
 
 const PAUSE_FIRST: Duration = Duration::from_millis(100);

@@ -34,4 +34,5 @@ mod repair;
 mod secrets;
 mod servers;
 mod service;
+mod tenants;
 mod watch;

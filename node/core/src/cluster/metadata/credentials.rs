@@ -2,12 +2,13 @@
 //!
 //! Shape: id -> credential, and the ids that were revoked. A revocation is permanent and removes the record.
 //! So a revoked credential never comes back from a node that has not heard of the revocation.
+//! Weights and quotas belong to names, and outlive a revocation, so that a replaced token keeps them.
 //! Source: docs/design/security.md#access. Invariant: no id is in both.
 
 use std::collections::BTreeMap;
 
 use crdts::{CvRDT, GSet};
-use shoal_protocol::access::{Credential, Proof};
+use shoal_protocol::access::{Credential, LimitsChange, Proof, TenantLimits};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::CredentialId;
 
@@ -16,6 +17,8 @@ use shoal_protocol::id::CredentialId;
 pub(super) struct Credentials {
     pub(super) records: BTreeMap<CredentialId, Credential>,
     pub(super) revoked: GSet<CredentialId>,
+    /// The limits that were set for each name, with their revision. The larger pair wins.
+    pub(super) limits: BTreeMap<String, (u64, TenantLimits)>,
 }
 
 impl Credentials {
@@ -30,6 +33,26 @@ impl Credentials {
             }
         }
         self.records.retain(|id, _| !self.revoked.contains(id));
+        for (name, theirs) in &other.limits {
+            let mine = self.limits.entry(name.clone()).or_insert(*theirs);
+            *mine = *theirs.max(mine);
+        }
+    }
+
+    /// Returns the limits of a name, and their revision.
+    pub(super) fn limits_of(&self, name: &str) -> (u64, TenantLimits) {
+        self.limits.get(name).copied().unwrap_or_default()
+    }
+
+    /// Changes the limits of a name, and returns their new revision.
+    pub(super) fn set_limits(&mut self, name: &str, change: LimitsChange) -> Result<u64, RequestError> {
+        if !self.records.values().any(|credential| credential.name == name) {
+            return Err(RequestError::BadRequest { reason: "no token or signing key has this name".into() });
+        }
+        let (revision, limits) = self.limits_of(name);
+        let revision = revision.saturating_add(1);
+        self.limits.insert(name.into(), (revision, change.applied_to(limits)?));
+        Ok(revision)
     }
 
     /// Registers a credential, unless it is already registered.
@@ -131,5 +154,25 @@ mod tests {
         other.join(&before);
         assert_eq!(one, other);
         assert!(one.add(credential(1, "admin:app")).is_err(), "the grants of a registered credential do not change");
+    }
+
+    #[test]
+    fn limits_change_one_by_one_converge_and_outlive_the_token() {
+        let mut one = Credentials::default();
+        let rate = |rate| LimitsChange { rate: Some(rate), ..LimitsChange::default() };
+        assert!(one.set_limits("a", rate(5)).is_err(), "the name is unknown");
+        let id = one.add(credential(1, "read:app")).unwrap();
+        for invalid in [rate(0), LimitsChange { weight: Some(0), ..rate(5) }] {
+            assert!(one.set_limits("a", invalid).is_err());
+        }
+
+        one.set_limits("a", LimitsChange { weight: Some(7), ..rate(5) }).unwrap();
+        let mut other = one.clone();
+        one.set_limits("a", rate(LimitsChange::UNLIMITED)).unwrap();
+        one.revoke(id).unwrap();
+        one.join(&other);
+        other.join(&one);
+        assert_eq!(one, other);
+        assert_eq!(one.limits_of("a"), (2, TenantLimits { weight: 7, ..TenantLimits::default() }));
     }
 }

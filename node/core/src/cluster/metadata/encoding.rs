@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use crdts::{GSet, LWWReg};
 use serde::{Deserialize, Serialize};
-use shoal_protocol::access::Credential;
+use shoal_protocol::access::{Credential, TenantLimits};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
@@ -62,6 +62,7 @@ struct WireState {
     records: BTreeMap<KeyspaceId, WireRecord>,
     dropped: Vec<KeyspaceId>,
     credentials: Vec<Credential>,
+    limits: BTreeMap<String, (u64, TenantLimits)>,
     revoked: Vec<CredentialId>,
     repair_rate: (u64, RateOverride),
     #[serde(default, skip_serializing_if = "Stability::is_empty")]
@@ -111,6 +112,7 @@ pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
         records: state.keyspaces.records.iter().map(|(&id, record)| (id, WireRecord::from(record))).collect(),
         dropped: state.keyspaces.dropped.read().into_iter().collect(),
         credentials: state.credentials.records.values().cloned().collect(),
+        limits: state.credentials.limits.clone(),
         revoked: state.credentials.revoked.read().into_iter().collect(),
         repair_rate: state.repair_rate,
         stability: state.stability.clone(),
@@ -157,6 +159,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
         },
         credentials: Credentials {
             records: wire.credentials.into_iter().map(|credential| (credential.id(), credential)).collect(),
+            limits: wire.limits,
             revoked: set(wire.revoked),
         },
         repair_rate: wire.repair_rate,
@@ -165,7 +168,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
     state.prune();
 
     // Only the canonical encoding of a state is accepted.
-    let Credentials { records, revoked } = &state.credentials;
+    let Credentials { records, revoked, .. } = &state.credentials;
     let is_disjoint = state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
         && records.keys().all(|id| !revoked.contains(id));
     if is_disjoint && encode(&state) == bytes { Ok(state) } else { Err(malformed("not canonical")) }

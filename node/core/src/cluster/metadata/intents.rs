@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::access::Credential;
+use shoal_protocol::access::{Credential, LimitsChange};
 use shoal_protocol::cluster::RoleChange;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::healing::RateOverride;
@@ -47,6 +47,7 @@ pub enum IntentCommand {
     /// Let these replacement stores go on with the data that is left.
     AcceptLoss(Vec<Actor>),
     Register(Credential),
+    SetLimits(String, LimitsChange),
     Revoke(CredentialId),
     SetRepairRate(RateOverride),
     Index(IndexCommand),
@@ -64,7 +65,12 @@ impl IntentCommand {
     const fn follows_others(&self) -> bool {
         matches!(
             self,
-            Self::Set { .. } | Self::Commit | Self::SetRepairRate(_) | Self::Index(_) | Self::SetQuota { .. }
+            Self::Set { .. }
+                | Self::Commit
+                | Self::SetLimits(..)
+                | Self::SetRepairRate(_)
+                | Self::Index(_)
+                | Self::SetQuota { .. }
         )
     }
 }
@@ -149,6 +155,8 @@ enum Sought {
     /// The credential, registered or already revoked.
     Credential(CredentialId),
     Revocation(CredentialId),
+    /// The limits of a name, at this revision or a later one.
+    Limits(String, u64),
     /// These stores, declared lost.
     GivenUp(Vec<Actor>),
     /// The losses of these stores, accepted.
@@ -169,6 +177,7 @@ impl Sought {
     fn is_in(&self, state: &MetadataState) -> bool {
         let (revisions, staged) = match self {
             Self::Roles { revisions, staged } => (revisions, *staged),
+            Self::Limits(name, revision) => return state.credentials.limits_of(name).0 >= *revision,
             Self::Revocation(id) => return state.credentials.revoked.contains(id),
             Self::GivenUp(stores) => return stores.iter().all(|store| state.given_up.contains(store)),
             Self::Accepted(stores) => return stores.iter().all(|store| state.losses.accepted.contains(store)),
@@ -284,6 +293,9 @@ enum When {
 /// Applies a command to `state`, or refuses it.
 fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeers) -> Result<Sought, RequestError> {
     match command {
+        IntentCommand::SetLimits(name, change) => {
+            state.credentials.set_limits(&name, change).map(|revision| Sought::Limits(name, revision))
+        }
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
         IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
         IntentCommand::SetQuota { scope, bytes, store } => {

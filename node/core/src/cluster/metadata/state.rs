@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crdts::{CvRDT, GSet, LWWReg};
-use shoal_protocol::access::Credential;
+use shoal_protocol::access::{Credential, TenantLimits};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::healing::RateOverride;
@@ -192,6 +192,13 @@ impl MetadataState {
         self.keyspaces.dropped.read()
     }
 
+    /// Returns the weights and quotas of the valid credentials, by name.
+    #[must_use]
+    pub fn tenant_limits(&self) -> BTreeMap<String, TenantLimits> {
+        let names = self.credentials.records.values().map(|credential| &credential.name);
+        names.map(|name| (name.clone(), self.credentials.limits_of(name).1)).collect()
+    }
+
     /// Returns the credentials, by id.
     #[must_use]
     pub const fn credentials(&self) -> &BTreeMap<CredentialId, Credential> {
@@ -305,6 +312,7 @@ mod tests {
             }
             (8, _) => {
                 let name = format!("c{me}");
+                let _ = state.credentials.set_limits(&name, Default::default());
                 let grants = vec![Grant::everywhere(Right::Read)];
                 let proof = Proof::Token([(rng.next_u64() % 3) as u8; 32]);
                 let _ = state.credentials.add(Credential { name, proof, grants, expires_at: None });

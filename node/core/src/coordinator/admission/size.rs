@@ -74,6 +74,7 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Layouts(_)
         | ClientResponse::Repair(_)
         | ClientResponse::Explained(_)
+        | ClientResponse::Limits(_)
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)
         | ClientResponse::Indexes(_)

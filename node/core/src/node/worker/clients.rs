@@ -76,6 +76,7 @@ impl WorkerRun<'_> {
         let refusal = self.node.permit(now, &caller.principal, &call.request).err();
         let account = self.account_of(caller);
         self.state.cpu.quantum.spend(account.tenant(), 0);
+        let refusal = account.admit_request(now.instant, &call.request).err().or(refusal);
         let rights = caller.principal.rights.clone();
         let call = Call { session: caller.session, rights, account, deadline, request: call.request };
         refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)

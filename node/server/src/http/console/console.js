@@ -8,11 +8,12 @@ import { findings, nodesOf } from './health.js';
 import { nodesPage } from './nodes.js';
 import { overviewPage } from './overview.js';
 import { runbookPage } from './runbook.js';
+import { tenantsPage } from './tenants.js';
 
 const EVERY_MS = 2000;
 // A node responds for itself at once, so a longer silence is worth telling.
 const STATUS_WITHIN_MS = 5000;
-const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, runbooks: runbookPage };
+const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, tenants: tenantsPage, runbooks: runbookPage };
 
 const find = (selector) => document.querySelector(selector);
 

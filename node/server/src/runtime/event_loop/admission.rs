@@ -7,15 +7,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use shoal_core::admission::Account;
-use shoal_core::node::{Caller, Input, LinkId, Principal};
+use shoal_core::node::{Caller, ConnectionId, Input, LinkId, Principal};
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{ClientHello, ClientRequest, KeyspaceRequest, SessionGrant, Welcome};
+use shoal_protocol::client::{ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant, Welcome};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
-use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
 use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerHello;
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Instant, Now};
 use tracing::{debug, info, warn};
 
 use super::{EventLoop, StopStage, stopping};
@@ -36,7 +36,7 @@ impl EventLoop<'_> {
             return Err(stopping());
         }
         let principal = self.recognize(now, credentials)?;
-        self.common.rates.admit_one(now.instant, &principal)?;
+        self.admit_operation(now, &principal)?;
         let welcome = self.node.whole(|node, now, _| node.welcome(now, hello, &principal))?;
         Ok((welcome, principal))
     }
@@ -64,7 +64,7 @@ impl EventLoop<'_> {
     /// Grants a session to an HTTP caller.
     pub(super) fn grant(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<SessionGrant, RequestError> {
         let principal = self.recognize(now, credentials)?;
-        self.common.rates.admit_one(now.instant, &principal)?;
+        self.admit_operation(now, &principal)?;
         self.node.whole(|node, now, _| node.grant_session(now, &principal))
     }
 
@@ -93,9 +93,31 @@ impl EventLoop<'_> {
         }
         // The result may have been cached before the token expired.
         let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
-        found
-            .inspect(|principal| credentials.belongs_to(principal))
-            .inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))
+        let found = found.inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))?;
+        credentials.belongs_to(|| self.node.read().budget().account(found.tenant))?;
+        Ok(found)
+    }
+
+    /// Counts an action that is no request, such as a hello, for the rate of a credential.
+    fn admit_operation(&mut self, now: Now, principal: &Principal) -> Result<(), RequestError> {
+        let account = self.node.read().budget().account(principal.tenant);
+        account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error))
+    }
+
+    /// Counts a request that admission control has refused, or the refused items of a batch.
+    pub(super) fn count_refusals(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        result: &Result<ClientResponse, RequestError>,
+        now: Instant,
+    ) {
+        if let Ok(ClientResponse::Batch(items)) = result {
+            items.iter().for_each(|item| self.count_refusals(of, item, now));
+        } else if let Err(error @ (RequestError::Overloaded { .. } | RequestError::QuotaExceeded { .. })) = result {
+            let tenant = self.audit.principal(of).map_or(Tenant::OPERATOR, |principal| principal.tenant);
+            self.node.read().budget().account(tenant).refuse(error.clone());
+            self.audit.throttled(now, of, error);
+        }
     }
 
     /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
@@ -110,7 +132,7 @@ impl EventLoop<'_> {
         let account = self.node.read().budget().account(known.tenant);
         // An authentication-only check is followed by the real request, and that one is rate-limited.
         let Some(right) = right else { return Ok(account) };
-        self.common.rates.admit_one(now.instant, &known)?;
+        self.admit_operation(now, &known)?;
         let permitted = known.rights.check_everywhere(right);
         permitted.inspect_err(|error| self.audit.refused(now.instant, &known, None, error))?;
         Ok(account)

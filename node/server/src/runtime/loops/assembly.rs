@@ -23,7 +23,6 @@ use crate::auth::Authenticator;
 use crate::config::ServerConfig;
 use crate::connection::event::LinkResources;
 use crate::http::{self, HttpServer, Secure, Web};
-use crate::limits::rates::Rates;
 use crate::os::clock::{Clock, LoopTimes};
 use crate::os::disk::DirectoryDisk;
 use crate::os::storage_threads::{CommitTimes, Completions, StorageThreads};
@@ -92,7 +91,6 @@ pub(super) fn assemble(
     let common = Common {
         own: (facts.node, boot_nonce),
         authenticator: Authenticator::new(&config.access, &identity.secrets),
-        rates: Rates::new(config.limits.rate),
         links: LinkCounts::new(node.loops_count()),
         drained_count: 0.into(),
         acceptor: AcceptorLimits::new(&config.limits, window_bytes),

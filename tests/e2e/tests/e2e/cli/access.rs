@@ -200,9 +200,9 @@ fn a_node_warns_only_if_it_trusts_every_address_as_a_proxy() {
 
 #[test]
 fn an_import_above_the_rate_limit_is_slow_but_complete() {
-    let servers = Servers::start_with(1, &[("SHOAL_TOKEN_OPERATIONS_PER_S", "100"), ("SHOAL_TOKEN_BURST", "100")]);
+    let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let token = servers.run(0, &["token", "create", "slow", "--grant", "write:app"]).ok();
+    let token = servers.run(0, &["token", "create", "slow", "--grant", "write:app", "--rate", "200"]).ok();
     let place = Place::new();
     let line = |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":3}}\n");
     let records = place.write("records", &(0..500).map(line).collect::<String>());

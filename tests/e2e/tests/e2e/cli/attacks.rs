@@ -11,15 +11,14 @@ use shoal_server::allow_all_open_files;
 use shoal_server::auth::secret::ClusterSecret;
 use shoal_server::tls::{ALPN_CLIENT, ClusterCa, NODE_SERVER_NAME, client_config};
 
-use super::program::Place;
 use super::servers::Servers;
 
 /// An HTTP response.
 #[derive(Debug)]
-struct Response {
-    status: u16,
-    head: String,
-    body: String,
+pub(super) struct Response {
+    pub(super) status: u16,
+    pub(super) head: String,
+    pub(super) body: String,
 }
 
 impl Response {
@@ -32,7 +31,7 @@ impl Response {
 }
 
 /// Sends these bytes and returns the response; `None` if the server closes the connection without one.
-fn say(servers: &Servers, bytes: &[u8]) -> Option<Response> {
+pub(super) fn say(servers: &Servers, bytes: &[u8]) -> Option<Response> {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
     // The server may respond and close the connection before it has read everything.
     let _ = stream.write_all(bytes);
@@ -58,7 +57,7 @@ fn is_complete(response: &[u8]) -> bool {
     })
 }
 
-fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Response {
+pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Response {
     let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let body = match (method, path) {
         ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
@@ -175,28 +174,6 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
 
     servers.run(0, &["put", "app/c/k", "1"]).ok();
     assert_eq!(servers.run(0, &["get", "app/c/k"]).ok(), "1\n");
-}
-
-#[test]
-fn a_client_above_its_rate_limit_is_told_when_to_retry_and_does_so() {
-    let servers = Servers::start_with(1, &[("SHOAL_TOKEN_OPERATIONS_PER_S", "5"), ("SHOAL_TOKEN_BURST", "50")]);
-    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
-    let token = servers.run(0, &["token", "create", "busy", "--grant", "write:app"]).ok();
-    let refused = loop {
-        let response = send_request(&servers, "GET", "/v1/data/app/c/", Some(token.trim()));
-        if response.status != 200 {
-            break response;
-        }
-    };
-    assert_eq!((refused.status, &*refused.code()), (429, "rate_limited"));
-    assert!(refused.head.contains("\r\nretry-after: 1") && refused.body.contains("retry_after_ms"), "{refused:?}");
-
-    let place = Place::new();
-    for number in 0..3 {
-        let mut command = place.command(&["--url", servers.url(0), "counter", "add", "app/c/n", "1"]);
-        let output = command.env("SHOAL_TOKEN", token.trim()).output().unwrap();
-        assert!(output.status.success(), "{number}: {output:?}");
-    }
 }
 
 /// Returns the server's peak memory use.
