@@ -5,6 +5,7 @@
 #![expect(clippy::disallowed_types, reason = "no function of `Table` depends on the order of its map")]
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
 use foldhash::fast::RandomState;
@@ -86,6 +87,27 @@ impl<K: Hash + Ord, V> Table<K, V> {
         if self.0.capacity() > KEPT_COUNT && self.0.len() < self.0.capacity() / 8 {
             self.0.shrink_to(2 * self.0.len());
         }
+    }
+}
+
+impl<K: Hash + Ord> Table<K, usize> {
+    /// Changes a count with one lookup. A count of 0 has no entry.
+    pub fn change_count(&mut self, key: K, change: impl Fn(usize) -> usize) {
+        match self.0.entry(key) {
+            Entry::Occupied(mut count) if change(*count.get()) > 0 => _ = count.insert(change(*count.get())),
+            Entry::Occupied(count) => {
+                count.remove();
+                self.give_back();
+            }
+            Entry::Vacant(count) if change(0) > 0 => _ = count.insert(change(0)),
+            Entry::Vacant(_) => {}
+        }
+    }
+}
+
+impl<K: Hash + Eq, V: PartialEq> PartialEq for Table<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
     }
 }
 

@@ -32,13 +32,23 @@ impl Held {
     }
 }
 
+impl std::iter::Sum for Held {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        let add = |sum: Self, part: Self| Self {
+            credential: sum.credential + part.credential,
+            subject: sum.subject + part.subject,
+        };
+        parts.fold(Self::default(), add)
+    }
+}
+
 /// What each tenant holds of one pool. A tenant that holds nothing has no entry.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Shares {
     total: usize,
-    credentials: Table<Tenant, usize>,
-    /// A tenant without a subject holds what its credential holds, and has no entry here.
-    subjects: Table<Tenant, usize>,
+    tenants: Table<Tenant, usize>,
+    /// The sum over the subjects of each credential. A token is not in it, so it needs only one lookup.
+    subjects: Table<u64, usize>,
 }
 
 impl Shares {
@@ -50,9 +60,9 @@ impl Shares {
     #[must_use]
     pub fn of(&self, tenant: impl Into<Tenant>) -> Held {
         let tenant = tenant.into();
-        let credential = self.credentials.get(&Tenant::of(tenant.credential)).copied().unwrap_or(0);
-        let subject = if tenant.subject == 0 { credential } else { self.subjects.get(&tenant).copied().unwrap_or(0) };
-        Held { credential, subject }
+        let held = |tenant| self.tenants.get(&tenant).copied().unwrap_or(0);
+        let subjects = self.subjects.get(&tenant.credential).copied().unwrap_or(0);
+        Held { credential: held(Tenant::of(tenant.credential)) + subjects, subject: held(tenant) }
     }
 
     /// Whether a tenant may take `more` of a pool of size `pool_max`.
@@ -71,15 +81,9 @@ impl Shares {
     }
 
     fn change(&mut self, tenant: Tenant, change: impl Fn(usize) -> usize) {
-        let change_in = |table: &mut Table<Tenant, usize>, key| match table.get_mut(&key) {
-            Some(held) if change(*held) > 0 => *held = change(*held),
-            Some(_) => _ = table.remove(&key),
-            None if change(0) > 0 => _ = table.insert(key, change(0)),
-            None => {}
-        };
-        change_in(&mut self.credentials, Tenant::of(tenant.credential));
+        self.tenants.change_count(tenant, &change);
         if tenant.subject != 0 {
-            change_in(&mut self.subjects, tenant);
+            self.subjects.change_count(tenant.credential, &change);
         }
         self.total = change(self.total);
     }
@@ -124,6 +128,6 @@ mod tests {
         assert!(take(3, 0, 100) && !take(3, 0, 1));
 
         shares.remove(Tenant { subject: 1, ..Tenant::of(2) }, 100);
-        assert_eq!((shares.total(), shares.credentials.len(), shares.subjects.len()), (3_700, 2, 5));
+        assert_eq!((shares.total(), shares.tenants.len(), shares.subjects.len()), (3_700, 6, 1));
     }
 }

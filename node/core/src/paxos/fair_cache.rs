@@ -1,7 +1,7 @@
 //! A cache in which one tenant cannot push out the entries of others.
 //!
-//! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest entry of the tenant that
-//! holds most. Units: bytes.
+//! Shape: each entry belongs to the tenant that has put it there. A full cache drops the oldest entry of the largest
+//! subject of the credential that holds most. Units: bytes.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -10,13 +10,15 @@ use shoal_protocol::id::Tenant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use shoal_storage::table::Table;
 
+use crate::admission::Shares;
+
 #[derive(Debug)]
 pub(super) struct FairCache<K, V> {
     entries: Table<K, OwnedEntry<V>>,
-    /// The bytes of each tenant that has entries, and its keys by age.
-    owners: BTreeMap<Tenant, (usize, BTreeMap<u64, K>)>,
+    /// The keys of each tenant that has entries, by age.
+    owners: BTreeMap<Tenant, BTreeMap<u64, K>>,
     inserts_count: u64,
-    bytes: usize,
+    bytes: Shares,
     bytes_max: usize,
 }
 
@@ -30,7 +32,13 @@ struct OwnedEntry<V> {
 
 impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { entries: Table::default(), owners: BTreeMap::new(), inserts_count: 0, bytes: 0, bytes_max }
+        Self {
+            entries: Table::default(),
+            owners: BTreeMap::new(),
+            inserts_count: 0,
+            bytes: Shares::default(),
+            bytes_max,
+        }
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
@@ -40,14 +48,13 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
     pub(super) fn insert(&mut self, owner: Tenant, key: K, value: V, bytes: usize) {
         self.remove(&key);
         self.inserts_count += 1;
-        self.bytes += bytes;
-        let (held, keys) = self.owners.entry(owner).or_default();
-        *held += bytes;
+        self.bytes.add(owner, bytes);
+        let keys = self.owners.entry(owner).or_default();
         keys.insert(self.inserts_count, key.clone());
         self.entries.insert(key, OwnedEntry { value, owner, number: self.inserts_count, bytes });
 
-        while self.bytes > self.bytes_max {
-            let largest = self.owners.values().max_by_key(|(held, _)| *held);
+        while self.bytes.total() > self.bytes_max {
+            let largest = self.owners.iter().max_by_key(|(owner, _)| self.bytes.of(**owner));
             let Some(oldest) = largest.and_then(|(_, keys)| keys.values().next().cloned()) else { return };
             self.remove(&oldest);
         }
@@ -55,9 +62,8 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let OwnedEntry { value, owner, number, bytes } = self.entries.remove(key)?;
-        self.bytes -= bytes;
-        let (held, keys) = self.owners.get_mut(&owner)?;
-        *held -= bytes;
+        self.bytes.remove(owner, bytes);
+        let keys = self.owners.get_mut(&owner)?;
         keys.remove(&number);
         if keys.is_empty() {
             self.owners.remove(&owner);
@@ -66,16 +72,16 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        ensure_count("bytes of a fair cache", self.bytes, self.entries.sum(|_, entry| entry.bytes))?;
-        ensure("a fair cache is within its limit", self.bytes <= self.bytes_max)?;
+        ensure_count("bytes of a fair cache", self.bytes.total(), self.entries.sum(|_, entry| entry.bytes))?;
+        ensure("a fair cache is within its limit", self.bytes.total() <= self.bytes_max)?;
 
-        let mut owners = BTreeMap::<_, (usize, BTreeMap<_, _>)>::new();
+        let (mut owners, mut bytes) = (BTreeMap::<_, BTreeMap<_, _>>::new(), Shares::default());
         for (key, entry) in self.entries.select(|_, _| true) {
-            let (bytes, keys) = owners.entry(entry.owner).or_default();
-            *bytes += entry.bytes;
+            let keys = owners.entry(entry.owner).or_default();
+            bytes.add(entry.owner, entry.bytes);
             keys.insert(entry.number, key.clone());
         }
-        ensure("each entry counts for its owner", self.owners == owners)
+        ensure("each entry counts for its owner", self.owners == owners && self.bytes == bytes)
     }
 }
 
@@ -105,8 +111,16 @@ mod tests {
             corrupt(&mut cache);
             cache.check_invariants().unwrap_err().invariant
         };
-        assert_eq!(broken(|cache| cache.bytes += 1), "bytes of a fair cache");
+        assert_eq!(broken(|cache| cache.bytes.add(Tenant::of(1), 1)), "bytes of a fair cache");
         assert_eq!(broken(|cache| cache.bytes_max = 4), "a fair cache is within its limit");
         assert_eq!(broken(|cache| cache.owners.clear()), "each entry counts for its owner");
+    }
+
+    #[test]
+    fn many_small_subjects_push_out_only_the_entries_of_their_credential() {
+        let mut cache = FairCache::new(10);
+        cache.insert(Tenant::of(1), 0, (), 3);
+        (1..100).for_each(|subject| cache.insert(Tenant { subject, ..Tenant::of(2) }, subject, (), 1));
+        assert!(cache.get(&0).is_some());
     }
 }

@@ -12,7 +12,7 @@ use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
-use crate::admission::admits;
+use crate::admission::Shares;
 use crate::coordinator::PendingHandoff;
 
 #[derive(Debug)]
@@ -20,9 +20,7 @@ pub(super) struct OpenVotes {
     /// In the order of their ids, which is also that of their deadlines.
     open: BTreeMap<RequestId, OpenVote>,
     /// The weight of the open requests to each node.
-    loads: BTreeMap<NodeId, usize>,
-    /// The part of each load that a client has, if any.
-    shares: BTreeMap<VoterShare, usize>,
+    loads: BTreeMap<NodeId, Shares>,
     last_id: u64,
 }
 
@@ -46,7 +44,7 @@ pub(super) struct OpenVote {
 
 impl OpenVotes {
     pub(super) const fn new(first_id: u64) -> Self {
-        Self { open: BTreeMap::new(), loads: BTreeMap::new(), shares: BTreeMap::new(), last_id: first_id }
+        Self { open: BTreeMap::new(), loads: BTreeMap::new(), last_id: first_id }
     }
 
     /// Notes a client's request of `bytes` to a node, and returns its id and deadline; `None` if too many to this node
@@ -61,13 +59,11 @@ impl OpenVotes {
         let VoterShare { to, tenant } = voter;
         let (weight, deadline) = (REQUEST_WEIGHT + bytes, now + RESPONSE_TIMEOUT);
         let load = self.loads.entry(to).or_default();
-        let share = self.shares.get(&voter).copied().unwrap_or(0);
-        if *load >= LOAD_MAX && !admits(LOAD_MAX, *load, share, weight) {
+        if load.total() >= LOAD_MAX && !load.admits(LOAD_MAX, tenant, weight) {
             return None;
         }
 
-        *load += weight;
-        self.shares.insert(voter, share + weight);
+        load.add(tenant, weight);
         self.last_id += 1;
         self.open.insert(
             RequestId(self.last_id),
@@ -78,11 +74,7 @@ impl OpenVotes {
 
     pub(super) fn end(&mut self, request_id: RequestId) -> Option<OpenVote> {
         let sent = self.open.remove(&request_id)?;
-        self.loads.entry(sent.to).and_modify(|load| *load -= sent.weight);
-        let voter = VoterShare { to: sent.to, tenant: sent.tenant };
-        if let Some(share) = self.shares.remove(&voter).filter(|share| *share > sent.weight) {
-            self.shares.insert(voter, share - sent.weight);
-        }
+        self.loads.entry(sent.to).and_modify(|load| load.remove(sent.tenant, sent.weight));
         Some(sent)
     }
 
@@ -112,13 +104,11 @@ impl OpenVotes {
     }
 
     pub(super) fn check_invariants(&self) -> Result<(), Violation> {
-        let (mut loads, mut shares) = (BTreeMap::new(), BTreeMap::new());
+        let mut loads = BTreeMap::<NodeId, Shares>::new();
         for OpenVote { to, tenant, weight, .. } in self.open.values() {
-            *loads.entry(*to).or_insert(0) += weight;
-            *shares.entry(VoterShare { to: *to, tenant: *tenant }).or_insert(0) += weight;
+            loads.entry(*to).or_default().add(*tenant, *weight);
         }
-        ensure("the loads of voters add up", self.loads.iter().filter(|(_, load)| **load > 0).eq(&loads))?;
-        ensure("the shares of voters add up", self.shares == shares)?;
+        ensure("the loads of voters add up", self.loads.iter().filter(|(_, load)| load.total() > 0).eq(&loads))?;
         ensure("votes expire in order", self.open.values().is_sorted_by_key(|vote| vote.deadline))
     }
 }
@@ -150,13 +140,12 @@ mod tests {
         let other = begin(2, 100).expect("the other client is admitted");
 
         open.into_iter().chain([other]).for_each(|(request_id, _)| _ = votes.end(request_id));
-        assert!(votes.shares.is_empty());
+        assert_eq!(votes.loads[&NodeId(1)], Shares::default());
     }
 
     #[test]
     fn corrupt_votes_in_flight_are_reported() {
         assert_eq!(broken(|proposer| proposer.votes.loads.clear()), "the loads of voters add up");
-        assert_eq!(broken(|proposer| proposer.votes.shares.clear()), "the shares of voters add up");
         assert_eq!(
             broken(|proposer| proposer.votes.open.values_mut().next_back().unwrap().deadline = Instant(0)),
             "votes expire in order"

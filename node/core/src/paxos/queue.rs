@@ -3,7 +3,8 @@
 //! Shape: a round asks for votes in the name of one tenant, its *sponsor*, whose limits at the replicas can make it fail. So
 //! after a failed round, the tenants that wait get rounds of their own, one after the other, until one succeeds.
 //! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
-//! round goes to the tenant that has the fewest. A key waits in the queues of all tenants that want it, so the
+//! round goes to the credential that has the fewest, and there to the subject that has.
+//! A key waits in the queues of all tenants that want it, so the
 //! long queue of one delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +18,7 @@ use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use smallvec::SmallVec;
 
 use super::poll::Poll;
-use crate::admission::admits;
+use crate::admission::Shares;
 
 #[derive(Debug)]
 pub(super) struct KeyQueue<T> {
@@ -82,15 +83,13 @@ pub(super) struct Waiter<T> {
 #[derive(Debug, Default)]
 pub(super) struct ProposerShares {
     tenants: BTreeMap<Tenant, ProposerShare>,
-    bytes: usize,
-    rounds_count: usize,
+    bytes: Shares,
+    rounds: Shares,
     ready_count: usize,
 }
 
 #[derive(Debug, Default)]
 struct ProposerShare {
-    bytes: usize,
-    rounds_count: usize,
     /// The largest value of its recent rounds, in bytes. A round carries the whole value, however small its requests
     /// are.
     value_bytes: usize,
@@ -281,18 +280,17 @@ impl<T> KeyQueue<T> {
 impl ProposerShares {
     /// Counts a request, unless its tenant has no capacity for it.
     pub(super) fn admit(&mut self, tenant: Tenant, bytes: usize) -> bool {
-        let own = self.tenants.get(&tenant).map_or(0, |share| share.bytes);
-        let has_capacity = admits(BYTES_MAX, self.bytes, own, bytes);
+        let has_capacity = self.bytes.admits(BYTES_MAX, tenant, bytes);
         if has_capacity {
-            self.bytes += bytes;
-            self.tenants.entry(tenant).or_default().bytes += bytes;
+            self.bytes.add(tenant, bytes);
+            self.tenants.entry(tenant).or_default();
         }
         has_capacity
     }
 
     pub(super) fn release(&mut self, tenant: Tenant, bytes: usize) {
-        self.bytes -= bytes;
-        self.change(tenant, |share| share.bytes -= bytes);
+        self.bytes.remove(tenant, bytes);
+        self.forget_if_idle(tenant);
     }
 
     /// Puts a key at the end of a tenant's queue. It counts until it gets a permit, because its requests may expire
@@ -300,8 +298,7 @@ impl ProposerShares {
     fn enqueue(&mut self, tenant: Tenant, place: Place) {
         let share = self.tenants.entry(tenant).or_default();
         share.ready.push_back(place);
-        share.bytes += QUEUE_BYTES;
-        self.bytes += QUEUE_BYTES;
+        self.bytes.add(tenant, QUEUE_BYTES);
         self.ready_count += 1;
     }
 
@@ -311,64 +308,63 @@ impl ProposerShares {
             return None;
         }
 
-        let is_ready = |share: &ProposerShare| !share.ready.is_empty() && share.carries(share.rounds_count + 1);
-        let ready = self.tenants.iter_mut().filter(|(_, share)| is_ready(share));
-        let (tenant, share) = ready.min_by_key(|(_, share)| share.rounds_count)?;
-        if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
-            return None;
-        }
+        let waiting = self.tenants.iter_mut().filter(|(_, share)| !share.ready.is_empty());
+        let (_, tenant, share) = waiting
+            .map(|(tenant, share)| (self.rounds.of(*tenant), tenant, share))
+            .filter(|(own, _, share)| {
+                share.carries(own.subject + 1) && own.admits(ROUNDS_COUNT_MAX, self.rounds.total(), 1)
+            })
+            .min_by_key(|(own, ..)| *own)?;
 
         self.ready_count -= 1;
-        self.rounds_count += 1;
-        share.rounds_count += 1;
-        self.bytes -= QUEUE_BYTES;
-        share.bytes -= QUEUE_BYTES;
+        self.rounds.add(*tenant, 1);
+        self.bytes.remove(*tenant, QUEUE_BYTES);
         Some((*tenant, share.ready.pop_front()?))
     }
 
     fn end_round(&mut self, tenant: Tenant) {
-        self.rounds_count -= 1;
-        self.change(tenant, |share| share.rounds_count -= 1);
+        self.rounds.remove(tenant, 1);
+        self.forget_if_idle(tenant);
     }
 
     /// Notes the length of a value in a round. Returns whether all running rounds of the tenant may go on.
     pub(super) fn note_value(&mut self, tenant: Tenant, bytes: usize) -> bool {
         let Some(share) = self.tenants.get_mut(&tenant) else { return true };
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
-        share.carries(share.rounds_count)
+        share.carries(self.rounds.of(tenant).subject)
     }
 
-    fn change(&mut self, tenant: Tenant, change: impl FnOnce(&mut ProposerShare)) {
-        let Some(share) = self.tenants.get_mut(&tenant) else { return };
-        change(share);
-        if share.bytes == 0 && share.rounds_count == 0 && share.ready.is_empty() {
+    fn forget_if_idle(&mut self, tenant: Tenant) {
+        if self.bytes.of(tenant).subject == 0 && self.rounds.of(tenant).subject == 0 {
             self.tenants.remove(&tenant);
         }
     }
 
     /// Recounts the shares from the queues of all keys.
     pub(super) fn check_invariants<T>(&self, all: &[&KeyQueue<T>]) -> Result<(), Violation> {
-        let mut found = BTreeMap::<Tenant, ProposerShare>::new();
+        let mut found = Self::default();
         for queue in all {
             for waiter in queue.batch.iter().chain(&queue.waiting) {
-                found.entry(waiter.tenant).or_default().bytes += waiter.bytes;
+                found.bytes.add(waiter.tenant, waiter.bytes);
+                found.tenants.entry(waiter.tenant).or_default();
             }
             for tenant in &queue.queues {
-                let share = found.entry(*tenant).or_default();
-                share.bytes += QUEUE_BYTES;
-                share.ready.push_back(queue.place.clone());
+                found.enqueue(*tenant, queue.place.clone());
             }
             if let RoundPermit::Running(tenant) = queue.permit {
-                found.entry(tenant).or_default().rounds_count += 1;
+                found.rounds.add(tenant, 1);
+                found.tenants.entry(tenant).or_default();
             }
         }
 
-        let sum = |part: fn(&ProposerShare) -> usize| found.values().map(part).sum();
-        ensure_count("bytes of the proposer", self.bytes, sum(|share| share.bytes))?;
-        ensure_count("rounds in progress", self.rounds_count, sum(|share| share.rounds_count))?;
-        ensure_count("keys that wait for a round", self.ready_count, sum(|share| share.ready.len()))?;
-        let counts = |(id, share): (&Tenant, &ProposerShare)| (*id, share.bytes, share.rounds_count, share.ready.len());
-        ensure("the shares of the proposer add up", self.tenants.iter().map(counts).eq(found.iter().map(counts)))
+        ensure("bytes of the proposer", self.bytes == found.bytes)?;
+        ensure("rounds in progress", self.rounds == found.rounds)?;
+        ensure_count("keys that wait for a round", self.ready_count, found.ready_count)?;
+        let counts = |(id, share): (&Tenant, &ProposerShare)| (*id, share.ready.len());
+        ensure(
+            "the shares of the proposer add up",
+            self.tenants.iter().map(counts).eq(found.tenants.iter().map(counts)),
+        )
     }
 }
 
@@ -474,8 +470,20 @@ mod tests {
             "exactly the proposed writes have outcomes"
         );
         assert_eq!(broken(|proposer| only_queue(proposer).batch.clear()), "bytes of the proposer");
-        assert_eq!(broken(|proposer| proposer.shares.rounds_count = 0), "rounds in progress");
+        assert_eq!(broken(|proposer| proposer.shares.rounds = Shares::default()), "rounds in progress");
         assert_eq!(broken(|proposer| proposer.shares.ready_count = 1), "keys that wait for a round");
         assert_eq!(broken(|proposer| proposer.shares.tenants.clear()), "the shares of the proposer add up");
+    }
+
+    #[test]
+    fn a_thousand_subjects_get_the_rounds_of_one_credential() {
+        let mut shares = ProposerShares::default();
+        let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "k".into() };
+        for subject in 1..=1_000 {
+            shares.enqueue(Tenant { subject, ..Tenant::of(1) }, place.clone());
+            shares.enqueue(Tenant::of(2), place.clone());
+        }
+        let permits = std::iter::from_fn(|| shares.next_permit());
+        assert_eq!(permits.filter(|(tenant, _)| tenant.credential == 2).count(), ROUNDS_COUNT_MAX / 2);
     }
 }

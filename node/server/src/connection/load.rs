@@ -10,11 +10,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use shoal_core::admission::{Account, Reservation, admits};
+use shoal_core::admission::{Account, Held, Reservation, Shares};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
 use shoal_protocol::id::Tenant;
-use shoal_storage::table::Table;
 use tokio::time::{sleep, timeout};
 
 use crate::config::limits::LoadLimits;
@@ -23,20 +22,13 @@ use crate::config::limits::LoadLimits;
 #[derive(Debug)]
 pub(crate) struct Load {
     limits: LoadLimits,
-    counted: Mutex<CountedBytes>,
+    counted: Mutex<OpenRequests>,
 }
 
 #[derive(Debug, Default)]
-struct CountedBytes {
-    total: usize,
-    /// The open requests of each tenant that has any. `None` stands for the nodes' own work.
-    shares: Table<Option<Tenant>, OpenRequests>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
 struct OpenRequests {
-    count: usize,
-    bytes: usize,
+    counts: Shares,
+    bytes: Shares,
 }
 
 /// The other end of a connection.
@@ -55,30 +47,25 @@ impl Load {
 
     /// Counts a request, if there is capacity for it.
     pub(crate) fn admit(&self, tenant: Option<Tenant>, bytes: usize) -> bool {
-        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = shares.get(&tenant).copied().unwrap_or_default();
-        let has_capacity = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
+        let mut open = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_capacity = open.bytes.admits(self.limits.replica_request_bytes_max, tenant, bytes);
         if has_capacity {
-            *total += bytes;
-            shares.insert(tenant, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
+            open.counts.add(tenant, 1);
+            open.bytes.add(tenant, bytes);
         }
         has_capacity
     }
 
     /// Returns the number of a tenant's open requests from all nodes.
-    pub(crate) fn count(&self, tenant: Option<Tenant>) -> usize {
-        let counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        counted.shares.get(&tenant).map_or(0, |own| own.count)
+    pub(crate) fn count(&self, tenant: Option<Tenant>) -> Held {
+        self.counted.lock().unwrap_or_else(PoisonError::into_inner).counts.of(tenant)
     }
 
     /// Releases the bytes of a request that was served, or whose connection has ended.
     pub(crate) fn settled(&self, tenant: Option<Tenant>, bytes: usize) {
-        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        *total -= bytes;
-        match shares.get_mut(&tenant) {
-            Some(own) if own.count > 1 => *own = OpenRequests { count: own.count - 1, bytes: own.bytes - bytes },
-            Some(_) | None => _ = shares.remove(&tenant),
-        }
+        let mut open = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        open.counts.remove(tenant, 1);
+        open.bytes.remove(tenant, bytes);
     }
 }
 

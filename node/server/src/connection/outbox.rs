@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use serde::Serialize;
-use shoal_core::admission::{Account, Reservation, admits};
+use shoal_core::admission::{Account, Reservation};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
@@ -188,7 +188,7 @@ impl Outbox {
             // A node sends the requests of many tenants. A request stays open here even if its client has left.
             RemoteKind::Peer => {
                 let places = count_max.saturating_mul(PEER_PLACES);
-                count < places || admits(places, count, self.load.count(tenant), 1)
+                count < places || self.load.count(tenant).admits(places, count, 1)
             }
         };
         if !has_place {

@@ -4,6 +4,7 @@
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
 //! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
+//! The subjects of a credential have one place in the round, and take it in turn.
 //! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
 //! which they came.
 
@@ -31,8 +32,10 @@ struct SlotQueues {
     taken: BTreeMap<ClientKey, usize>,
     /// The waiting requests of each client. A request gets its slot through the channel.
     waiting: BTreeMap<ClientKey, VecDeque<oneshot::Sender<FairSlot>>>,
-    /// The client that got the last slot.
+    /// The client that got the last slot, or the last possible subject of its credential.
     last: Option<ClientKey>,
+    /// The subject of each credential that was served last after a wait.
+    last_subjects: BTreeMap<u64, ClientKey>,
 }
 
 /// One slot. Dropping it frees the slot.
@@ -41,8 +44,15 @@ pub(crate) struct FairSlot(FairSlots, ClientKey);
 
 impl FairSlots {
     pub(crate) fn new(count: usize) -> Self {
-        let (taken, waiting) = Default::default();
-        Self(Arc::new(Mutex::new(SlotQueues { free_count: count, spare_count: 0, taken, waiting, last: None })))
+        let (taken, waiting, last_subjects) = Default::default();
+        Self(Arc::new(Mutex::new(SlotQueues {
+            free_count: count,
+            spare_count: 0,
+            taken,
+            waiting,
+            last_subjects,
+            last: None,
+        })))
     }
 
     /// Creates `count` slots and a spare one.
@@ -80,7 +90,7 @@ impl SlotQueues {
     fn give(&mut self, client: &ClientKey) {
         self.free_count -= 1;
         *self.taken.entry(client.clone()).or_default() += 1;
-        self.last = Some(client.clone());
+        self.last = Some(last_of(client));
     }
 
     fn take_back(&mut self, client: &ClientKey) {
@@ -95,7 +105,15 @@ impl SlotQueues {
         while self.free_count > 0 {
             let behind = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut clients = self.waiting.range((behind, Bound::Unbounded)).chain(&self.waiting);
-            let client = clients.find(|(client, _)| self.has_slot_for(client))?.0.clone();
+            let mut client = clients.find(|(client, _)| self.has_slot_for(client))?.0.clone();
+            if let ClientKey::Tenant(tenant) = client {
+                let behind =
+                    self.last_subjects.get(&tenant.credential).map_or(Bound::Included(&client), Bound::Excluded);
+                let mut fellows =
+                    self.waiting.range((behind, Bound::Included(&last_of(&client)))).map(|(fellow, _)| fellow);
+                client = fellows.find(|fellow| self.has_slot_for(fellow)).cloned().unwrap_or(client);
+                self.last_subjects.insert(tenant.credential, client.clone());
+            }
 
             let queue = self.waiting.get_mut(&client)?;
             // A request is closed if its client has disconnected.
@@ -109,6 +127,14 @@ impl SlotQueues {
             }
         }
         None
+    }
+}
+
+/// Returns the last key that shares the place of `client` in the round.
+fn last_of(client: &ClientKey) -> ClientKey {
+    match client {
+        ClientKey::Tenant(tenant) => ClientKey::Tenant(*tenant.credential_range().end()),
+        ClientKey::Unauthenticated(..) => client.clone(),
     }
 }
 
@@ -155,11 +181,12 @@ const NOTICEABLE: Duration = Duration::from_micros(100);
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use shoal_protocol::id::Tenant;
 
     use super::*;
 
     fn client(name: &str) -> ClientKey {
-        ClientKey::Tenant(name.into())
+        ClientKey::Tenant(Tenant::of(name.as_bytes()[0].into()))
     }
 
     #[test]
@@ -221,5 +248,20 @@ mod tests {
         drop(late);
         drop(last.now_or_never().expect("both others have ended"));
         assert!(take("a").now_or_never().is_some());
+    }
+
+    #[test]
+    fn credentials_alternate_and_so_do_the_subjects_of_each() {
+        let slots = FairSlots::new(1);
+        let take = |(credential, subject)| {
+            Box::pin(slots.take(ClientKey::Tenant(Tenant { subject, ..Tenant::of(credential) })))
+        };
+        let first = take((2, 0)).now_or_never().unwrap();
+        let mut waiting = [(1, 1), (1, 1), (1, 2), (2, 0), (2, 0)].map(take);
+        assert!(waiting.iter_mut().all(|slot| slot.now_or_never().is_none()));
+        drop(first);
+        for next in [0, 3, 2, 4, 1] {
+            assert!((&mut waiting[next]).now_or_never().is_some(), "{next}");
+        }
     }
 }

@@ -6,6 +6,7 @@
 //! payer gets a new quantum, but only one of the unauthenticated clients does, because an unauthenticated client can
 //! have many addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from
 //! other clients.
+//! The subjects of a credential have one share, whose queue is fair among them. Credentials get quanta by weight.
 //! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/security.md#the-nodes-thread.
 //! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
 
@@ -19,6 +20,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use shoal_core::admission::FairQueue;
+use shoal_protocol::id::Tenant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{spawn_local, yield_now};
@@ -49,12 +52,25 @@ pub(crate) enum Payer {
     Nodes,
 }
 
+impl Payer {
+    /// Returns the owner of the share, and the payer's place in its queue.
+    fn split(self) -> (Self, Tenant) {
+        if let Self::Client(ClientKey::Tenant(tenant)) = self {
+            (Self::Client(ClientKey::Tenant(Tenant::of(tenant.credential))), tenant)
+        } else {
+            (self, Tenant::BACKGROUND)
+        }
+    }
+}
+
 struct TimeShare {
     payer: Payer,
+    /// `None` for a payer that is no credential. It always gets a whole quantum.
+    weight: Cell<Option<u16>>,
     /// The time that no quantum has paid for yet.
     spent: Cell<Duration>,
-    /// Calls the tasks that wait for a step, in order.
-    queue: RefCell<VecDeque<oneshot::Sender<()>>>,
+    /// Calls the tasks that wait for a step.
+    queue: RefCell<FairQueue<oneshot::Sender<()>>>,
     is_due: Cell<bool>,
 }
 
@@ -87,11 +103,11 @@ impl TimeShares {
 
     /// Runs a task at the cost of `payer`, which changes when the client is authenticated.
     pub(crate) async fn charge<T>(&self, payer: impl Fn() -> Payer, mut task: Pin<&mut impl Future<Output = T>>) -> T {
-        let mut share = self.share(payer());
+        let mut share = self.share(payer().split().0);
         let mut call: Option<oneshot::Receiver<()>> = None;
         poll_fn(|cx| {
             let is_called = call.take_if(|call| call.poll_unpin(cx).is_ready()).is_some();
-            let payer = payer();
+            let (payer, tenant) = payer().split();
             if payer != share.payer {
                 (share, call) = (self.share(payer), None);
             }
@@ -101,13 +117,18 @@ impl TimeShares {
             CURRENT.set(Some(TimedPoll { began: Instant::now(), allowed, steps_count: 0, is_stopped: false }));
             let outcome = task.as_mut().poll(cx);
             let poll = CURRENT.take().expect("no charged task runs inside of another one");
-            share.spent.set((share.spent.get() + poll.spent()).min(SPENT_MAX));
+            let spent = poll.spent().min(SPENT_MAX);
+            share.weight.set((tenant != Tenant::BACKGROUND).then_some(tenant.weight.max(1)));
+            share.spent.set((share.spent.get() + spent).min(SPENT_MAX));
 
             if poll.is_stopped && call.is_none() {
                 let (caller, called) = oneshot::channel();
-                share.queue.borrow_mut().push_back(caller);
+                share.queue.borrow_mut().push(tenant, caller);
                 // This poll only registers the waker.
                 let _ = call.insert(called).poll_unpin(cx);
+            }
+            if !share.queue.borrow().is_empty() {
+                share.queue.borrow_mut().charge(tenant, spent.subsec_nanos().into());
             }
             if is_called {
                 share.call_next();
@@ -130,8 +151,8 @@ impl TimeShares {
             shares.retain(|_, share| Rc::strong_count(share) > 1);
             self.sweep_count.set(2 * shares.len() + SWEEP_COUNT_MIN);
         }
-        let (spent, queue, is_due) = Default::default();
-        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), spent, queue, is_due });
+        let (weight, spent, queue, is_due) = Default::default();
+        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), weight, spent, queue, is_due });
         Rc::clone(shares.entry(payer).or_insert_with_key(new))
     }
 
@@ -152,9 +173,11 @@ impl TimeShares {
             self.became_due.notified().await;
             yield_now().await;
             let unauthenticated = self.due_unauthenticated.borrow_mut().pop_front();
+            let heaviest = self.due.borrow().iter().filter_map(|share| share.weight.get()).max().unwrap_or(1);
             for share in self.due.take().into_iter().chain(unauthenticated) {
                 share.is_due.set(false);
-                share.spent.set(share.spent.get().saturating_sub(QUANTUM));
+                let quantum = QUANTUM * u32::from(share.weight.get().unwrap_or(heaviest)) / u32::from(heaviest);
+                share.spent.set(share.spent.get().saturating_sub(quantum));
                 share.call_next();
                 self.note_if_due(&share);
             }
@@ -170,7 +193,7 @@ impl TimeShare {
     fn call_next(&self) {
         let mut queue = self.queue.borrow_mut();
         // A call fails if its task has ended.
-        while self.spent.get() < QUANTUM && queue.pop_front().is_some_and(|caller| caller.send(()).is_err()) {}
+        while self.spent.get() < QUANTUM && queue.pop().is_some_and(|(_, caller)| caller.send(()).is_err()) {}
     }
 }
 
@@ -352,5 +375,30 @@ mod tests {
         let one_poll = async { TimeShares::start().charge(|| unauthenticated(1), pin!(parser)).now_or_never() };
         assert!(LocalSet::new().run_until(one_poll).await.is_none());
         assert_eq!(reads_count, 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn subjects_share_the_quantum_of_their_credential_equally() {
+        let user = |name, subject| Payer::Client(ClientKey::Tenant(Tenant { subject, ..Tenant::named(name, None) }));
+        let crowd = (1..500).map(|subject| user("hog", subject));
+        assert!(LocalSet::new().run_until(steps_beside_ten(crowd)).await <= 20 * QUANTUM_STEPS_COUNT);
+        let fellow = std::iter::repeat_n(user("ada", 1), 500);
+        assert!(LocalSet::new().run_until(steps_beside_ten(fellow)).await <= 50 * QUANTUM_STEPS_COUNT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_credentials_get_time_by_weight() {
+        let both = async {
+            let shares = TimeShares::start();
+            let [light, heavy] = [100, 300].map(|weight| {
+                let payer = Payer::Client(ClientKey::Tenant(Tenant { weight, ..Tenant::of(weight.into()) }));
+                flood(&shares, std::iter::repeat_n(payer, 20))
+            });
+            while heavy.get() < 15_000 {
+                yield_now().await;
+            }
+            assert!((4_500..5_500).contains(&light.get()), "{}", light.get());
+        };
+        LocalSet::new().run_until(both).await;
     }
 }

@@ -4,7 +4,7 @@
 //! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
 //! take less.
 //! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits hold for
-//! each target and in total. Beyond them, tenants with few hints have a reserve (`crate::admission::admits`).
+//! each target and in total. Beyond them, tenants with few hints have a reserve (`crate::admission::Shares`).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 
 use super::effect::HandoffLimits;
-use crate::admission::admits;
+use crate::admission::{Held, Shares};
 
 #[derive(Debug)]
 pub(crate) struct Hints {
@@ -21,7 +21,7 @@ pub(crate) struct Hints {
     bytes_by_target: BTreeMap<NodeId, u64>,
     bytes: u64,
     /// The bytes that each tenant has brought since a target last had no hints.
-    shares: BTreeMap<NodeId, BTreeMap<Option<Tenant>, u64>>,
+    shares: BTreeMap<NodeId, Shares>,
     /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
     /// that a client cannot aim at the slot of another client's key.
     slots: BTreeMap<u128, usize>,
@@ -52,18 +52,20 @@ impl Hints {
 
     /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
     pub(crate) fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<Tenant>, bytes: usize) -> bool {
-        let has_capacity = |max: usize, taken: u64, own: u64| {
-            let [taken, own] = [taken, own].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-            bytes <= max && admits(max, taken, own, bytes)
+        let has_capacity = |max: usize, taken: u64, own: Held| {
+            bytes <= max && own.admits(max, usize::try_from(taken).unwrap_or(usize::MAX), bytes)
         };
-        let own = |shares: &BTreeMap<_, u64>| shares.get(&of).copied().unwrap_or(0);
+        let own_of_target = self.shares.get(&to.0).map(|shares| shares.of(of)).unwrap_or_default();
         let of_target = self.bytes_by_target.get(&to.0).copied().unwrap_or(0);
-        let fits =
-            has_capacity(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
-                && has_capacity(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
+        let fits = has_capacity(self.limits.hint_bytes_per_target_max, of_target, own_of_target)
+            && has_capacity(
+                self.limits.hint_bytes_max,
+                self.bytes,
+                self.shares.values().map(|shares| shares.of(of)).sum(),
+            );
         if fits {
             self.count(to, HeldHints::one(now, bytes));
-            *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
+            self.shares.entry(to.0).or_default().add(of, bytes);
         }
         fits
     }
