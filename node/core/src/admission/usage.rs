@@ -82,7 +82,7 @@ pub enum Used {
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
     budget: Option<Budget>,
-    /// Bounded by the number of credentials that a cluster can register.
+    /// Only operators can add credentials, so entries are never removed.
     known: BTreeMap<u64, Arc<CredentialAccount>>,
     last: Option<(u64, Arc<CredentialAccount>)>,
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Bytes;
-use shoal_core::admission::Reservation;
+use shoal_core::admission::{Account, Reservation};
 use shoal_protocol::error::{RequestError, Resource};
 
 /// The memory that one request occupies. Clones share it.
@@ -29,9 +29,8 @@ impl RequestMemory {
     pub(super) fn count_text(&self, bytes: usize) -> Result<(), RequestError> {
         let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let more = bytes.saturating_sub(reservations.iter().map(Reservation::bytes).sum());
-        let has_capacity =
-            reservations.last_mut().is_none_or(|reservation| reservation.overdraw_to(reservation.bytes() + more));
-        if has_capacity { Ok(()) } else { Err(NO_CAPACITY) }
+        let Some(last) = reservations.last_mut() else { return Ok(()) };
+        if last.overdraw_to(last.bytes() + more) { Ok(()) } else { Err(no_capacity(last.account())) }
     }
 
     /// Counts such a text even if there is no capacity, because it reports writes that were made.
@@ -53,7 +52,7 @@ impl RequestMemory {
         reservation.set(reservations.iter().map(Reservation::bytes).sum::<usize>() + reservation.bytes());
         drop(reservations);
         if !reservation.overdraw_to(text.len()) {
-            return Err(NO_CAPACITY);
+            return Err(no_capacity(reservation.account()));
         }
         reservation.set(text.len());
         Ok(Bytes::from_owner(Kept { text, _reservation: reservation }))
@@ -71,8 +70,10 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// The error for a client whose share is used up.
-pub(super) const NO_CAPACITY: RequestError = RequestError::overloaded(Resource::Memory);
+/// Counts and returns the error for a client whose share is used up.
+pub(super) fn no_capacity(account: &Account) -> RequestError {
+    account.refuse(RequestError::overloaded(Resource::Memory))
+}
 
 #[cfg(test)]
 mod tests {

@@ -26,7 +26,7 @@ use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
 use super::{HttpCaller, Problem, operation};
-use crate::http::memory::NO_CAPACITY;
+use crate::http::memory::no_capacity;
 use crate::json::minify;
 
 /// One decoded item of a batch.
@@ -81,16 +81,17 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
     let writing: WriteParameters = parameters::read(&uri)?;
     // An item takes two bytes of the body at least.
     let items_bytes = body.len() + BATCH_COUNT_MAX.min(body.len() / 2) * ITEM_BYTES;
-    let mut work = account.reserve(items_bytes).ok_or(NO_CAPACITY)?;
+    let mut work = account.reserve(items_bytes).ok_or_else(|| no_capacity(&account))?;
     let items = caller.beside(body.len(), move || read_items(&body)).await??;
     if !work.grow_to(items_bytes + items.len().min(AT_ONCE) * RUNNING_BYTES) {
-        return Err(NO_CAPACITY.into());
+        return Err(no_capacity(&account).into());
     }
 
     caller.held.add(Some(account.reservation()));
     let (read_bytes, text_bytes) = (AtomicUsize::new(0), AtomicUsize::new("[]".len()));
     let responses = items.into_iter().map(async |item| {
-        let item = item.and_then(|item| if account.has_capacity(1) { Ok(item) } else { Err(NO_CAPACITY.into()) });
+        let item =
+            item.and_then(|item| if account.has_capacity(1) { Ok(item) } else { Err(no_capacity(&account).into()) });
         let response =
             one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
         let bytes = response.text_bytes() + ",".len();

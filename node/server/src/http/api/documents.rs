@@ -18,7 +18,7 @@ use super::operation::{self, JsonMembers};
 use super::parameters::{self, WriteParameters};
 use super::target::{AddressedObject, MadeWrite};
 use super::{HttpCaller, Problem, path, sent_write, value};
-use crate::http::memory::NO_CAPACITY;
+use crate::http::memory::no_capacity;
 use crate::json::minify;
 
 /// A write of a document. Its JSON has no white space.
@@ -74,7 +74,8 @@ impl DocumentWrite {
         if grown_bytes <= UNCOUNTED_BYTES_MAX {
             return Ok((operation, None));
         }
-        Ok((operation, Some(caller.authorize(None).await?.reserve(grown_bytes).ok_or(NO_CAPACITY)?)))
+        let account = caller.authorize(None).await?;
+        Ok((operation, Some(account.reserve(grown_bytes).ok_or_else(|| no_capacity(&account))?)))
     }
 
     /// Returns the change for a consistent keyspace.
