@@ -176,19 +176,23 @@ class Garage(Peer):
             self.command(f"layout assign -z here -c 10G {node[:16]}")
         key, secret = "GK" + "1" * 24, "2" * 64
         self.command("layout apply --version 1")
+        for n in range(3):
+            self.command("layout show", n, shows="version: 1")
         self.command("bucket create bench")
         self.command(f"key import --yes {key} {secret}")
         self.command(f"bucket allow --read --write bench --key {key}")
+        for n in range(3):
+            self.command("bucket info bench", n, shows=key)
         self.credential = ",".join([key, secret, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), *(node[:16] for node in nodes)])
 
-    def command(self, words, n=0):
-        """Repeats a command at one node until it succeeds, and returns its output."""
+    def command(self, words, n=0, shows=""):
+        """Repeats a command at one node until it succeeds and `shows` a text. Returns its output."""
         arguments, done = [self.program, "-c", f"garage-{n}.toml", *words.split()], None
 
         def succeeds():
             nonlocal done
             done = subprocess.run(arguments, cwd=self.directory, capture_output=True, text=True, check=False)
-            return done.returncode == 0
+            return done.returncode == 0 and shows in done.stdout
 
         wait_until(succeeds, self.processes, f"Garage ({words})")
         return done.stdout.strip()
