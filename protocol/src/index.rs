@@ -7,10 +7,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::access::is_within;
+use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use crate::codec;
 pub use crate::id::IndexId;
 use crate::id::{KeyspaceId, Partition};
-use crate::query::FieldPath;
+use crate::query::{FieldPath, TERM_KEY_BYTES_MAX};
 
 /// An index of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +150,15 @@ pub struct PeerLookup {
     pub reverse: bool,
     /// Most entries, 1..=`LOOKUP_COUNT_MAX`. A page also ends after `LOOKUP_BYTES_MAX`.
     pub entries_max: u32,
+}
+
+impl PeerLookup {
+    /// Returns the most bytes that the entries of the page can have, without its wild rows.
+    #[must_use]
+    pub fn entries_bytes_max(&self) -> usize {
+        let entry_bytes = TERM_KEY_BYTES_MAX + COLLECTION_BYTES_MAX + KEY_BYTES_MAX;
+        (self.entries_max.clamp(1, LOOKUP_COUNT_MAX) as usize * entry_bytes).min(LOOKUP_BYTES_MAX)
+    }
 }
 
 /// One term of one row. Entries sort as in their index.

@@ -8,6 +8,7 @@
 
 mod refusal;
 mod scan;
+mod stream;
 
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ use crate::watch::{WatchRequest, WatchResponse};
 
 pub use refusal::Refusal;
 pub use scan::{PeerScan, RowSummary, Summarize};
+pub use stream::LinkStream;
 
 /// The first frame in each direction between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +74,9 @@ pub struct PeerCall {
     /// The client that the request is made for; `None` for a node's own work (docs/design/requests.md#overload).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
+    /// Whether the request must stay behind an earlier write on the bulk stream. This field is not sent.
+    #[serde(skip)]
+    pub follows_bulk: bool,
 }
 
 impl PeerCall {
@@ -79,7 +84,7 @@ impl PeerCall {
     #[must_use]
     pub fn new(left: Duration, view: Option<ViewId>, request: PeerRequest) -> Self {
         let deadline_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None }
+        Self { deadline_ms, view, horizon: Day::NONE, request, tenant: None, follows_bulk: false }
     }
 }
 

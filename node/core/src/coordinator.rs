@@ -148,6 +148,7 @@ impl<T: Copy> Coordinator<T> {
         T: Default,
     {
         Self {
+            flow: Flow::new(budget.meter()),
             ops: Table::default(),
             in_flight: Table::default(),
             timers: BTreeSet::new(),
@@ -164,7 +165,6 @@ impl<T: Copy> Coordinator<T> {
             quantum: Quantum::new(),
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
-            flow: Flow::new(),
             unsent: VecDeque::new(),
             no_caller: T::default(),
             full_replicas: FullReplicas::default(),
@@ -221,7 +221,7 @@ impl<T: Copy> Coordinator<T> {
     ) {
         // `Validated` is not the last response to its replica request: `Applied` follows.
         if !matches!(response, PeerResponse::Validated) {
-            self.flow.on_response(around.now.instant, request_id, &response, &mut self.unsent);
+            self.flow.on_response(around.now.instant, request_id, &mut self.unsent);
         }
         if let Some(response) = self.defer(around.now.instant, request_id, response) {
             self.apply_response(around, request_id, response, out);
@@ -408,12 +408,13 @@ impl<T: Copy> Coordinator<T> {
                 entry.request_ids.push(request_id);
             }
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::StoreHint { .. }));
-            let caller = entry.caller;
-            let outgoing = OutgoingRequest { to, request_id, deadline, request, partition, tenant, horizon, caller };
+            let (caller, follows_bulk) = (entry.caller, false);
+            let outgoing =
+                OutgoingRequest { to, request_id, deadline, request, partition, tenant, follows_bulk, horizon, caller };
             if to == around.me {
                 self.unsent.push_back(outgoing);
             } else if !self.flow.sheds(&outgoing) {
-                self.flow.send(now, outgoing, entry.reservation.account().held(), &mut self.unsent);
+                self.flow.send(now, outgoing, &mut self.unsent);
             }
         }
         self.requests = requests;

@@ -10,4 +10,4 @@ pub(crate) mod gossip;
 pub(crate) mod links;
 pub(crate) mod load;
 pub(crate) mod outbox;
-pub(crate) mod watch_shares;
+mod streams;

@@ -41,7 +41,7 @@ use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{DialPurpose, call_peer};
 use crate::connection::outbox::LinkEnd;
 use crate::quic::endpoint::DialerSides;
-use crate::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
+use crate::tls::{NODE_SERVER_NAME, untrusted};
 
 /// The known nodes, and what is needed to dial them.
 pub(crate) struct PeerLinks {
@@ -300,7 +300,7 @@ impl Dialer {
             Err(end) => return end,
         };
         let end = match connection.open_bi().await {
-            Ok((send, receive)) => call_peer(receive, send, PeerIdentity::of(&connection), purpose, &self.sender).await,
+            Ok((send, receive)) => call_peer(&connection, receive, send, purpose, &self.sender).await,
             Err(error) => failed(error),
         };
         // The other end checks this node's certificate after this end has accepted the other's. Its verdict

@@ -39,6 +39,8 @@ pub struct OutgoingRequest<T> {
     pub partition: Option<Partition>,
     /// The client that the request is made for.
     pub tenant: Option<Tenant>,
+    /// As in `PeerCall`. Flow control sets it.
+    pub follows_bulk: bool,
     /// The horizon at which the replica request was made.
     pub horizon: Day,
     /// The client request that causes the replica request.

@@ -15,9 +15,9 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{LinkStream, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::trace::TraceParent;
-use shoal_protocol::watch::{WatchRequest, WatchResponse};
+use shoal_protocol::watch::WatchRequest;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -140,20 +140,18 @@ impl Connections {
     /// Sends another node the response to its request.
     pub(crate) fn respond_to_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
         let Some(requester) = self.links.get(&link) else { return };
-        let outbox = &requester.outbox;
-        let is_sent = if matches!(response, PeerResponse::Watch(WatchResponse::Changed { .. })) {
-            outbox.for_watch(outbox.watcher(request), || queue_response(outbox, request, response))
-        } else if outbox.is_behind() && response.shown_bytes() > SMALL_RESPONSE_BYTES {
-            // The asking node reads too slowly, and will ask another replica. Normally its own flow control prevents that.
-            false
+        let (outbox, stream) = (&requester.outbox, response.stream());
+        // `Applied` finds its request settled, and must not pass `Validated`.
+        let tenant = outbox.settle(request).filter(|_| !matches!(response, PeerResponse::Validated));
+        let may_refuse = stream == LinkStream::Watches || stream == LinkStream::Bulk && response.shown_bytes() > 0;
+        let refusal = if may_refuse && !outbox.has_capacity(stream, tenant) {
+            Refusal::overloaded(Resource::Links)
+        } else if let Err(frame) = outbox.stream(stream).queue_for(tenant, FrameKind::Response, request, response) {
+            Refusal::Request(frame_limit(frame.bytes, PEER_FRAME_BYTES_MAX))
         } else {
-            queue_response(outbox, request, response);
-            true
+            return;
         };
-        if !is_sent {
-            queue_response(outbox, request, &PeerResponse::Refused(Refusal::overloaded(Resource::Watches)));
-        }
-        outbox.settle(request);
+        let _ = outbox.queue_for(tenant, FrameKind::Response, request, &PeerResponse::Refused(refusal));
     }
 
     /// Frees the place of another node's request that gets no response.
@@ -166,7 +164,7 @@ impl Connections {
     /// Sends a request to another node. `parent` is the trace span that the request belongs to.
     ///
     /// # Errors
-    /// `Overloaded` if the request asks for changes, and its tenant has used its share of the link.
+    /// `Overloaded` if too many bytes of its tenant wait for the link. Nothing was sent.
     pub(crate) fn call(
         &mut self,
         to: NodeId,
@@ -175,26 +173,31 @@ impl Connections {
         parent: Option<TraceParent>,
     ) -> Result<(), Refusal> {
         let Some(peer) = self.peers.get(&to) else { return Ok(()) };
-        let queue = || {
-            if let Some(parent) = parent {
-                // A short line always fits into a frame.
-                let _ = peer.outbox.queue(FrameKind::Trace, request, &parent.to_string());
-            }
-            if let Err(FrameTooLarge { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
-                warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
-            }
-        };
+        let (stream, tenant) = (call.stream(), call.tenant);
         let watch =
             if let PeerRequest::Replica(ReplicaRequest::Watch(request)) = &call.request { Some(request) } else { None };
-        match watch {
-            Some(WatchRequest::Changes { watch_number, .. } | WatchRequest::PartitionChanges { watch_number, .. }) => {
-                if !peer.outbox.for_watch(call.tenant, queue) {
-                    self.unsent_watches.insert(*watch_number);
-                    return Err(Refusal::overloaded(Resource::Watches));
-                }
+        if let Some(WatchRequest::Cancel { watch_number, .. }) = watch {
+            // There is at most one cancellation for each request that was sent, so these need no limit.
+            if self.unsent_watches.contains(watch_number) {
+                return Ok(());
             }
-            Some(WatchRequest::Cancel { watch_number, .. }) if self.unsent_watches.contains(watch_number) => {}
-            Some(WatchRequest::Cancel { .. } | WatchRequest::Show { .. }) | None => queue(),
+        } else if (tenant.is_some() || watch.is_some()) && !peer.outbox.has_capacity(stream, tenant) {
+            if let Some(
+                WatchRequest::Changes { watch_number, .. } | WatchRequest::PartitionChanges { watch_number, .. },
+            ) = watch
+            {
+                self.unsent_watches.insert(*watch_number);
+            }
+            return Err(Refusal::overloaded(Resource::Links));
+        }
+
+        let outbox = peer.outbox.stream(stream);
+        if let Some(parent) = parent {
+            // A short line always fits into a frame.
+            let _ = outbox.queue_for(tenant, FrameKind::Trace, request, &parent.to_string());
+        }
+        if let Err(FrameTooLarge { bytes }) = outbox.queue_for(tenant, FrameKind::Request, request, call) {
+            warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
         }
         Ok(())
     }
@@ -235,17 +238,6 @@ impl Connections {
     }
 }
 
-/// Queues a response for another node, or a refusal if the response does not fit into a frame.
-fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
-    if let Err(FrameTooLarge { bytes }) = outbox.queue(FrameKind::Response, request, response) {
-        let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
-        let _ = outbox.queue(FrameKind::Response, request, &refusal);
-    }
-}
-
-/// A response with objects of up to this size is sent even to a node that reads too slowly. So large responses for one
-/// client cannot make the usual reads of other clients fail.
-const SMALL_RESPONSE_BYTES: usize = 4 << 10;
 /// The bit that distinguishes HTTP requests from connections.
 const HTTP_CONNECTION_BIT: u64 = 1 << 63;
 
@@ -258,9 +250,10 @@ mod tests {
     use futures_util::FutureExt;
     use shoal_protocol::address::Place;
     use shoal_protocol::codec;
-    use shoal_protocol::frame::FrameReader;
+    use shoal_protocol::frame::{Frame, FrameReader};
     use shoal_protocol::id::{Actor, KeyspaceId, Lsn, Tenant};
-    use shoal_protocol::watch::Mark;
+    use shoal_protocol::peer::ApplyCause;
+    use shoal_protocol::watch::{Mark, WatchResponse};
 
     use super::*;
     use crate::config::limits::{LinkLimits, LoadLimits};
@@ -274,20 +267,21 @@ mod tests {
     /// Returns connections with one outbox in both directions. Nothing leaves that outbox until `drain` is called.
     fn connected() -> (Connections, Rc<Outbox>) {
         let load = Arc::new(Load::new(LoadLimits::default()));
-        let outbox = Rc::new(Outbox::new(LinkLimits::default(), load, RemoteKind::Peer));
+        let limits = LinkLimits { outbox_bytes_max: 4 << 20, ..LinkLimits::default() };
+        let outbox = Rc::new(Outbox::new(limits, load, RemoteKind::Peer));
         let mut connections = Connections::new(WorkerId::FIRST);
         connections.add_link(LINK, NODE, 0, Rc::clone(&outbox));
         connections.add_peer(NODE, 0, Rc::clone(&outbox));
         (connections, outbox)
     }
 
-    /// Returns the bodies of the waiting frames.
-    fn drain(outbox: &Outbox) -> Vec<Bytes> {
+    /// Returns the waiting frames.
+    fn drain(outbox: &Outbox) -> Vec<Frame> {
         let mut written = Vec::new();
         assert!(tokio::task::unconstrained(outbox.drain_into(&mut written)).now_or_never().is_none());
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         frames.buffer().extend_from_slice(&written);
-        std::iter::from_fn(|| Some(frames.next_frame().unwrap()?.body)).collect()
+        std::iter::from_fn(|| frames.next_frame().unwrap()).collect()
     }
 
     #[tokio::test]
@@ -304,19 +298,38 @@ mod tests {
         let response = |request, tenant| {
             outbox.add_watcher(RequestId(request), tenant);
             connections.respond_to_peer(LINK, RequestId(request), &report);
-            assert_eq!(outbox.watcher(RequestId(request)), None);
         };
-        let responses =
-            || drain(&outbox).iter().map(|body| codec::decode(body).unwrap()).collect::<Vec<PeerResponse>>();
+        let sent = |stream| drain(outbox.stream(stream));
 
         (0..2_000).for_each(|request| response(request, HOG));
         response(2_000, OTHER);
-        let sent = responses();
-        assert!((50..70).contains(&sent.iter().filter(|sent| **sent == report).count()));
-        assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::overloaded(Resource::Watches)), report.clone()]);
+        let (reports, refusals) = (sent(LinkStream::Watches), sent(LinkStream::Short));
+        assert!((50..80).contains(&reports.len()) && reports.len() + refusals.len() == 2_001);
+        assert!(reports[..10].iter().any(|frame| frame.request == RequestId(2_000)));
+        assert!(matches!(codec::decode(&refusals[0].body), Ok(PeerResponse::Refused(Refusal::Overloaded { .. }))));
 
         response(2_001, HOG);
-        assert_eq!(responses(), std::slice::from_ref(&report));
+        assert_eq!(sent(LinkStream::Watches).len(), 1);
+    }
+
+    #[tokio::test]
+    async fn tenants_share_a_full_stream_by_weight_and_each_keeps_its_order() {
+        let (mut connections, outbox) = connected();
+        let mut write = |tenant, number, bytes| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+            let apply = ReplicaRequest::Apply { place, delta: vec![0; bytes].into(), cause: ApplyCause::Write };
+            let call = PeerCall { tenant, ..PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(apply)) };
+            connections.call(NODE, RequestId(number), &call, None).is_ok()
+        };
+        let heavy = OTHER.map(|tenant| Tenant { weight: 3 * Tenant::WEIGHT, ..tenant });
+        assert!((0..200).all(|number| write(if number < 100 { HOG } else { heavy }, number, 16_000)));
+        assert!(!(200..300).all(|number| write(HOG, number, 16_000)), "a slow link does not fill up");
+        assert!(write(HOG, 300, 9));
+
+        let numbers: Vec<u64> = drain(outbox.stream(LinkStream::Bulk)).iter().map(|frame| frame.request.0).collect();
+        let (of_hog, of_heavy): (Vec<u64>, Vec<u64>) = numbers[..100].iter().partition(|number| **number < 100);
+        assert!(of_hog.is_sorted() && of_heavy.is_sorted() && (70..76).contains(&of_heavy.len()), "{numbers:?}");
+        assert_eq!(drain(&outbox).len(), 1);
     }
 
     #[tokio::test]
@@ -327,7 +340,7 @@ mod tests {
         let mut watch = |tenant, watch_number| {
             let changes = WatchRequest::Changes { place: place.clone(), after: None, wait_ms: 1, watch_number };
             let cancel = WatchRequest::Cancel { place: place.clone(), watch_number, partition: None };
-            let [request, _] = [(tenant, changes), (None, cancel)].map(|(tenant, request)| {
+            let [request, _] = [(tenant, changes), (tenant, cancel)].map(|(tenant, request)| {
                 let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(request)));
                 connections.call(NODE, RequestId(watch_number), &PeerCall { tenant, ..call }, None)
             });
@@ -335,9 +348,13 @@ mod tests {
         };
 
         let sent_count = (0..10_000).filter(|watch_number| watch(HOG, *watch_number)).count();
-        assert!((500..1_000).contains(&sent_count), "{sent_count}");
+        assert!((400..1_000).contains(&sent_count), "{sent_count}");
         assert!(watch(OTHER, 10_000));
-        assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each request that was sent is cancelled");
+        assert_eq!(
+            drain(outbox.stream(LinkStream::Watches)).len(),
+            2 * (sent_count + 1),
+            "each request that was sent is cancelled"
+        );
         assert!(watch(HOG, 10_001));
     }
 }

@@ -1,7 +1,7 @@
 //! The conversations on long-lived streams: a hello from each end, then frames of many requests mixed.
 //!
-//! Shape: there is one function for each role: serving a client, serving a peer, and calling a peer. They are
-//! generic over the stream, so QUIC, WebTransport and WebSockets share them.
+//! Shape: there is one function for each role: serving a client, serving a peer, and calling a peer. The first is
+//! generic over the stream, so QUIC, WebTransport and WebSockets share it. Peers use further `streams`.
 //! Source: docs/design/wire.md#frames.
 //! Invariants: a frame is read only if its announced length is allowed. Malformed frames end the connection
 //! with a goodbye that contains the reason. A malformed body in a complete frame only fails its own request.
@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quinn::{Connection, RecvStream, SendStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId};
@@ -28,9 +29,11 @@ use super::decoding::{decode_call, list_bytes};
 use super::event::{Event, EventSender};
 use super::load::{RemoteKind, is_large, take_large};
 use super::outbox::{Admission, FrameTooLarge, LinkEnd, Outbox};
+use super::streams::run_streams;
 use crate::auth::PresentedCredentials;
 use crate::limits::connection_limit::ConnectionPermit;
 use crate::limits::time_shares::{Stepped, step};
+use crate::quic::packets::{Contained, contain};
 use crate::tls::PeerIdentity;
 
 /// Serves a client until its stream ends. `is_private`: the connection is encrypted, or the data does not
@@ -83,11 +86,12 @@ where
 }
 
 /// Serves a node that has dialed this one, until its stream ends.
-pub(crate) async fn serve_peer<R, W>(reader: R, writer: W, identity: PeerIdentity, sender: &EventSender) -> LinkEnd
-where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin,
-{
+pub(crate) async fn serve_peer(
+    connection: &Connection,
+    reader: Contained<RecvStream>,
+    writer: Contained<SendStream>,
+    sender: &EventSender,
+) -> LinkEnd {
     let outbox = sender.outbox(RemoteKind::Peer);
     let link = LinkId(sender.next_id());
 
@@ -96,23 +100,22 @@ where
         let hello: PeerHello = frames.first(FrameKind::Hello).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
         let from = hello.member.node;
-        identity.check_node(from).map_err(LinkEnd::Refused)?;
+        PeerIdentity::of(connection).check_node(from).map_err(LinkEnd::Refused)?;
 
         let arrival = Rc::clone(&outbox);
         let verdict = sender.request(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
         send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
-        loop {
-            let frame = frames.next().await?;
+        let take = async |frame: Frame| {
             if frame.kind == FrameKind::Trace {
                 let text: String = decode(&frame)?;
                 let parent = text.parse().map_err(bad)?;
-                sender.send(Event::Trace { link, request: frame.request, parent }).await?;
-                continue;
+                return sender.send(Event::Trace { link, request: frame.request, parent }).await;
             }
             expect(&frame, FrameKind::Request)?;
-            take_peer_call(frame, link, from, &outbox, sender).await?;
-        }
+            take_peer_call(frame, link, from, &outbox, sender).await
+        };
+        run_streams(connection, frames, &outbox, take).await
     };
 
     let end = run(&outbox, writer, conversation).await;
@@ -129,27 +132,23 @@ pub(crate) enum DialPurpose {
 }
 
 /// Talks to a dialed node until its stream ends. To find a node, the hellos are enough.
-pub(crate) async fn call_peer<R, W>(
-    reader: R,
-    writer: W,
-    identity: PeerIdentity,
+pub(crate) async fn call_peer(
+    connection: &Connection,
+    reader: RecvStream,
+    writer: SendStream,
     purpose: DialPurpose,
     sender: &EventSender,
-) -> LinkEnd
-where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin,
-{
+) -> LinkEnd {
     let outbox = sender.outbox(RemoteKind::Peer);
     let announced = Cell::new(None);
 
     let conversation = async {
         let own = sender.request(|reply_to| Event::OwnHello { reply_to }).await?;
         send_frame(&outbox, FrameKind::Hello, &own)?;
-        let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
+        let mut frames = Frames::new(contain(reader), PEER_HELLO_BYTES_MAX);
         let hello: PeerHello = frames.first(FrameKind::Welcome).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
-        identity.check_node(hello.member.node).map_err(LinkEnd::Refused)?;
+        PeerIdentity::of(connection).check_node(hello.member.node).map_err(LinkEnd::Refused)?;
 
         match purpose {
             DialPurpose::Find { seed } => {
@@ -161,22 +160,7 @@ where
                 let arrival = Rc::clone(&outbox);
                 let verdict = sender.request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
                 verdict.map_err(LinkEnd::Refused)?;
-                loop {
-                    let frame = frames.next().await?;
-                    expect(&frame, FrameKind::Response)?;
-                    let response = match codec::decode(&frame.body) {
-                        Ok(response) => response,
-                        // The request counts as having no response, because it may have taken effect.
-                        Err(error) if error.is_unknown_variant() => {
-                            tracing::warn!(%node, "ignored a response that only a newer version knows");
-                            continue;
-                        }
-                        Err(error) => return Err(bad(error)),
-                    };
-                    sender
-                        .send(Event::Input(Input::PeerResponse { from: node, request: frame.request, response }))
-                        .await?;
-                }
+                run_streams(connection, frames, &outbox, async |frame| take_response(frame, node, sender).await).await
             }
             // The address belongs to another node now.
             DialPurpose::Link { .. } => Err(LinkEnd::Closed),
@@ -284,6 +268,20 @@ async fn take_peer_call(
         return refuse(Refusal::overloaded(Resource::Links));
     }
     sender.reserve().await?.send(Event::Input(Input::PeerCall { link, from, request, call }));
+    Ok(())
+}
+
+async fn take_response(frame: Frame, from: NodeId, sender: &EventSender) -> Result<(), LinkEnd> {
+    expect(&frame, FrameKind::Response)?;
+    let (place, request) = (sender.reserve().await?, frame.request);
+    match codec::decode(&frame.body) {
+        Ok(response) => place.send(Event::Input(Input::PeerResponse { from, request, response })),
+        // The request counts as having no response, because it may have taken effect.
+        Err(error) if error.is_unknown_variant() => {
+            tracing::warn!(node = %from, "ignored a response that only a newer version knows");
+        }
+        Err(error) => return Err(bad(error)),
+    }
     Ok(())
 }
 

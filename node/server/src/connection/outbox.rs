@@ -1,7 +1,8 @@
 //! The outbox of a connection: data that waits to be written, and a list of the requests that have no response yet.
 //!
 //! Shape: frames are appended to a buffer. A writing task takes the whole buffer each time it wakes up, so
-//! everything that the event loop queues in one batch leaves in one write.
+//! everything that the event loop queues in one batch leaves in one write. A link between nodes has an outbox for each
+//! stream. There, frames that find a full buffer wait in a `LinkQueue`.
 //! Source: docs/design/wire.md#frames.
 //! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
 //! tenant (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
@@ -10,7 +11,7 @@
 //! they can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
 //! needs no lock.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -18,18 +19,18 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use serde::Serialize;
-use shoal_core::admission::{Account, Reservation};
+use shoal_core::admission::{Account, LinkQueue, Reservation};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::{RequestId, Tenant};
+use shoal_protocol::peer::LinkStream;
 use shoal_storage::table::Table;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::load::{Load, RemoteKind};
-use super::watch_shares::WatchShares;
 use crate::config::limits::LinkLimits;
 
 /// The writing side of one connection.
@@ -44,6 +45,8 @@ pub(crate) struct Outbox {
     written: Notify,
     /// Notified when the connection must end at once.
     dead: Notify,
+    /// The outboxes of a link for bulk and for watches. They list no requests.
+    streams: OnceCell<Box<[Self; 2]>>,
 }
 
 #[derive(Default)]
@@ -53,6 +56,8 @@ struct Inner {
     full: VecDeque<BytesMut>,
     /// The buffer to which frames are appended.
     buffer: BytesMut,
+    /// Frames for a node, which are written after `buffer`.
+    backlog: LinkQueue<BytesMut>,
     /// Bytes in all buffers, including the one that is being written.
     waiting_bytes: usize,
     /// What this connection takes of its tenant's share; `None` before the hello, and for nodes.
@@ -64,7 +69,6 @@ struct Inner {
     beyond_share: Option<RequestId>,
     /// The tenant of each open request for changes. These requests take no place in `in_flight`.
     watchers: Table<RequestId, Option<Tenant>>,
-    watch_shares: WatchShares,
     state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
@@ -77,6 +81,13 @@ struct BilledMemory {
 }
 
 impl Inner {
+    /// Moves frames from the backlog into the buffer, until that has `bytes`.
+    fn refill(&mut self, bytes: usize) {
+        while self.buffer.len() < bytes && !self.backlog.is_empty() {
+            self.buffer.unsplit(self.backlog.pop().unwrap_or_default());
+        }
+    }
+
     fn waits(&mut self, bytes: usize) {
         self.waiting_bytes = bytes;
         if let Some(share) = &mut self.share {
@@ -152,8 +163,8 @@ pub(crate) struct FrameTooLarge {
 
 impl Outbox {
     pub(crate) fn new(limits: LinkLimits, load: Arc<Load>, side: RemoteKind) -> Self {
-        let (inner, queued, written, dead) = Default::default();
-        Self { limits, load, side, inner, queued, written, dead }
+        let (inner, queued, written, dead, streams) = Default::default();
+        Self { limits, load, side, inner, queued, written, dead, streams }
     }
 
     /// Counts the memory of this connection in a tenant's share from now on.
@@ -167,9 +178,21 @@ impl Outbox {
         self.inner.borrow().share.as_ref().map(|share| share.requests.account().clone())
     }
 
-    /// Whether so much data waits for the reader that no large response should be added.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.inner.borrow().waiting_bytes > self.limits.outbox_bytes_max
+    /// Returns the outbox for one stream of this link.
+    pub(crate) fn stream(&self, stream: LinkStream) -> &Self {
+        let create = || Box::new([(); 2].map(|()| Self::new(self.limits, Arc::clone(&self.load), self.side)));
+        match stream {
+            LinkStream::Short => self,
+            LinkStream::Bulk => &self.streams.get_or_init(create)[0],
+            LinkStream::Watches => &self.streams.get_or_init(create)[1],
+        }
+    }
+
+    /// Returns whether a tenant may add a message to one stream of this link.
+    pub(crate) fn has_capacity(&self, stream: LinkStream, tenant: Option<Tenant>) -> bool {
+        // No window limits the messages of watches, so they can reach this limit on any link.
+        let parts = if stream == LinkStream::Watches { PEER_OUTBOXES } else { 1 };
+        self.stream(stream).inner.borrow().backlog.admits(self.limits.outbox_bytes_max / parts, tenant)
     }
 
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
@@ -220,11 +243,6 @@ impl Outbox {
         self.inner.borrow_mut().watchers.insert(request, tenant);
     }
 
-    /// Returns the tenant of an open request for changes.
-    pub(crate) fn watcher(&self, request: RequestId) -> Option<Tenant> {
-        self.inner.borrow().watchers.get(&request).copied().flatten()
-    }
-
     /// Waits while the client has unread responses and no capacity in its share for more.
     pub(crate) async fn until_responses_fit(&self) {
         let is_blocked = |inner: &Inner| {
@@ -253,13 +271,12 @@ impl Outbox {
         has_capacity
     }
 
-    /// Removes a served request from the open ones.
-    pub(crate) fn settle(&self, request: RequestId) {
+    /// Removes a served request from the open ones. Returns the tenant for which a node has sent it.
+    pub(crate) fn settle(&self, request: RequestId) -> Option<Tenant> {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
         let Some((bytes, tenant)) = inner.in_flight.remove(&request) else {
-            inner.watchers.remove(&request);
-            return;
+            return inner.watchers.remove(&request).flatten();
         };
         inner.in_flight_bytes -= bytes;
         let left = inner.in_flight_bytes;
@@ -267,6 +284,7 @@ impl Outbox {
             Some(share) => share.requests.set(left),
             None => self.load.settled(tenant, bytes),
         }
+        tenant
     }
 
     /// Returns the number of open requests.
@@ -289,6 +307,17 @@ impl Outbox {
     /// `FrameTooLarge`. Nothing was queued.
     pub(crate) fn queue<T: Serialize>(
         &self,
+        kind: FrameKind,
+        request: RequestId,
+        body: &T,
+    ) -> Result<(), FrameTooLarge> {
+        self.queue_for(None, kind, request, body)
+    }
+
+    /// Like `queue`. On a link between nodes, the frame counts for this tenant, and can pass those of others.
+    pub(crate) fn queue_for<T: Serialize>(
+        &self,
+        tenant: Option<Tenant>,
         kind: FrameKind,
         request: RequestId,
         body: &T,
@@ -320,6 +349,12 @@ impl Outbox {
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
         inner.waits(waiting_bytes);
+        let must_wait = start >= LINK_BUFFER_BYTES || !inner.full.is_empty() || !inner.backlog.is_empty();
+        if self.side == RemoteKind::Peer && must_wait {
+            let frame = BytesMut::from(&inner.buffer[start..]);
+            inner.buffer.truncate(start);
+            inner.backlog.push(tenant, frame, bytes as usize);
+        }
         // Only the data counts in the client's share. So capacity that was reserved in vain must not wait with it.
         if self.side == RemoteKind::Client && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
         {
@@ -333,24 +368,9 @@ impl Outbox {
         Ok(())
     }
 
-    /// Lets `queue` add a message of a watch, if its tenant has capacity in its share of this link. Returns whether
-    /// it had.
-    pub(crate) fn for_watch(&self, tenant: Option<Tenant>, queue: impl FnOnce()) -> bool {
-        if !self.inner.borrow().watch_shares.has_capacity(tenant) {
-            return false;
-        }
-        let before = self.inner.borrow().waiting_bytes;
-        queue();
-        let Inner { watch_shares, waiting_bytes, .. } = &mut *self.inner.borrow_mut();
-        // A connection that is ending takes no frames.
-        if *waiting_bytes > before {
-            watch_shares.queued(tenant, *waiting_bytes - before, *waiting_bytes);
-        }
-        true
-    }
-
     /// Queues a goodbye as the last frame.
     pub(crate) fn end_with(&self, error: &RequestError) {
+        self.inner.borrow_mut().refill(usize::MAX);
         // An error is far below the limit of a frame.
         let _ = self.queue(FrameKind::Goodbye, RequestId(0), error);
         let mut inner = self.inner.borrow_mut();
@@ -369,7 +389,7 @@ impl Outbox {
         let mut inner = self.inner.borrow_mut();
         inner.state = OutboxState::Dead;
         inner.end.get_or_insert(end);
-        (inner.full, inner.buffer) = (VecDeque::new(), BytesMut::new());
+        (inner.full, inner.buffer, inner.backlog) = Default::default();
         inner.waits(0);
         self.dead.notify_one();
     }
@@ -396,7 +416,6 @@ impl Outbox {
                 let mut inner = self.inner.borrow_mut();
                 let left = inner.waiting_bytes.saturating_sub(chunk.len());
                 inner.waits(left);
-                inner.watch_shares.written(chunk.len());
                 drop(inner);
                 self.written.notify_one();
                 chunk.clear();
@@ -418,6 +437,7 @@ impl Outbox {
             *chunk = full;
             return false;
         }
+        inner.refill(LINK_BUFFER_BYTES);
         std::mem::swap(&mut inner.buffer, chunk);
         inner.state == OutboxState::Ending
     }
@@ -455,6 +475,8 @@ const PEER_OUTBOXES: usize = 4;
 /// How many times as many requests a node can have open as a client. Tenants with few requests have a reserve
 /// beyond that.
 const PEER_PLACES: usize = 4;
+/// Bytes that a stream of a link takes in the order of their arrival: one batch of packets.
+const LINK_BUFFER_BYTES: usize = 64 << 10;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
 /// for their largest response.
 const SPARE_BYTES_MAX: usize = 1 << 20;
@@ -618,11 +640,10 @@ mod tests {
         let load = Arc::new(Load::new(LoadLimits::default()));
         let node = Outbox::new(LIMITS, load, RemoteKind::Peer);
         for request in 0..2 {
-            assert!(!node.is_behind());
             node.queue(FrameKind::Response, RequestId(request), &"x".repeat(600)).unwrap();
         }
         node.queue(FrameKind::Response, RequestId(2), &"x").unwrap();
-        assert!(node.is_behind() && node.inner.borrow().state == OutboxState::Open);
+        assert!(node.inner.borrow().state == OutboxState::Open);
     }
 
     /// Records each write.

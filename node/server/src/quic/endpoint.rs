@@ -18,6 +18,7 @@ use quinn::{AckFrequencyConfig, EndpointConfig, MtuDiscoveryConfig, TransportCon
 use quinn_proto::RandomConnectionIdGenerator;
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use shoal_protocol::id::NodeId;
+use shoal_protocol::peer::LinkStream;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::handshakes::WAITING_COUNT_MAX;
@@ -115,6 +116,10 @@ pub(crate) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     let mut peer = quinn::ClientConfig::new(tls.peer_client.clone());
     let mut to_peers = transport(window_bytes, IDLE_PEER);
     to_peers.keep_alive_interval(Some(KEEP_ALIVE_PEER));
+    to_peers.max_concurrent_uni_streams(VarInt::from_u32(LinkStream::COUNT - 1));
+    // A full stream must leave the others their windows.
+    to_peers.receive_window(VarInt::from_u32(LinkStream::COUNT * window_bytes));
+    to_peers.send_window((LinkStream::COUNT * WINDOW_BYTES_MAX).into());
     peer.transport_config(Arc::new(to_peers));
 
     let mut gossip = quinn::ClientConfig::new(tls.gossip_client.clone());
@@ -212,10 +217,10 @@ pub(crate) const WINDOW_BYTES_MAX: u32 = 3 << 20;
 /// Smallest receive window in bytes. A kernel without tuning can buffer this much (its socket buffer has 208
 /// KiB).
 const WINDOW_BYTES_MIN: u32 = 128 << 10;
-/// Streams that a peer or client can open. One stream carries everything.
+/// Two-way streams that a peer or client can open.
 const STREAMS_COUNT_MAX: u32 = 1;
 /// One-way streams that HTTP/3 needs (RFC 9114 §6.2). Browsers require them in the handshake, when the node
-/// does not know yet that a browser connects. On other connections, such a stream ends the connection.
+/// does not know yet that a browser connects. Links use two of them. Elsewhere, such a stream ends the connection.
 const HTTP3_STREAMS_COUNT: u32 = 3;
 /// Silence after which an incoming connection is closed. Clients can be idle for long; they set a shorter
 /// time if they want one.

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 use quinn::{Connection, VarInt};
 use shoal_core::admission::{Budget, Reservation};
 use shoal_protocol::id::Tenant;
+use shoal_protocol::peer::LinkStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::endpoint::WINDOW_BYTES_MAX;
@@ -58,10 +59,10 @@ impl WindowPool {
         Self { budget: Budget::new(bytes_max), receive_bytes }
     }
 
-    /// Gives a connection wide windows, without counting them.
+    /// Gives the connection of a node a wide window for each of its streams, without counting them.
     pub(crate) fn widen(&self, connection: &Connection) {
-        connection.set_receive_window(VarInt::from_u32(self.receive_bytes));
-        connection.set_send_window(WINDOW_BYTES_MAX.into());
+        connection.set_receive_window(VarInt::from_u32(LinkStream::COUNT * self.receive_bytes));
+        connection.set_send_window((LinkStream::COUNT * WINDOW_BYTES_MAX).into());
     }
 
     pub(crate) fn of<'a>(

@@ -2,7 +2,7 @@
 //!
 //! Shape: connections from addresses that nodes of the cluster have used are counted separately, so that
 //! clients cannot occupy all permits.
-//! Invariants: each connection has one task and one stream, except for browsers (`web_transport`). A
+//! Invariants: each connection has one task and one stream, except for links and browsers (`web_transport`). A
 //! connection ends if its handshake takes longer than `HANDSHAKE_WITHIN` or its hello longer than
 //! `HELLO_WITHIN`, or if another connection takes its permit.
 
@@ -156,7 +156,7 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
     let (send, receive) = (contain(send), contain(receive));
     let conversation = pin!(async {
         if alpn == ALPN_PEER {
-            serve_peer(receive, send, PeerIdentity::of(connection), sender).await
+            serve_peer(connection, receive, send, sender).await
         } else if alpn == ALPN_CLIENT {
             serve_client(windows.meter(receive), windows.meter(send), true, permit, sender).await
         } else if alpn == ALPN_GOSSIP {
@@ -165,7 +165,11 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
             LinkEnd::Dropped
         }
     });
-    let (end, _) = select(conversation, pin!(refuse_one_way_streams(connection))).await.factor_first();
+    let end = if is_nodes && alpn == ALPN_PEER {
+        conversation.await
+    } else {
+        select(conversation, pin!(refuse_one_way_streams(connection))).await.factor_first().0
+    };
     debug!(%from, %end, "connection ended");
     close(connection, &end).await;
 }
@@ -178,7 +182,7 @@ async fn drop_datagrams_of_clients(connection: &Connection) -> Infallible {
     pending().await
 }
 
-/// Ends the conversation at the first one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits
+/// Ends the conversation at the first one-way stream. Only browsers and links may open them, but a client's ALPN is not known when the limits
 /// are sent. An unread stream would keep its data in memory. Stopping it is no remedy: quinn then returns the data of a reset
 /// stream to the receive window twice.
 async fn refuse_one_way_streams(connection: &Connection) -> LinkEnd {

@@ -66,12 +66,13 @@ impl<T: Copy> Coordinator<T> {
                     request,
                     partition: None,
                     tenant: Some(ended.reservation.account().tenant()),
+                    follows_bulk: false,
                     horizon: sent.horizon,
                     caller: ended.caller,
                 });
             } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_) | Op::Watch(_)) {
-                self.flow.withdraw(sent.to, request_id);
-            } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(sent.to, request_id) && is_abandoned {
+                self.flow.withdraw(request_id);
+            } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(request_id) && is_abandoned {
                 let mut page = ended.reservation.account().reservation();
                 page.set(page_bytes);
                 self.abandoned.0.insert(request_id, (now + PAGE_WITHIN, page));

@@ -2,12 +2,15 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
+use futures_util::future::{Either, select};
+use futures_util::stream::{BoxStream, StreamExt, select_all, unfold};
 use quinn::{
-    ApplicationClose, ClientConfig, Connection, ConnectionError, Endpoint, RecvStream, SendStream, TransportConfig,
-    WriteError,
+    ApplicationClose, ClientConfig, Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream,
+    TransportConfig, WriteError,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -104,13 +107,15 @@ impl Lone {
     }
 }
 
-/// A connection with one stream.
+/// A connection that sends on one stream.
 pub(super) struct Caller {
     _endpoint: Endpoint,
     connection: Connection,
     send: SendStream,
     receive: RecvStream,
     frames: FrameReader,
+    /// The frames on the node's one-way streams.
+    one_way: BoxStream<'static, Frame>,
     /// The number of requests sent with `try_send`.
     requests_count: u64,
 }
@@ -135,7 +140,8 @@ impl Caller {
         let connection = endpoint.connect(address, NODE_SERVER_NAME).unwrap().await?;
         let (send, receive) = connection.open_bi().await?;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
-        Ok(Self { _endpoint: endpoint, connection, send, receive, frames, requests_count: 0 })
+        let one_way = select_all([(); 2].map(|()| one_way_frames(connection.clone()))).boxed();
+        Ok(Self { _endpoint: endpoint, connection, send, receive, frames, one_way, requests_count: 0 })
     }
 
     /// Returns the connection with both directions of its stream, for a caller that only passes bytes on.
@@ -225,14 +231,16 @@ impl Caller {
         self.say_bytes(&out).await;
     }
 
+    /// Returns the next frame of the two-way stream, and reads no other.
+    pub(super) async fn short_frame(&mut self) -> Frame {
+        next_frame(&mut self.receive, &mut self.frames).await.unwrap().expect("a frame")
+    }
+
+    /// Returns the next frame of any stream.
     pub(super) async fn frame(&mut self) -> Frame {
-        loop {
-            if let Some(frame) = self.frames.next_frame().unwrap() {
-                return frame;
-            }
-            let chunk =
-                self.receive.read_chunk(64 << 10, true).await.unwrap().expect("the stream ended before a frame");
-            self.frames.buffer().extend_from_slice(&chunk.bytes);
+        match select(pin!(next_frame(&mut self.receive, &mut self.frames)), self.one_way.next()).await {
+            Either::Left((frame, _)) => frame.unwrap().expect("the stream ended before a frame"),
+            Either::Right((frame, _)) => frame.expect("the connection ended before a frame"),
         }
     }
 
@@ -266,6 +274,28 @@ impl Caller {
             other => panic!("expected a status, found {other:?}"),
         }
     }
+}
+
+/// Returns the next frame; `None` if the stream has ended.
+async fn next_frame(stream: &mut RecvStream, frames: &mut FrameReader) -> Result<Option<Frame>, ReadError> {
+    loop {
+        if let Some(frame) = frames.next_frame().unwrap() {
+            return Ok(Some(frame));
+        }
+        let Some(chunk) = stream.read_chunk(64 << 10, true).await? else { return Ok(None) };
+        frames.buffer().extend_from_slice(&chunk.bytes);
+    }
+}
+
+/// Accepts a one-way stream, and returns its frames.
+fn one_way_frames(connection: Connection) -> BoxStream<'static, Frame> {
+    let state = (connection, None::<RecvStream>, FrameReader::new(PEER_FRAME_BYTES_MAX));
+    let frames = unfold(state, |(connection, stream, mut frames)| async move {
+        let mut stream = if let Some(stream) = stream { stream } else { connection.accept_uni().await.ok()? };
+        let frame = next_frame(&mut stream, &mut frames).await.ok()??;
+        Some((frame, (connection, Some(stream), frames)))
+    });
+    frames.boxed()
 }
 
 pub(super) fn client_hello(versions: (u16, u16)) -> ClientHello {

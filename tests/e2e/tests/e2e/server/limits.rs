@@ -1,20 +1,48 @@
 //! A node at its limits: the clients that exceed them, and the other clients.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use shoal_client::Client;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
     BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceRequest, KeyspaceSpec,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
-use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::id::{KeyspaceId, NodeId};
 use shoal_protocol::object::Conflict;
+use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, ReplicaRequest};
 use shoal_server::config::ServerConfig;
 use shoal_server::config::limits::{LinkLimits, ServerLimits};
+use shoal_server::tls::Role;
 use shoal_server::{RunningServer, Server};
 use shoal_sim::cluster::stage::USUAL;
 
-use super::caller::{Caller, Lone, config, serving};
+use super::caller::{Caller, Lone, config, peer_hello, serving};
+use super::cluster::SIBLINGS;
+
+#[tokio::test]
+async fn a_short_response_passes_a_full_window_of_bulk() {
+    let node = Lone::start().await;
+    let url = format!("shoal://{}/?ca={}", node.address(), node.server.facts().ca_pin);
+    let client = Client::builder().connect(&url).await.unwrap();
+    client.create_keyspace("app", SIBLINGS).await.unwrap();
+    let app = client.keyspace("app").await.unwrap();
+    app.collection("c").unwrap().register("k").unwrap().add_sibling(&"x".repeat(100_000)).await.unwrap();
+
+    let mut peer = Caller::peer(node.address(), Some(Role::Node(NodeId(7)))).await;
+    peer.say(FrameKind::Hello, 0, &peer_hello(node.cluster(), NodeId(7))).await;
+    let _: PeerHello = peer.hear(FrameKind::Welcome).await;
+    for (request, bytes_max) in [(1, None), (2, Some(1))] {
+        let place = Place { keyspace: app.info().id, collection: "c".into(), key: "k".into() };
+        let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max, footprint: None });
+        peer.say(FrameKind::Request, request, &PeerCall::new(Duration::from_secs(60), None, get)).await;
+    }
+    let short = peer.short_frame().await;
+    assert_eq!(short.request.0, 2, "{short:?}");
+    assert!(peer.frame().await.body.len() > 100_000);
+}
 
 #[tokio::test]
 async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_others() {

@@ -1,11 +1,15 @@
 //! Devices that are busy for a time, and links of finite bandwidth; see `World::is_timed`.
 //!
 //! Shape: the streams from one node to another share a link round robin, a few packets at a time. A message waits for
-//! the earlier ones of its stream. When its last byte has left, the network delays or loses it as usual.
+//! the earlier ones in the window of its stream, and before that in a `LinkQueue`, which has no limit here.
+//! When its last byte has left, the network delays or loses it as usual.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use shoal_core::admission::LinkQueue;
+use shoal_protocol::id::{RequestId, Tenant};
+use shoal_protocol::peer::LinkStream;
 use shoal_protocol::time::Instant;
 
 use super::hardware::{Device, link_time};
@@ -17,14 +21,31 @@ pub(super) struct Devices {
     busy: BTreeMap<Device, (Instant, Duration)>,
     /// The streams that have something to send. The first one of each link is sending.
     links: BTreeMap<Pair, VecDeque<Stream>>,
+    /// The tenant of each open request, by its connection.
+    pub(super) tenants: BTreeMap<(u64, RequestId), Tenant>,
 }
 
 #[derive(Debug)]
 struct Stream {
+    id: (u64, LinkStream),
     /// Never empty. Each message has the number of its copies.
     parcels: VecDeque<(Parcel, usize)>,
     /// The bytes of the first message that have left.
     sent_bytes: usize,
+    /// The bytes of `parcels`.
+    buffered_bytes: usize,
+    backlog: LinkQueue<(Parcel, usize)>,
+}
+
+impl Stream {
+    fn refill(&mut self) {
+        while self.buffered_bytes - self.sent_bytes < STREAM_WINDOW_BYTES
+            && let Some(next) = self.backlog.pop()
+        {
+            self.buffered_bytes += next.0.bytes.len();
+            self.parcels.push_back(next);
+        }
+    }
 }
 
 impl World {
@@ -44,13 +65,19 @@ impl World {
     }
 
     /// Adds a message to its stream.
-    pub(super) fn transmit(&mut self, parcel: Parcel, copies_count: usize) {
-        let pair = (parcel.from, parcel.to);
+    pub(super) fn transmit(&mut self, parcel: Parcel, kind: LinkStream, copies_count: usize) {
+        let (pair, id, bytes) = ((parcel.from, parcel.to), (parcel.epoch, kind), parcel.bytes.len());
+        let (tenants, request) = (&mut self.devices.tenants, (parcel.epoch, parcel.request));
+        let tenant = if parcel.is_response { tenants.remove(&request) } else { tenants.get(&request).copied() };
         let streams = self.devices.links.entry(pair).or_default();
-        match streams.iter_mut().find(|stream| stream.parcels[0].0.epoch == parcel.epoch) {
-            Some(stream) => stream.parcels.push_back((parcel, copies_count)),
+        match streams.iter_mut().find(|stream| stream.id == id) {
+            Some(stream) => {
+                stream.backlog.push(tenant, (parcel, copies_count), bytes);
+                stream.refill();
+            }
             None => {
-                streams.push_back(Stream { parcels: [(parcel, copies_count)].into(), sent_bytes: 0 });
+                let (parcels, backlog) = ([(parcel, copies_count)].into(), LinkQueue::default());
+                streams.push_back(Stream { id, parcels, sent_bytes: 0, buffered_bytes: bytes, backlog });
                 if streams.len() == 1 {
                     self.begin_burst(pair);
                 }
@@ -79,8 +106,10 @@ impl World {
             stream.parcels.pop_front_if(|(parcel, _)| parcel.bytes.len() <= stream.sent_bytes)
         {
             stream.sent_bytes -= parcel.bytes.len();
+            stream.buffered_bytes -= parcel.bytes.len();
             self.propagate(&parcel, copies_count);
         }
+        stream.refill();
         if !stream.parcels.is_empty() {
             self.devices.links.entry(pair).or_default().push_back(stream);
         }
@@ -88,5 +117,7 @@ impl World {
     }
 }
 
+/// What QUIC takes of a stream before it has sent it, as in the server.
+const STREAM_WINDOW_BYTES: usize = 3 << 20;
 /// What a stream sends before the next one.
 const BURST_BYTES: usize = 16 << 10;

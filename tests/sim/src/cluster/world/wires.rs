@@ -10,8 +10,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Lsn, NodeId, RefillCount, RequestId};
 use shoal_protocol::object::{Object, validate};
 use shoal_protocol::peer::{
-    Applied, ApplyCause, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
-    StoreGeneration,
+    Applied, ApplyCause, LinkStream, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal,
+    ReplicaRequest, StoreGeneration,
 };
 
 use super::exchanges::ReceivedRequest;
@@ -193,7 +193,10 @@ impl World {
         if let Some(overheard) = &mut self.overheard {
             overheard.note_request((epoch, request), (from, to), &call.request);
         }
-        self.send(Parcel { from, to, boot, epoch, request, is_response: false, bytes }, once);
+        if let Some(tenant) = call.tenant.filter(|_| self.is_timed) {
+            self.devices.tenants.insert((epoch, request), tenant);
+        }
+        self.send(Parcel { from, to, boot, epoch, request, is_response: false, bytes }, call.stream(), once);
     }
 
     /// Sends a gossip message. It needs no connection, and is never duplicated.
@@ -231,13 +234,14 @@ impl World {
             overheard.note_response((link.0, request), &response);
         }
         let boot = self.hosts[caller].boot;
-        self.send(Parcel { from: node, to: caller, boot, epoch: link.0, request, is_response: true, bytes }, false);
+        let parcel = Parcel { from: node, to: caller, boot, epoch: link.0, request, is_response: true, bytes };
+        self.send(parcel, response.stream(), false);
     }
 
-    fn send(&mut self, parcel: Parcel, once: bool) {
+    fn send(&mut self, parcel: Parcel, stream: LinkStream, once: bool) {
         self.work.message(&parcel.bytes);
         let copies = if !once && self.network.duplicates(&mut self.dice) { 2 } else { 1 };
-        if self.is_timed { self.transmit(parcel, copies) } else { self.propagate(&parcel, copies) }
+        if self.is_timed { self.transmit(parcel, stream, copies) } else { self.propagate(&parcel, copies) }
     }
 
     /// Plans the arrival of a message that has left its sender.

@@ -64,6 +64,8 @@ async fn carry(incoming: Incoming, post: Post, connection: usize, tape: Tape) ->
     let ended = tokio::try_join!(
         pass(from_dialer, to_node, note),
         pass(from_node, to_dialer, note),
+        pass_one_way(&outer, &inner, note),
+        pass_one_way(&inner, &outer, note),
         pass_datagrams(&outer, &inner, note),
         pass_datagrams(&inner, &outer, note),
     );
@@ -86,6 +88,14 @@ async fn pass(mut from: RecvStream, mut to: SendStream, note: impl Fn(Frame)) ->
     let _ = to.finish();
     let _ = to.stopped().await;
     Err(())
+}
+
+/// Carries the streams of a link for bulk and for watches.
+async fn pass_one_way(from: &Connection, to: &Connection, note: impl Fn(Frame) + Copy) -> Result<(), ()> {
+    let one =
+        || async move { pass(from.accept_uni().await.map_err(drop)?, to.open_uni().await.map_err(drop)?, note).await };
+    let _ = tokio::join!(one(), one());
+    Ok(())
 }
 
 async fn pass_datagrams(from: &Connection, to: &Connection, note: impl Fn(Frame)) -> Result<(), ()> {
