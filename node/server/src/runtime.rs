@@ -4,6 +4,7 @@
 
 pub(crate) mod acceptor;
 pub(crate) mod event_loop;
+mod loop_metrics;
 pub(crate) mod loops;
 pub(crate) mod mail;
 pub(crate) mod renewal;

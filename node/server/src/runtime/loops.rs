@@ -29,6 +29,7 @@ use self::assembly::{Assembled, assemble, seed};
 use self::link_counts::LinkCounts;
 use super::acceptor::{Acceptor, AcceptorLimits};
 use super::event_loop::{Control, EventLoop, LoopEnd, StopStage};
+use super::loop_metrics::LoopMetrics;
 use super::renewal::Renewal;
 use super::server::{Facts, StartError, system};
 use super::shared_node::{Mailbox, NodeAccess, SharedNode};
@@ -74,6 +75,7 @@ struct LoopParts {
     network: LoopNetwork,
     storage: LoopStorage,
     mailbox: Mailbox,
+    metrics: LoopMetrics,
     audit: Audit,
     cpu: CpuTime,
     entropy: ChaCha8Rng,
@@ -158,7 +160,7 @@ impl LoopParts {
     }
 
     fn start(self, common: &Common) -> EventLoop<'_> {
-        let Self { id, network, storage, mailbox, audit, cpu, mut entropy, controls, book } = self;
+        let Self { id, network, storage, mailbox, metrics, audit, cpu, mut entropy, controls, book } = self;
         let (Common { config, .. }, (node, _)) = (common, common.own);
         let (sender, events) = EventSender::new(id, common.resources.clone());
         common.http.serve(network.listener, sender.clone());
@@ -174,7 +176,7 @@ impl LoopParts {
 
         EventLoop {
             common,
-            node: NodeAccess::new(&common.node, id, mailbox),
+            node: NodeAccess::new(&common.node, id, mailbox, metrics),
             endpoint: network.endpoint,
             meter: Meter::new(sender.request_times().clone()),
             sender,

@@ -18,6 +18,7 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_storage::CellId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use super::loop_metrics::LoopMetrics;
 use super::mail::{LoopOrder, Mail};
 use crate::os::clock::{Clock, NodeTime};
 
@@ -60,6 +61,9 @@ pub(crate) struct NodeAccess<'n> {
     modules_due: Option<Instant>,
     /// The needs of this loop's worker at the end of its last iteration.
     next_iteration: NextIteration,
+    metrics: LoopMetrics,
+    /// When this loop last began to gather the node.
+    gathered_at: Instant,
 }
 
 /// What a loop has of the node at present.
@@ -120,7 +124,7 @@ impl Desk {
 }
 
 impl<'n> NodeAccess<'n> {
-    pub(crate) fn new(shared: &'n SharedNode, id: WorkerId, mailbox: Mailbox) -> Self {
+    pub(crate) fn new(shared: &'n SharedNode, id: WorkerId, mailbox: Mailbox, metrics: LoopMetrics) -> Self {
         Self {
             shared,
             id,
@@ -132,6 +136,8 @@ impl<'n> NodeAccess<'n> {
             letters: shared.desks.iter().map(|_| None).collect(),
             modules_due: None,
             next_iteration: NextIteration::default(),
+            metrics,
+            gathered_at: Instant::default(),
         }
     }
 
@@ -158,6 +164,7 @@ impl<'n> NodeAccess<'n> {
 
     /// Takes this loop's worker.
     pub(crate) fn begin_iteration(&mut self) {
+        self.metrics.iterations.inc();
         if let TakenPart::Whole(node, _) = &mut self.taken {
             self.now = read_time(self.shared, node);
             return;
@@ -281,6 +288,7 @@ impl<'n> NodeAccess<'n> {
             return;
         }
         self.release();
+        self.gathered_at = self.shared.clock.now().instant;
         let mut node = self.shared.node.write().expect(PANICKED);
         self.read_mail();
         self.now = read_time(self.shared, &mut node);
@@ -304,6 +312,9 @@ impl<'n> NodeAccess<'n> {
                 self.modules_due = node.modules_deadline();
                 node.lend_workers().into_iter().zip(deadlines).for_each(|(worker, before)| self.put(worker, before));
                 self.send_letters();
+                self.metrics
+                    .gathered_seconds
+                    .inc_by(self.shared.clock.now().instant.since(self.gathered_at).as_secs_f64());
             }
         }
     }
@@ -335,6 +346,8 @@ impl<'n> NodeAccess<'n> {
     fn send_letters(&mut self) {
         for (desk, letter) in self.shared.desks.iter().zip(&mut self.letters) {
             if let Some(letter) = letter.take() {
+                self.metrics.mail.inc_by(letter.len() as u64);
+                self.metrics.letters.inc();
                 // A loop that has ended needs no mail.
                 let _ = desk.mailbox.send(letter);
             }

@@ -30,6 +30,7 @@ use crate::peer::address_book::AddressBook;
 use crate::quic::endpoint::{self, Sides};
 use crate::runtime::acceptor::AcceptorLimits;
 use crate::runtime::event_loop::Control;
+use crate::runtime::loop_metrics::LoopMetrics;
 use crate::runtime::renewal::Renewal;
 use crate::runtime::server::{Facts, StartError, system};
 use crate::runtime::shared_node::SharedNode;
@@ -72,7 +73,7 @@ pub(super) fn assemble(
     let mut measured = Registry::with_prefix(http::PREFIX);
     let (resources, web) = (LinkResources::new(&config.limits), Web::new(&config, certificates));
     commits.register(&mut measured);
-    let loop_times = LoopTimes::default();
+    let (loop_times, metrics_of) = (LoopTimes::default(), LoopMetrics::register(&mut measured));
     loop_times.register(&mut measured);
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
@@ -104,19 +105,10 @@ pub(super) fn assemble(
         resources,
     };
     let (mut controls, mut book) = (Some(controls), Some(book));
-    let parts = |(id, ((network, storage), mailbox))| {
+    let parts = |(id, ((network, storage), mailbox)): (WorkerId, _)| {
         let (audit, entropy) = (audit.another(), ChaCha8Rng::from_rng(&mut entropy));
-        LoopParts {
-            id,
-            network,
-            storage,
-            mailbox,
-            audit,
-            cpu: loop_times.of(id),
-            entropy,
-            controls: controls.take(),
-            book: book.take(),
-        }
+        let (cpu, metrics, controls, book) = (loop_times.of(id), metrics_of(id.0), controls.take(), book.take());
+        LoopParts { id, network, storage, mailbox, metrics, audit, cpu, entropy, controls, book }
     };
     let loops = (0..).map(WorkerId).zip(networks.into_iter().zip(storage).zip(mailboxes)).map(parts).collect();
     Ok(Assembled { common, loops, facts, renewal })
