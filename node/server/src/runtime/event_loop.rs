@@ -310,7 +310,7 @@ impl EventLoop<'_> {
 
     /// Returns the node's status. While the node stops, the status says that it does not serve.
     fn status(&mut self) -> Status {
-        let mut status = self.node.whole(|node, now, _| node.status(now.instant));
+        let mut status = self.node.status();
         if self.stage != StopStage::Serving {
             status.serving = Err(STOPPING.to_owned());
         }

@@ -14,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use shoal_core::node::{Addressed, Effect, Input, Node, Worker, WorkerId, WorkerLoad};
+use shoal_protocol::client::Status;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::CellId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -29,6 +30,14 @@ pub(crate) struct SharedNode {
     desks: Vec<Desk>,
     pub(crate) clock: Clock,
     time: NodeTime,
+    status: Mutex<PublishedStatus>,
+}
+
+/// The status after the last gathering. It is published only while it has readers.
+#[derive(Default)]
+struct PublishedStatus {
+    latest: Option<(Instant, Status)>,
+    was_read: bool,
 }
 
 /// What other loops can reach of one loop.
@@ -93,7 +102,7 @@ impl SharedNode {
         for (to, mail) in effects.into_iter().map(|effect| as_mail(&node, effect)) {
             let _ = desks[usize::from(to.0)].mailbox.send(vec![mail]);
         }
-        (Self { node: RwLock::new(node), desks, clock, time }, mailboxes)
+        (Self { node: RwLock::new(node), desks, clock, time, status: Mutex::default() }, mailboxes)
     }
 
     pub(crate) const fn loops_count(&self) -> usize {
@@ -215,6 +224,19 @@ impl<'n> NodeAccess<'n> {
         result
     }
 
+    /// Returns the node's status, if possible without gathering the node.
+    pub(crate) fn status(&mut self) -> Status {
+        let mut published = locked(&self.shared.status);
+        published.was_read = true;
+        if let (TakenPart::Worker(..), Some((at, status))) = (&self.taken, &published.latest)
+            && self.now.instant.since(*at) < STATUS_AGE_MAX
+        {
+            return status.clone();
+        }
+        drop(published);
+        self.whole(|node, now, _| node.status(now.instant))
+    }
+
     /// Passes an input to the node, or sends it to the loop of its worker.
     pub(crate) fn handle(&mut self, input: Input) {
         if let Some(to) = self.read().worker_for(&input).filter(|to| *to != self.id) {
@@ -310,6 +332,8 @@ impl<'n> NodeAccess<'n> {
             }
             TakenPart::Whole(mut node, deadlines) => {
                 self.modules_due = node.modules_deadline();
+                let (now, mut published) = (self.now.instant, locked(&self.shared.status));
+                published.latest = std::mem::take(&mut published.was_read).then(|| (now, node.status(now)));
                 node.lend_workers().into_iter().zip(deadlines).for_each(|(worker, before)| self.put(worker, before));
                 self.send_letters();
                 self.metrics
@@ -386,4 +410,6 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect(PANICKED)
 }
 
+/// How long a published status is used. Between gatherings, only its figures of the stores change.
+const STATUS_AGE_MAX: Duration = Duration::from_millis(100);
 const PANICKED: &str = "no other event loop has panicked";
