@@ -341,11 +341,15 @@ impl Node {
             Input::Tick => self.tick(now, out),
             Input::Resume { .. }
             | Input::ClientCall { .. }
-            | Input::ClientsGone { .. }
             | Input::PeerCall { .. }
             | Input::PeerResponse { .. }
             | Input::Stored { .. } => {
                 self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
+            }
+            Input::ClientsGone { connections } => {
+                for id in self.worker_ids() {
+                    self.handle_in_worker(id, now, Input::ClientsGone { connections: connections.clone() }, out);
+                }
             }
             Input::PeerUp { hello } => self.peer_up(now, *hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),

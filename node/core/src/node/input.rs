@@ -44,7 +44,7 @@ pub enum Input {
     },
     /// Clients have gone, so their requests need no responses. The node looks at all open requests once.
     ClientsGone {
-        /// The connections that have ended. They belong to one worker.
+        /// The connections that have ended. Any worker can have requests of them.
         connections: BTreeSet<ConnectionId>,
     },
     /// A connection to another node was opened. Requests can be sent to it from now on.

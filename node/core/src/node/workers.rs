@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientRequest, DataRequest, ScanScope};
 use shoal_protocol::id::{Partition, RequestId};
 use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
@@ -48,15 +50,16 @@ pub enum Addressed {
 }
 
 impl Node {
-    /// Returns the worker that must handle an input; `None` if any of them can.
+    /// Returns the worker that must handle an input; `None` if any of them can. `ClientsGone` is for each of them.
     #[must_use]
     pub fn worker_for(&self, input: &Input) -> Option<WorkerId> {
         if self.config.workers_count == 1 {
             return None;
         }
         match input {
-            Input::ClientCall { connection, .. } => Some(self.worker_of_client(*connection)),
-            Input::ClientsGone { connections } => connections.first().map(|first| self.worker_of_client(*first)),
+            Input::ClientCall { connection, call, .. } => {
+                Some(self.worker_coordinating(&call.request).unwrap_or(self.worker_of_client(*connection)))
+            }
             Input::PeerCall { call, .. } => match &call.request {
                 PeerRequest::Replica(request) => self.worker_serving(request),
                 PeerRequest::Node(_) | PeerRequest::Repair(_) => None,
@@ -65,6 +68,7 @@ impl Node {
             Input::Resume { worker } => Some(*worker),
             Input::Stored { cell, .. } => Some(self.cells.worker_of(*cell)),
             Input::Tick
+            | Input::ClientsGone { .. }
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::Gossip { .. }
@@ -197,7 +201,9 @@ impl Node {
         self.cells.worker_of(self.cells.id_of(partition))
     }
 
-    pub(super) const fn worker_of_client(&self, connection: ConnectionId) -> WorkerId {
+    /// Returns the worker whose event loop has a connection.
+    #[must_use]
+    pub const fn worker_of_client(&self, connection: ConnectionId) -> WorkerId {
         WorkerId::of_connection(connection.0, self.config.workers_count)
     }
 
@@ -210,8 +216,41 @@ impl Node {
         self.partition_of(request).ok().map(|partition| self.worker_of(partition))
     }
 
+    /// Returns the worker with the cell of a client's request; `None` if the request stays with its connection.
+    fn worker_coordinating(&self, request: &ClientRequest) -> Option<WorkerId> {
+        let ClientRequest::Data(request) = request else { return None };
+        // Workers without a cell would be idle. The spans of a trace belong to one loop.
+        if self.cells.count() < self.config.workers_count || self.is_traced {
+            return None;
+        }
+        let keyspace = request.subject().keyspace;
+        let class = self.class_of(keyspace).ok()?;
+        let of = |place: &Place| coordinator::names(&place.collection, &place.key).ok().map(|_| place.partition(class));
+
+        let partition = match request {
+            DataRequest::Get(get) => of(&get.place),
+            DataRequest::GetPart(get, _) => of(&get.place),
+            DataRequest::Write(write) => of(&write.place),
+            DataRequest::Operate(operate) => of(&operate.place),
+            DataRequest::OperateOnCopy(operate) => of(&operate.place),
+            DataRequest::Propose(proposal) => of(&proposal.place),
+            DataRequest::Watch(watch) => {
+                watch.partition.map(|index| Partition { class, index }).or_else(|| of(&watch.place))
+            }
+            DataRequest::Scan(_) | DataRequest::Find(_) | DataRequest::Backup(_) => match &request.scan()?.scope {
+                ScanScope::Collection(name) => {
+                    of(&Place { keyspace, collection: name.clone(), key: Default::default() })
+                }
+                ScanScope::Partition(index) => Some(Partition { class, index: *index }),
+                ScanScope::Keyspace => None,
+            },
+        };
+        Some(self.worker_of(partition?))
+    }
+
     /// Returns the worker that has sent a request; `None` if another module has.
-    fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
+    #[must_use]
+    pub fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
         let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer);
         is_workers.then(|| self.worker_of_request(request))
     }

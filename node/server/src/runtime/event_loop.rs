@@ -292,6 +292,7 @@ impl EventLoop<'_> {
         self.meter.gone(&connections);
         self.audit.gone(&connections);
         connections.iter().for_each(|connection| self.tracer.client_gone(*connection, now.instant));
+        self.node.tell_others(|| Mail::Input(Input::ClientsGone { connections: connections.clone() }));
         self.handle(Input::ClientsGone { connections });
     }
 

@@ -297,11 +297,11 @@ impl<'n> NodeAccess<'n> {
         self.letters[usize::from(to.0)].get_or_insert_default().push(mail);
     }
 
-    /// Sends an order to all other loops.
-    pub(crate) fn tell_others(&mut self, order: &LoopOrder) {
+    /// Sends mail to all other loops.
+    pub(crate) fn tell_others(&mut self, mail: impl Fn() -> Mail) {
         let own = self.id;
         let others = (0..=u8::MAX).map(WorkerId).take(self.letters.len()).filter(|other| *other != own);
-        others.for_each(|other| self.send(other, Mail::Order(order.clone())));
+        others.for_each(|other| self.send(other, mail()));
     }
 
     /// Takes the whole node, unless this loop has it.

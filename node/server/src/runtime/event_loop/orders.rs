@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{EventLoop, StopStage};
 use crate::quic::endpoint::{self, Sides};
-use crate::runtime::mail::LoopOrder;
+use crate::runtime::mail::{LoopOrder, Mail};
 
 /// Orders from the program that runs the server.
 pub(crate) enum Control {
@@ -68,7 +68,7 @@ impl EventLoop<'_> {
 
     /// Gives an order to all loops. This one follows it at once.
     pub(super) fn order(&mut self, order: LoopOrder) {
-        self.node.tell_others(&order);
+        self.node.tell_others(|| Mail::Order(order.clone()));
         self.follow(order);
     }
 

@@ -1,11 +1,28 @@
 //! The requests and responses between the workers of one node. They take time, keep their order, and are lost only
 //! with the process.
 
-use shoal_core::node::{Addressed, Effect};
+use shoal_core::node::{Addressed, Effect, Input, WorkerId};
 
 use super::{Event, World};
 
 impl World {
+    /// Counts the way to its worker and back, for a request that arrives at another event loop. A link joins the loops with
+    /// the same number. The delays of the network stand for the time of these messages.
+    pub(super) fn count_handover(&mut self, node: usize, input: &Input) {
+        let Some(process) = &self.hosts[node].process else { return };
+        let Some(worker) = process.node.worker_for(input) else { return };
+        let receiver = match input {
+            Input::ClientCall { connection, .. } => process.node.worker_of_client(*connection),
+            Input::PeerCall { from, request, .. } if *from != self.hosts[node].config.node => {
+                process.node.worker_calling(*request).unwrap_or(WorkerId::FIRST)
+            }
+            _ => worker,
+        };
+        if receiver != worker {
+            self.work.mail += 2;
+        }
+    }
+
     /// Sends an effect on its way if it is for another worker of its node. Otherwise returns it.
     pub(super) fn mail_if_own(&mut self, node: usize, effect: Effect) -> Option<Effect> {
         let boot = self.hosts[node].boot;
@@ -18,6 +35,7 @@ impl World {
                 let delay = if self.dice.percent(2) { self.dice.millis(BUSY_MS) } else { self.dice.micros(USUAL_US) };
                 process.mail_at = process.mail_at.max(self.now + delay);
                 self.agenda.plan(process.mail_at, Event::Mail { node, boot, input: Box::new(input) });
+                self.work.mail += 1;
                 self.count("messages between workers");
                 None
             }
