@@ -55,6 +55,9 @@ pub struct PeerHello {
     pub wall: WallTime,
     /// The time according to the last majority of clocks that the sender has seen (docs/design/membership.md#clocks).
     pub agreed_wall: Option<WallTime>,
+    /// The index of the sender's event loop, and its number of loops.
+    #[serde(default)]
+    pub event_loop: (u8, u8),
 }
 
 /// A request with its deadline and view.

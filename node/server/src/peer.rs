@@ -14,7 +14,7 @@
 
 pub(crate) mod address_book;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -40,7 +40,7 @@ use crate::connection::event::{Event, EventSender};
 use crate::connection::gossip::{Opened, gossip};
 use crate::connection::links::{DialPurpose, call_peer};
 use crate::connection::outbox::LinkEnd;
-use crate::quic::endpoint::DialerSides;
+use crate::quic::endpoint::{self, DialerSides};
 use crate::tls::{NODE_SERVER_NAME, untrusted};
 
 /// The known nodes, and what is needed to dial them.
@@ -64,6 +64,8 @@ struct KnownPeer {
     found_at: RefCell<Option<String>>,
     /// Notified when there is a reason to dial now.
     wake: Notify,
+    /// The endpoint of the link, if the loop's own one does not reach the right loop of the node.
+    endpoint: OnceCell<Endpoint>,
 }
 
 impl PeerLinks {
@@ -143,9 +145,9 @@ impl PeerLinks {
         self.dialer.sides.replace(sides);
     }
 
-    /// Returns the endpoint from which this loop dials.
-    pub(crate) const fn endpoint(&self) -> &Endpoint {
-        &self.dialer.endpoint
+    /// Returns the endpoints from which this loop dials.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.known.values().filter_map(|known| known.endpoint.get()).chain([&self.dialer.endpoint])
     }
 
     /// Stops dialing.
@@ -182,7 +184,7 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         let addresses = resolve(&seed).await;
         let mut failure = addresses.is_empty().then(|| "its name has no address".to_owned());
         for address in addresses {
-            let end = dialer.dial(address, DialPurpose::Find { seed: seed.clone() }).await;
+            let end = dialer.dial(&dialer.endpoint, address, DialPurpose::Find { seed: seed.clone() }).await;
             debug!(seed, %address, %end, "looked for a node");
             if matches!(end, LinkEnd::Closed) {
                 told = None;
@@ -228,7 +230,7 @@ async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Wai
         for name in known.addresses() {
             for address in resolve(&name).await {
                 let began = tokio::time::Instant::now();
-                let end = dialer.dial(address, DialPurpose::Link { node }).await;
+                let end = dialer.link(address, node, &known.endpoint).await;
                 debug!(%node, %address, %end, "link ended");
                 complaint.note(&name, &end);
                 if began.elapsed() > WAIT_MAX {
@@ -292,9 +294,34 @@ impl Dialer {
         }
     }
 
-    async fn dial(&self, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
+    /// Runs a link to the node's loop with the same index, until it ends. That node's kernel chooses the loop by a hash of
+    /// both addresses, so this dials from one port after the other (docs/decisions/0080).
+    async fn link(&self, address: SocketAddr, node: NodeId, own: &OnceCell<Endpoint>) -> LinkEnd {
+        let mut misses_count = 0;
+        loop {
+            let from = own.get().unwrap_or(&self.endpoint);
+            let end = self.dial(from, address, DialPurpose::Link { node, misses_count }).await;
+            if !matches!(end, LinkEnd::OtherLoop) {
+                return end;
+            }
+            // Without a further socket, any loop will do.
+            misses_count = self.change_port(own).map_or(u32::MAX, |()| misses_count + 1);
+        }
+    }
+
+    fn change_port(&self, own: &OnceCell<Endpoint>) -> std::io::Result<()> {
+        let mut any_port = self.endpoint.local_addr()?;
+        any_port.set_port(0);
+        let socket = endpoint::bind(any_port, false)?;
+        match own.get() {
+            Some(endpoint) => endpoint.rebind(socket),
+            None => endpoint::open_ephemeral(socket).map(|endpoint| drop(own.set(endpoint))),
+        }
+    }
+
+    async fn dial(&self, from: &Endpoint, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
         let side = self.sides.borrow().peer.clone();
-        let connecting = self.endpoint.connect_with(side, address, NODE_SERVER_NAME);
+        let connecting = from.connect_with(side, address, NODE_SERVER_NAME);
         let connection = match self.connect(connecting).await {
             Ok(connection) => connection,
             Err(end) => return end,
@@ -341,6 +368,7 @@ impl Complaint {
             | LinkEnd::Failed(_)
             | LinkEnd::GoodbyeSaid
             | LinkEnd::Dropped
+            | LinkEnd::OtherLoop
             | LinkEnd::SlowReader { .. }
             | LinkEnd::StalledReader { .. }
             | LinkEnd::Stopping => false,

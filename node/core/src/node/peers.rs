@@ -37,6 +37,7 @@ impl Node {
             founded: self.cluster.metadata.state().formed().map(Layout::id),
             wall,
             agreed_wall: agreed,
+            event_loop: (0, self.config.workers_count),
         }
     }
 

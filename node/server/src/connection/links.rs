@@ -127,8 +127,8 @@ pub(crate) async fn serve_peer(
 pub(crate) enum DialPurpose {
     /// To learn which node responds at a seed's address.
     Find { seed: String },
-    /// To send requests to this node.
-    Link { node: NodeId },
+    /// To send requests to this node. So many attempts before this one have ended with `OtherLoop`.
+    Link { node: NodeId, misses_count: u32 },
 }
 
 /// Talks to a dialed node until its stream ends. To find a node, the hellos are enough.
@@ -155,7 +155,11 @@ pub(crate) async fn call_peer(
                 sender.request(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
-            DialPurpose::Link { node } if hello.member.node == node => {
+            DialPurpose::Link { node, misses_count } if hello.member.node == node => {
+                let ((own_index, count), (index, other_count)) = (own.event_loop, hello.event_loop);
+                if count == other_count && index != own_index && misses_count < MISSES_PER_LOOP_MAX * u32::from(count) {
+                    return Err(LinkEnd::OtherLoop);
+                }
                 announced.set(Some(node));
                 let arrival = Rc::clone(&outbox);
                 let verdict = sender.request(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
@@ -417,6 +421,8 @@ fn bad(reason: impl ToString) -> LinkEnd {
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.
 pub(crate) const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
+/// After this many misses for each loop, a link stays where it is. Chance alone gets there for one link in 10 million.
+const MISSES_PER_LOOP_MAX: u32 = 16;
 /// Largest hello of a client, in bytes. It contains a name and one access token.
 const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than

@@ -137,6 +137,9 @@ pub(crate) enum LinkEnd {
     /// One end does not accept the other's certificate.
     #[error("{0}")]
     Untrusted(&'static str),
+    /// The link has reached another event loop than the one with the same index.
+    #[error("reached another event loop")]
+    OtherLoop,
     #[error("the node is stopping")]
     Stopping,
 }

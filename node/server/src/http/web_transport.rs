@@ -102,6 +102,7 @@ impl Session {
             | LinkEnd::Refused(_)
             | LinkEnd::Dismissed(_)
             | LinkEnd::Dropped
+            | LinkEnd::OtherLoop
             | LinkEnd::Untrusted(_)
             | LinkEnd::Stopping => {}
         }

@@ -79,7 +79,15 @@ pub(crate) fn open(
     node: NodeId,
     number: u8,
 ) -> io::Result<quinn::Endpoint> {
-    let mut config = EndpointConfig::new(Arc::new(reset_key(secret, node, number)));
+    open_with(EndpointConfig::new(Arc::new(reset_key(secret, node, number))), socket, sides)
+}
+
+/// Starts QUIC on a socket that only dials, from a port that no later process will have.
+pub(crate) fn open_ephemeral(socket: UdpSocket) -> io::Result<quinn::Endpoint> {
+    open_with(EndpointConfig::default(), socket, None)
+}
+
+fn open_with(mut config: EndpointConfig, socket: UdpSocket, sides: Option<&Sides>) -> io::Result<quinn::Endpoint> {
     // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open connection, and hang.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");

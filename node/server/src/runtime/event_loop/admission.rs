@@ -140,7 +140,9 @@ impl EventLoop<'_> {
 
     /// Returns this node's hello.
     pub(super) fn hello(&mut self) -> PeerHello {
-        self.node.whole(|node, _, _| node.hello())
+        let mut hello = self.node.whole(|node, _, _| node.hello());
+        hello.event_loop.0 = self.node.id().0;
+        hello
     }
 
     /// Accepts the link of a node that has dialed this one, and returns this node's hello.

@@ -75,10 +75,10 @@ impl EventLoop<'_> {
 
     pub(super) async fn finish(self) -> LoopEnd {
         // The other ends close their connections after the goodbye. Only those that do not are cut off.
-        let endpoints = [&self.endpoint, self.peers.endpoint()];
-        let _ = timeout(PART_WITHIN, join_all(endpoints.map(Endpoint::wait_idle))).await;
-        endpoints.iter().for_each(|endpoint| endpoint.close(CLOSED, b""));
-        let _ = timeout(PART_WITHIN, join_all(endpoints.map(Endpoint::wait_idle))).await;
+        let endpoints = || self.peers.endpoints().chain([&self.endpoint]);
+        let _ = timeout(PART_WITHIN, join_all(endpoints().map(Endpoint::wait_idle))).await;
+        endpoints().for_each(|endpoint| endpoint.close(CLOSED, b""));
+        let _ = timeout(PART_WITHIN, join_all(endpoints().map(Endpoint::wait_idle))).await;
         self.tracer.end().await;
         // Closes the files when all submitted work is done.
         drop(self.storage);

@@ -324,6 +324,7 @@ pub(super) fn peer_hello(cluster: ClusterId, node: NodeId) -> PeerHello {
         founded: None,
         wall: WallTime(0),
         agreed_wall: None,
+        event_loop: (0, 1),
     }
 }
 
