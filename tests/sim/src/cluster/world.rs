@@ -395,7 +395,6 @@ impl World {
 
     /// Gives an input to a running node, and performs the effects.
     fn feed(&mut self, node: usize, input: Input) {
-        self.count_handover(node, &input);
         if self.is_timed {
             return self.enqueue(node, input);
         }

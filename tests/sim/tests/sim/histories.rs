@@ -133,6 +133,14 @@ fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_qu
     play(225..225 + count, Options { consistent: true, ..busy });
 }
 
+#[test]
+fn a_get_or_put_takes_two_messages_between_any_number_of_loops() {
+    for loops_count in [2, 4, 16] {
+        let counts = shoal_sim::cluster::costs::mail_counts(loops_count);
+        assert_eq!(counts.iter().max(), Some(&2), "{loops_count} loops: {counts:?}");
+    }
+}
+
 /// In every tenth history, one session crowds a key.
 #[test]
 fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {

@@ -8,6 +8,7 @@ use shoal_server::{Server, StartError};
 
 use super::caller::{Caller, config, serving};
 use super::cluster::SIBLINGS;
+use super::web::page::fetch;
 
 /// Lets each client add 1 to the counter of each collection, all at the same time. Returns the counters.
 async fn add_everywhere(clients: &[Client]) -> Vec<i64> {
@@ -44,6 +45,27 @@ async fn every_write_counts_once_while_nodes_with_several_loops_fail_stop_and_re
     cluster.cut(0, 2).await;
     cluster.settled().await.unwrap();
     assert_eq!(add_everywhere(&clients).await, [24; COLLECTIONS_COUNT]);
+}
+
+#[tokio::test]
+async fn the_requests_of_another_node_arrive_at_the_loop_of_their_store() {
+    let cluster = Cluster::start_on_processors(2, 4).await.unwrap();
+    let clients = [cluster.client_of(0).await.unwrap()];
+    clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
+    let mail_count = async || -> usize {
+        let metrics = String::from_utf8(fetch(cluster.address(1), "/metrics", &[]).await.body).unwrap();
+        let of_loops = metrics.lines().filter_map(|line| line.strip_prefix("shoal_loop_mail_total")?.split_once(' '));
+        of_loops.map(|(_, count)| count.parse().unwrap()).reduce(|sum: usize, count| sum + count).unwrap()
+    };
+
+    // Gossip and repair send mail, too, but not in every round.
+    let mut counts = Vec::new();
+    while counts.last().is_none_or(|count| *count >= COLLECTIONS_COUNT) {
+        assert!(counts.len() < 200, "{counts:?}");
+        let before = mail_count().await;
+        add_everywhere(&clients).await;
+        counts.push(mail_count().await - before);
+    }
 }
 
 #[tokio::test]

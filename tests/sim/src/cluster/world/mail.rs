@@ -6,21 +6,22 @@ use shoal_core::node::{Addressed, Effect, Input, WorkerId};
 use super::{Event, World};
 
 impl World {
-    /// Counts the way to its worker and back, for a request that arrives at another event loop. A link joins the loops with
-    /// the same number. The delays of the network stand for the time of these messages.
-    pub(super) fn count_handover(&mut self, node: usize, input: &Input) {
-        let Some(process) = &self.hosts[node].process else { return };
-        let Some(worker) = process.node.worker_for(input) else { return };
-        let receiver = match input {
-            Input::ClientCall { connection, .. } => process.node.worker_of_client(*connection),
-            Input::PeerCall { from, request, .. } if *from != self.hosts[node].config.node => {
-                process.node.worker_calling(*request).unwrap_or(WorkerId::FIRST)
-            }
-            _ => worker,
-        };
-        if receiver != worker {
-            self.work.mail += 2;
+    /// Feeds a request to a node. If it is a tenant's, and arrives at another event loop than that of its worker, counts the
+    /// way there and back. A link joins the loops with the same index. The network's delays stand for the time of both ways.
+    pub(super) fn receive(&mut self, node: usize, input: Input) {
+        if let Some(process) = &self.hosts[node].process
+            && let Some(worker) = process.node.worker_for(&input)
+        {
+            let receiver = match &input {
+                Input::ClientCall { connection, .. } => process.node.worker_of_client(*connection),
+                Input::PeerCall { request, call, .. } if call.tenant.is_some() => {
+                    process.node.worker_calling(*request).unwrap_or(WorkerId::FIRST)
+                }
+                _ => worker,
+            };
+            self.work.mail += 2 * u64::from(receiver != worker);
         }
+        self.feed(node, input);
     }
 
     /// Sends an effect on its way if it is for another worker of its node. Otherwise returns it.

@@ -283,7 +283,7 @@ impl World {
             self.forge_view(to, &mut call);
             match self.mutated(to, &call.request) {
                 Some(response) => self.send_response(to, LinkId(epoch), request, response),
-                None => self.feed(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
+                None => self.receive(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
             }
         }
     }
