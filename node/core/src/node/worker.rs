@@ -104,9 +104,9 @@ pub(super) struct WorkerState {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkerLoad {
     /// Pending requests of clients.
-    requests_count: usize,
+    pub requests_count: usize,
     /// Requests that wait in cells.
-    waiting_count: usize,
+    pub waiting_count: usize,
 }
 
 impl WorkerLoad {

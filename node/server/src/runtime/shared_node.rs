@@ -10,6 +10,7 @@
 //! has taken the node, so time never goes back for a module.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ struct Desk {
     /// The loop's worker, between its iterations.
     worker: Mutex<Option<Worker>>,
     /// The worker's load after its last loop iteration.
-    load: Mutex<WorkerLoad>,
+    requests_count: AtomicUsize,
+    waiting_count: AtomicUsize,
     mailbox: UnboundedSender<Vec<Mail>>,
 }
 
@@ -96,7 +98,8 @@ impl SharedNode {
     pub(crate) fn new(mut node: Node, effects: Vec<Effect>, clock: Clock, time: NodeTime) -> (Self, Vec<Mailbox>) {
         let desk = |worker: Worker| {
             let (mailbox, receiver) = unbounded_channel();
-            (Desk { load: Mutex::new(worker.load()), worker: Mutex::new(Some(worker)), mailbox }, receiver)
+            let (requests_count, waiting_count) = Default::default();
+            (Desk { requests_count, waiting_count, worker: Mutex::new(Some(worker)), mailbox }, receiver)
         };
         let (desks, mailboxes): (Vec<_>, _) = node.lend_workers().into_iter().map(desk).unzip();
         for (to, mail) in effects.into_iter().map(|effect| as_mail(&node, effect)) {
@@ -122,12 +125,19 @@ impl SharedNode {
 }
 
 impl Desk {
+    fn load(&self) -> WorkerLoad {
+        let [requests_count, waiting_count] = [&self.requests_count, &self.waiting_count].map(|n| n.load(Relaxed));
+        WorkerLoad { requests_count, waiting_count }
+    }
+
     fn take(&self) -> Worker {
         locked(&self.worker).take().expect(PANICKED)
     }
 
     fn put(&self, worker: Worker) {
-        *locked(&self.load) = worker.load();
+        let WorkerLoad { requests_count, waiting_count } = worker.load();
+        self.requests_count.store(requests_count, Relaxed);
+        self.waiting_count.store(waiting_count, Relaxed);
         *locked(&self.worker) = Some(worker);
     }
 }
@@ -181,7 +191,7 @@ impl<'n> NodeAccess<'n> {
         let node = self.shared.node.read().expect(PANICKED);
         let mut worker = self.shared.desk(self.id).take();
         let others = self.shared.desks.iter().enumerate().filter(|(other, _)| *other != usize::from(self.id.0));
-        worker.note_others(others.map(|(_, desk)| *locked(&desk.load)).fold(WorkerLoad::default(), WorkerLoad::plus));
+        worker.note_others(others.map(|(_, desk)| desk.load()).fold(WorkerLoad::default(), WorkerLoad::plus));
         let now = node.peek_time(self.shared.clock.now());
         self.taken = TakenPart::Worker(node, worker);
         self.read_mail();
