@@ -21,7 +21,7 @@ pub(super) struct UsageLedger {
     unsampled: f64,
     exceeded_count: u64,
     fullest_percent: u64,
-    /// The subtrees that were due, and had no place in the last round.
+    /// The new and active subtrees that had no place in the last round.
     pub(super) backlog_count: usize,
 }
 
@@ -104,10 +104,11 @@ impl UsageLedger {
         self.evict(now);
         self.count();
         let due = self.entries.iter().filter(|(_, entry)| entry.is_due(now));
+        let outdated_count = due.clone().filter(|(_, entry)| entry.measured_at < entry.active_until).count();
         let mut due: Vec<_> = due.map(|(subtree, entry)| (!entry.is_urgent(now), entry.measured_at, subtree)).collect();
         let urgent_count = due.iter().filter(|(can_wait, ..)| !can_wait).count();
         let count = (urgent_count + count_max.div_ceil(4)).min(count_max).min(due.len());
-        self.backlog_count = due.len() - count;
+        self.backlog_count = outdated_count.saturating_sub(count);
         if count < due.len() {
             due.select_nth_unstable(count);
         }
