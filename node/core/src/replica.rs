@@ -72,7 +72,7 @@ use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
 use self::watching::Watchers;
-use crate::admission::{Budget, Quantum};
+use crate::admission::{Budget, Held, Quantum};
 use crate::cluster::quotas::Quotas;
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -261,7 +261,7 @@ impl<T: Clone> Replica<T> {
 
     /// Returns how many requests of a tenant wait in its queue.
     #[must_use]
-    pub fn queued_count(&self, tenant: Tenant) -> usize {
+    pub fn queued_count(&self, tenant: Tenant) -> Held {
         self.scheduler.len_of(tenant)
     }
 

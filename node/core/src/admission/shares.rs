@@ -17,6 +17,13 @@ pub struct Held {
 }
 
 impl Held {
+    /// Whether the tenant has reached a limit that each tenant has for itself. All subjects of a credential together have
+    /// twice that limit, so that one of them cannot stop the others.
+    #[must_use]
+    pub const fn has_reached(self, max: usize) -> bool {
+        self.subject >= max || self.credential / 2 >= max
+    }
+
     /// Whether the tenant may take `more`, when `taken` is in use in total.
     ///
     /// An empty pool admits any size, so that a limit below the size of one request delays the request but never

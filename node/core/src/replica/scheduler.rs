@@ -16,14 +16,24 @@ use shoal_protocol::watch::WatchRequest;
 use shoal_storage::RowKey;
 
 use super::IncomingRequest;
-use crate::admission::Quantum;
+use crate::admission::{Held, Quantum, Shares};
 
 /// The queues of all tenants that have waiting requests or reads in flight.
 #[derive(Debug)]
 pub(super) struct Scheduler<T> {
     queues: BTreeMap<Tenant, TenantQueue<T>>,
+    held: StoreShares,
     count: usize,
     due_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct StoreShares {
+    /// The memory of the queued requests.
+    queued: Shares,
+    scans: Shares,
+    /// The bytes of the responses that wait for a sync.
+    unsynced: Shares,
 }
 
 #[derive(Debug)]
@@ -32,11 +42,8 @@ struct TenantQueue<T> {
     queues: [VecDeque<Queued<T>>; 4],
     /// The number of queued requests for each key.
     keys: BTreeMap<RowKey, usize>,
-    /// The memory of the queued requests.
-    bytes: usize,
-    scans_count: usize,
-    /// The lsn that the last unsynced response waits for, and the bytes of all of them.
-    unsynced: (Lsn, usize),
+    /// The lsn that the last unsynced response waits for.
+    unsynced: Option<Lsn>,
 }
 
 #[derive(Debug)]
@@ -118,13 +125,16 @@ impl Need {
 }
 
 impl<T> Scheduler<T> {
-    pub(super) const fn new() -> Self {
-        Self { queues: BTreeMap::new(), count: 0, due_at: None }
+    pub(super) fn new() -> Self {
+        Self { queues: BTreeMap::new(), held: StoreShares::default(), count: 0, due_at: None }
     }
 
-    /// Returns whether anything was noted for a tenant.
+    /// Returns whether anything was noted for a tenant or its credential.
     pub(super) fn knows(&self, tenant: Tenant) -> bool {
         self.queues.contains_key(&tenant)
+            || [&self.held.scans, &self.held.unsynced]
+                .iter()
+                .any(|held| held.total() > 0 && held.of(tenant).credential > 0)
     }
 
     /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
@@ -136,22 +146,23 @@ impl<T> Scheduler<T> {
         arrival: Arrival,
     ) -> Option<Released<T>> {
         let Some(need) = Need::of(&incoming) else { return Some(Released::Served(incoming)) };
-        let queue = self.queue(tenant);
+        let queue = self.queues.entry(tenant).or_insert_with(TenantQueue::new);
         let is_behind_others = match &need {
             Need::Object(key) => queue.keys.contains_key(key),
             // The key's next round waits for this one, and may be that of another tenant.
             Need::Vote(_) => false,
             Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
         };
-        let is_ready = !queue.waits_for_store(gate, tenant, &need);
+        let is_ready = !self.held.waits_for_store(gate, tenant, &need);
         if is_ready && !is_behind_others && (gate.quantum.has_time() || matches!(need, Need::Vote(_))) {
             return Some(Released::Served(incoming));
         }
 
-        if queue.bytes >= QUEUE_BYTES_MAX {
+        let queued = self.held.queued.of(tenant);
+        if queued.subject > 0 && queued.has_reached(QUEUE_BYTES_MAX) {
             return Some(Released::Refused(incoming));
         }
-        queue.bytes += memory_of(&incoming.request);
+        self.held.queued.add(tenant, memory_of(&incoming.request));
 
         if let Need::Object(key) = &need {
             *queue.keys.entry(key.clone()).or_default() += 1;
@@ -173,12 +184,12 @@ impl<T> Scheduler<T> {
     /// Removes a request of a tenant that can go on, or asks for another ticket if the quantum has ended.
     pub(super) fn next(&mut self, gate: &mut Gate<'_>, tenant: Tenant) -> Option<Released<T>> {
         let queue = self.queues.get_mut(&tenant)?;
-        let kind = queue.ready_kind(gate, tenant)?;
+        let kind = queue.ready_kind(&self.held, gate, tenant)?;
         if !gate.quantum.has_time() {
             gate.quantum.wait(tenant);
             return None;
         }
-        let incoming = queue.pop(kind)?;
+        let incoming = queue.pop(kind, &mut self.held)?;
         self.count -= 1;
         if queue.is_idle() {
             self.queues.remove(&tenant);
@@ -190,7 +201,7 @@ impl<T> Scheduler<T> {
     pub(super) fn wake(&mut self, gate: &mut Gate<'_>) {
         self.due_at = (self.count > 0).then(|| gate.now + LOOK_AGAIN_AFTER);
         for (tenant, queue) in &self.queues {
-            if queue.ready_kind(gate, *tenant).is_some() {
+            if queue.ready_kind(&self.held, gate, *tenant).is_some() {
                 gate.quantum.wait(*tenant);
             }
         }
@@ -203,7 +214,7 @@ impl<T> Scheduler<T> {
             for kind in 0..queue.queues.len() {
                 for _ in 0..queue.queues[kind].len() {
                     if is_taken(&queue.queues[kind][0].incoming) {
-                        taken.extend(queue.pop(kind));
+                        taken.extend(queue.pop(kind, &mut self.held));
                     } else {
                         queue.queues[kind].rotate_left(1);
                     }
@@ -221,23 +232,24 @@ impl<T> Scheduler<T> {
 
     /// Counts a response of `bytes` that leaves when `lsn` is synced.
     pub(super) fn on_response(&mut self, tenant: Tenant, lsn: Lsn, bytes: usize) {
-        let queue = self.queue(tenant);
-        queue.unsynced = (lsn, queue.unsynced.1 + bytes);
+        self.queues.entry(tenant).or_insert_with(TenantQueue::new).unsynced = Some(lsn);
+        self.held.unsynced.add(tenant, bytes);
     }
 
     pub(super) fn scan_began(&mut self, tenant: Tenant) {
-        self.queue(tenant).scans_count += 1;
+        self.held.scans.add(tenant, 1);
     }
 
     pub(super) fn scan_ended(&mut self, tenant: Tenant) {
-        self.queues.entry(tenant).and_modify(|queue| queue.scans_count -= 1);
+        // `take_all` may have dropped the count.
+        self.held.scans.remove(tenant, self.held.scans.of(tenant).subject.min(1));
     }
 
     /// Drops the responses that have left, and the queues that hold nothing back.
     pub(super) fn tidy(&mut self, synced: Lsn) {
-        self.queues.retain(|_, queue| {
-            if queue.unsynced.0 <= synced {
-                queue.unsynced.1 = 0;
+        self.queues.retain(|tenant, queue| {
+            if queue.unsynced.take_if(|lsn| *lsn <= synced).is_some() {
+                self.held.unsynced.remove(*tenant, self.held.unsynced.of(*tenant).subject);
             }
             !queue.is_idle()
         });
@@ -247,50 +259,48 @@ impl<T> Scheduler<T> {
         self.count
     }
 
-    pub(super) fn len_of(&self, tenant: Tenant) -> usize {
-        self.queues.get(&tenant).map_or(0, |queue| queue.queues.iter().map(VecDeque::len).sum())
+    /// Returns the queued requests of a tenant. A large one counts as several.
+    pub(super) fn len_of(&self, tenant: Tenant) -> Held {
+        let Held { credential, subject } = self.held.queued.of(tenant);
+        Held { credential: credential / REQUEST_BYTES, subject: subject / REQUEST_BYTES }
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.due_at
     }
+}
 
-    fn queue(&mut self, tenant: Tenant) -> &mut TenantQueue<T> {
-        self.queues.entry(tenant).or_insert_with(|| TenantQueue {
-            queues: Default::default(),
-            keys: BTreeMap::new(),
-            bytes: 0,
-            scans_count: 0,
-            unsynced: (Lsn(0), 0),
-        })
+impl StoreShares {
+    fn waits_for_store(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need) -> bool {
+        match need {
+            Need::Scan => self.scans.of(tenant).has_reached(SCANS_COUNT_MAX),
+            Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
+                self.unsynced.of(tenant).has_reached(UNSYNCED_BYTES_MAX) || (gate.lacks_row)(tenant, key)
+            }
+        }
     }
 }
 
 impl<T> TenantQueue<T> {
+    fn new() -> Self {
+        Self { queues: Default::default(), keys: BTreeMap::new(), unsynced: None }
+    }
+
     fn is_idle(&self) -> bool {
-        self.bytes == 0 && self.scans_count == 0 && self.unsynced.1 == 0
+        self.queues.iter().all(VecDeque::is_empty) && self.unsynced.is_none()
     }
 
     /// Returns the queue with the oldest request that can go on, or has expired.
-    fn ready_kind(&self, gate: &Gate<'_>, tenant: Tenant) -> Option<usize> {
+    fn ready_kind(&self, held: &StoreShares, gate: &Gate<'_>, tenant: Tenant) -> Option<usize> {
         let ready = self.queues.iter().filter_map(VecDeque::front).filter(|Queued { need, incoming, .. }| {
-            incoming.deadline < gate.now || !self.waits_for_store(gate, tenant, need)
+            incoming.deadline < gate.now || !held.waits_for_store(gate, tenant, need)
         });
         ready.min_by_key(|queued| queued.since).map(|queued| queued.need.queue())
     }
 
-    fn waits_for_store(&self, gate: &Gate<'_>, tenant: Tenant, need: &Need) -> bool {
-        match need {
-            Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
-            Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
-                self.unsynced.1 >= UNSYNCED_BYTES_MAX || (gate.lacks_row)(tenant, key)
-            }
-        }
-    }
-
-    fn pop(&mut self, kind: usize) -> Option<IncomingRequest<T>> {
+    fn pop(&mut self, kind: usize, held: &mut StoreShares) -> Option<IncomingRequest<T>> {
         let Queued { need, incoming, .. } = self.queues[kind].pop_front()?;
-        self.bytes -= memory_of(&incoming.request);
+        held.queued.remove(incoming.tenant, memory_of(&incoming.request));
         if let Need::Object(key) = need
             && let Some(count @ 2..) = self.keys.remove(&key)
         {

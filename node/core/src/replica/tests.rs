@@ -58,8 +58,9 @@ impl Bench {
 
     fn request(&mut self, tenant: u64, request: ReplicaRequest) {
         let (deadline, from) = (self.now.instant + Duration::from_secs(60), tenant);
-        let incoming =
-            IncomingRequest { from, deadline, partition: PARTITION, tenant: Some(Tenant::of(tenant)), request };
+        // The upper half of the number is the subject.
+        let tenant = Some(Tenant { subject: tenant >> 32, ..Tenant::of(tenant % (1 << 32)) });
+        let incoming = IncomingRequest { from, deadline, partition: PARTITION, tenant, request };
         self.replica.handle_request(self.now, incoming, &mut self.out);
     }
 

@@ -4,7 +4,6 @@
 //! everything up to its lsn is synced.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, Tenant};
@@ -12,14 +11,14 @@ use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
 use super::{IncomingRequest, ReplicaEffect};
+use crate::admission::Shares;
 
 /// Requests that wait until a row was read, and requests to bind an operation that wait for a free author.
 #[derive(Debug)]
 pub(crate) struct Parked<T> {
     by_key: BTreeMap<RowKey, Vec<IncomingRequest<T>>>,
     /// The number of requests of each tenant that has any.
-    counts: BTreeMap<Option<Tenant>, usize>,
-    count: usize,
+    counts: Shares,
     sweep_at: Option<Instant>,
     /// The tenants that have lately waited for large rows: the bytes of the largest, and until when that counts.
     large_rows: BTreeMap<Tenant, (usize, Instant)>,
@@ -31,7 +30,7 @@ pub(crate) struct Parked<T> {
 impl<T> Default for Parked<T> {
     fn default() -> Self {
         let (by_key, counts, large_rows, shared_until) = Default::default();
-        Self { by_key, counts, count: 0, sweep_at: None, large_rows, last_tenant: None, shared_until }
+        Self { by_key, counts, sweep_at: None, large_rows, last_tenant: None, shared_until }
     }
 }
 
@@ -43,8 +42,7 @@ impl<T> Parked<T> {
         {
             self.shared_until = now + SHARED_FOR;
         }
-        self.count += 1;
-        *self.counts.entry(incoming.tenant).or_default() += 1;
+        self.counts.add(incoming.tenant, 1);
         self.by_key.entry(key).or_default().push(incoming);
     }
 
@@ -60,7 +58,7 @@ impl<T> Parked<T> {
         if self.sweep_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        self.sweep_at = (self.count > 0).then(|| now + SWEEP_EVERY);
+        self.sweep_at = (self.len() > 0).then(|| now + SWEEP_EVERY);
         self.take_if(|incoming| incoming.deadline < now)
     }
 
@@ -81,14 +79,8 @@ impl<T> Parked<T> {
     }
 
     fn uncount(&mut self, taken: &[IncomingRequest<T>]) {
-        self.count -= taken.len();
         for incoming in taken {
-            if let Entry::Occupied(mut count) = self.counts.entry(incoming.tenant) {
-                *count.get_mut() -= 1;
-                if *count.get() == 0 {
-                    count.remove();
-                }
-            }
+            self.counts.remove(incoming.tenant, 1);
         }
     }
 
@@ -96,12 +88,13 @@ impl<T> Parked<T> {
     pub(crate) fn is_full_for(&self, now: Instant, tenant: Tenant) -> bool {
         let large = self.large_rows.get(&tenant).filter(|(_, until)| now < self.shared_until.min(*until));
         let count_max = large.map_or(TENANT_COUNT_MAX, |(bytes, _)| TENANT_BYTES_MAX.div_ceil(*bytes));
-        self.count >= count_max && self.counts.get(&Some(tenant)).is_some_and(|count| *count >= count_max)
+        self.len() >= count_max && self.counts.of(tenant).has_reached(count_max)
     }
 
     /// Returns whether a tenant has fewer requests here than places are free, of `count_max`. So it leaves places to others.
     pub(crate) fn has_capacity_for(&self, tenant: Option<Tenant>, count_max: usize) -> bool {
-        self.count + self.counts.get(&tenant).unwrap_or(&0) < count_max
+        let own = self.counts.of(tenant);
+        self.len() + own.subject.midpoint(own.credential) < count_max
     }
 
     /// Notes that a row of `bytes` was read for a tenant. The larger its rows are, the fewer it may wait for while
@@ -117,7 +110,7 @@ impl<T> Parked<T> {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.count
+        self.counts.total()
     }
 }
 

@@ -8,7 +8,7 @@ use shoal_protocol::time::Instant;
 use shoal_storage::hint_partition;
 
 use super::WorkerRun;
-use crate::admission::admits;
+use crate::admission::Held;
 use crate::node::calls::{CallId, Owner, ReceivedResponse};
 use crate::node::work::{PassedWork, StepContext};
 use crate::node::{PeerTag, Requester};
@@ -33,8 +33,8 @@ impl WorkerRun<'_> {
     fn is_full_for(&self, tenant: Option<Tenant>) -> bool {
         let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
         let count_max = self.node.config.limits.replica_requests_max;
-        let own = |tenant| self.cells.iter().map(|cell| cell.queued_count(tenant)).sum();
-        count >= count_max && !tenant.is_some_and(|tenant| admits(count_max, count, own(tenant), 1))
+        let own = |tenant| self.cells.iter().map(|cell| cell.queued_count(tenant)).sum::<Held>();
+        count >= count_max && !tenant.is_some_and(|tenant| own(tenant).admits(count_max, count, 1))
     }
 
     /// Serves a request for data. Hints need the whole node, and so does a request for another worker's cell, whose keyspace

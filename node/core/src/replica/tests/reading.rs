@@ -19,6 +19,21 @@ fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
 }
 
 #[test]
+fn a_thousand_subjects_read_as_many_rows_and_pages_at_a_time_as_two() {
+    let mut bench = Bench::new();
+    for key in 1..=1_000 {
+        let subject = HOG + (u64::from(key) << 32);
+        bench.get(subject, key);
+        bench.scan(subject);
+    }
+    assert_eq!((bench.replica.parked.len(), bench.replica.scans.len()), (256, 8));
+
+    bench.get(OTHER, 0);
+    bench.scan(OTHER);
+    assert_eq!((bench.replica.parked.len(), bench.replica.scans.len()), (257, 9));
+}
+
+#[test]
 fn a_principal_with_large_rows_reads_one_at_a_time_while_another_one_reads() {
     let (mut bench, large) = (Bench::new(), large());
     (1..=100).for_each(|key| bench.get(HOG, key));
