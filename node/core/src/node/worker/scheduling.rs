@@ -265,7 +265,10 @@ mod tests {
         }
 
         fn get(&self, tenant: Option<u64>) -> Input {
-            self.call(tenant, ReplicaRequest::Get { place: self.place.clone(), have: None, bytes_max: None })
+            self.call(
+                tenant,
+                ReplicaRequest::Get { place: self.place.clone(), have: None, bytes_max: None, footprint: None },
+            )
         }
 
         fn call(&self, tenant: Option<u64>, request: ReplicaRequest) -> Input {
