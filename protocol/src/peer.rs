@@ -74,7 +74,7 @@ pub struct PeerCall {
     pub horizon: Day,
     /// The request.
     pub request: PeerRequest,
-    /// The client that the request is made for; `None` for a node's own work (docs/design/requests.md#overload).
+    /// The client that the request is made for; `None` for a node's own work (docs/design/admission.md).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<Tenant>,
     /// Whether the request must stay behind an earlier write on the bulk stream. This field is not sent.

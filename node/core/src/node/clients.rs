@@ -3,7 +3,7 @@
 //! Requests for data go to the coordinator of the client's worker, which has admitted every request. Changes of
 //! keyspaces, layouts and credentials go to the cluster metadata. Other requests are served by the node itself, some of
 //! them after asking all nodes.
-//! Source: docs/design/data-model.md#actors, docs/design/requests.md#overload.
+//! Source: docs/design/data-model.md#actors, docs/design/admission.md.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! `[limits]` of a file, environment variables, or flags). Each limit has the same name everywhere:
 //! `limits.requests_max`, `SHOAL_REQUESTS_MAX`, `--requests-max`.
 //! Units: part of the names; bytes, milliseconds or counts.
-//! Source: docs/design/data-model.md#limits, docs/design/requests.md#overload.
+//! Source: docs/design/data-model.md#limits, docs/design/admission.md.
 //! Invariant: a limit is at least 1, and small enough that what it allows fits into a frame and the codec.
 
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 //! Shape: the requests of all other nodes share one limit in bytes, in which each tenant has a share. A large
 //! request of a client is read only when the share of its tenant (`shoal_core::admission`) has capacity for all of it,
 //! because many half-read requests would wait for each other.
-//! Source: docs/design/requests.md#overload.
+//! Source: docs/design/admission.md.
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
 //! impossible.
 

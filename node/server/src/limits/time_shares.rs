@@ -7,7 +7,7 @@
 //! have many addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from
 //! other clients.
 //! The subjects of a credential have one share, whose queue is fair among them. Credentials get quanta by weight.
-//! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/security.md#the-nodes-thread.
+//! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/admission.md#connections.
 //! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
 
 use std::cell::{Cell, RefCell};

@@ -1,6 +1,6 @@
 //! Admits the requests of a worker's clients, and begins those for data.
 //!
-//! Source: docs/design/requests.md#overload.
+//! Source: docs/design/admission.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

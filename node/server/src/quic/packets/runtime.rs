@@ -3,7 +3,7 @@
 //! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a limit. So the socket gives it
 //! only `ROUND_BYTES` in each round through the node's tasks, and the rest waits in a `FairQueue`.
 //! The runtime also starts the task of each connection, so the node can end it (`task`).
-//! Source: docs/design/security.md#the-nodes-thread.
+//! Source: docs/design/admission.md#connections.
 //! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold the datagrams of one round at most.
 
 use std::cell::Cell;
