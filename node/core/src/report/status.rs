@@ -99,7 +99,9 @@ impl<T: Copy> ReportView<'_, T> {
             DiskSpace::Low => {
                 warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into())
             }
-            DiskSpace::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
+            DiskSpace::None => {
+                warnings.push("the disk is full: the ballast file has given way; free some space".into())
+            }
         }
         if self.handoff.is_half_full() {
             warnings.push(

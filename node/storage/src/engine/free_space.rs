@@ -1,11 +1,12 @@
-//! Free space on the disk: when client writes are refused, and a ballast file that is deleted when no space
+//! Free space on the disk: when client writes are refused, and a ballast file that gives way when no space
 //! is left.
 //!
 //! Shape: `Scarce` below twice the reserve, `Low` below the reserve, `None` below an eighth of it. At `None`
-//! the file `ballast` (an eighth of the reserve) is deleted, because a copy-on-write tree needs space even to
-//! delete (docs/design/storage.md#full-disks). The free space grows again a quarter above each bound, and at
-//! `Enough` the ballast is created again. Each store of a node watches the disk, and only the home store has
-//! a ballast. `Scarce` also counts the space that the unflushed records will take in the rows.
+//! the file `ballast` is cut to a quarter, because a copy-on-write tree needs space even to delete
+//! (docs/design/storage.md#full-disks). The rest goes when the store is opened on a full disk, because the WAL then needs
+//! a new segment. The free space grows again a quarter above each bound, and the ballast is then filled again.
+//! The ballasts of a node's stores add up to an eighth of the reserve.
+//! `Scarce` also counts the space that the unflushed records will take in the rows.
 //! Units: bytes.
 
 use std::collections::VecDeque;
@@ -24,6 +25,8 @@ pub(super) struct FreeSpaceMonitor {
     reserve_bytes: u64,
     place: CellPlace,
     free_space: DiskSpace,
+    /// The present length of the ballast.
+    ballast_bytes: u64,
     /// The bytes of the records that are not in the rows yet, in steps, each with its last lsn.
     unflushed: VecDeque<(Lsn, u64)>,
 }
@@ -31,8 +34,13 @@ pub(super) struct FreeSpaceMonitor {
 impl FreeSpaceMonitor {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
-        let mut watch = Self { reserve_bytes, place, free_space: DiskSpace::Enough, unflushed: VecDeque::new() };
+        let ballast_bytes = if disk.exists(BALLAST_FILE)? { disk.open(BALLAST_FILE)?.len()? } else { 0 };
+        let mut watch =
+            Self { reserve_bytes, place, free_space: DiskSpace::Enough, ballast_bytes, unflushed: VecDeque::new() };
         watch.look(disk)?;
+        if watch.free_space == DiskSpace::None && std::mem::take(&mut watch.ballast_bytes) > 0 {
+            disk.remove(BALLAST_FILE)?;
+        }
         Ok(watch)
     }
 
@@ -75,27 +83,24 @@ impl FreeSpaceMonitor {
             DiskSpace::Enough
         };
 
-        if self.place.cell.is_home() {
-            self.keep_ballast(disk, free)?;
-        }
+        self.keep_ballast(disk, free)?;
         Ok((self.free_space != before).then_some(self.free_space))
     }
 
-    fn keep_ballast<D: Disk>(&self, disk: &D, free: u64) -> io::Result<()> {
-        let is_there = disk.exists(BALLAST_FILE)?;
-        match self.free_space {
-            DiskSpace::None if is_there => disk.remove(BALLAST_FILE),
-            DiskSpace::Enough | DiskSpace::Scarce
-                if !is_there && free >= self.reserve_bytes + 2 * self.ballast_bytes() =>
-            {
-                fill(disk, self.ballast_bytes())
+    fn keep_ballast<D: Disk>(&mut self, disk: &D, free: u64) -> io::Result<()> {
+        let whole = self.reserve_bytes / 8 / u64::from(self.place.count);
+        if self.free_space == DiskSpace::None && self.ballast_bytes > whole / 4 {
+            self.ballast_bytes = whole / 4;
+            // A copy-on-write filesystem can be too full to shorten a file.
+            if disk.open(BALLAST_FILE).and_then(|file| file.set_len(whole / 4)).is_err() {
+                self.ballast_bytes = 0;
+                disk.remove(BALLAST_FILE)?;
             }
-            DiskSpace::None | DiskSpace::Low | DiskSpace::Scarce | DiskSpace::Enough => Ok(()),
+        } else if self.ballast_bytes < whole && free >= self.reserve_bytes / 4 * 5 {
+            self.ballast_bytes = whole;
+            fill(disk, whole)?;
         }
-    }
-
-    fn ballast_bytes(&self) -> u64 {
-        self.reserve_bytes / 8
+        Ok(())
     }
 }
 

@@ -48,3 +48,19 @@ fn a_replay_keeps_nothing_of_deltas_that_their_row_covers() {
     let replayed = Rig::open(&disk).unwrap().store.memtables_bytes();
     assert!(0 < in_memory && replayed < 10 * in_memory, "{in_memory} bytes became {replayed}");
 }
+
+#[test]
+fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
+    let (disk, options) = (SimDisk::default(), OpenOptions { reserve_bytes: 32 << 20, ..options() });
+    let fill_disk = || disk.set_space(Space::Reserve(disk.files().iter().map(|(_, bytes)| *bytes as u64).sum()));
+    let (mut wal, ..) = Engine::open(&disk, &options).unwrap().0.into_io_threads();
+    fill_disk();
+    assert!(matches!(wal.look_at_space()[..], [StoreDone::Space(DiskSpace::None), ..]));
+    drop(wal);
+    fill_disk();
+
+    let (mut engine, _) = Engine::open(&disk, &options).unwrap();
+    let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1].into(), heals: false, index_bytes: 0 };
+    let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
+    assert!(matches!(done[..], [StoreDone::Synced { .. }, ..]), "{done:?}");
+}
