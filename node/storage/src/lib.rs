@@ -205,7 +205,9 @@ impl Store {
     /// otherwise losing values would be flushed into rows.
     pub fn set_lww(&mut self, keyspaces: LwwKeyspaces) {
         if *self.rules.lww != keyspaces {
-            self.cache.forget_keyspaces(&self.rules.lww.differing(&keyspaces));
+            let mut learned = self.rules.lww.differing(&keyspaces);
+            learned.retain(|keyspace| keyspaces.contains(*keyspace));
+            self.cache.forget_keyspaces(&learned);
             self.rules.lww = Arc::new(keyspaces);
         }
     }

@@ -138,13 +138,13 @@ impl Sweeper {
 }
 
 impl Store {
-    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps.
+    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps. Cached objects stay until
+    /// they are evicted: no client can name them again, and a search for them would stall the node.
     pub fn set_dropped(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
         if self.sweeper.dropped != *keyspaces {
             self.sweeper.dropped = Arc::clone(keyspaces);
             self.sweeper.is_outdated = true;
             self.sweeper.is_flush_wanted = true;
-            self.cache.forget_keyspaces(keyspaces);
         }
     }
 

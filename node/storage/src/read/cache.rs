@@ -213,6 +213,8 @@ impl CacheSlot {
 pub(crate) struct Cache {
     slots: RowMap<CacheSlot>,
     clock: VecDeque<(RowKey, u64)>,
+    /// The keyspaces that have had an object here.
+    keyspaces: BTreeSet<KeyspaceId>,
     numbers_count: u64,
     bytes: usize,
     /// Size of the largest object that was used since `take_used_bytes`.
@@ -241,6 +243,7 @@ impl Cache {
 
     /// Adds an object or a damaged key that was read.
     pub(crate) fn insert(&mut self, key: RowKey, cached: Cached) {
+        self.keyspaces.insert(key.keyspace());
         self.numbers_count += 1;
         let number = self.numbers_count;
         // Touched, so that the hand skips it once: the object was read because a request needs it.
@@ -301,7 +304,11 @@ impl Cache {
         self.sweep(count_before - self.slots.len());
     }
 
+    /// Removes the objects of some keyspaces. Unless all of these are new, that takes a pass over the whole cache.
     pub(crate) fn forget_keyspaces(&mut self, keyspaces: &BTreeSet<KeyspaceId>) {
+        if self.keyspaces.is_disjoint(keyspaces) {
+            return;
+        }
         let keys = self.clock.iter().map(|(key, _)| key).filter(|key| keyspaces.contains(&key.keyspace()));
         let keys: Vec<RowKey> = keys.cloned().collect();
         self.forget(keys.iter());
@@ -396,7 +403,7 @@ mod tests {
     use shoal_protocol::time::Hlc;
 
     use super::*;
-    use crate::invariants::tests::broken;
+    use crate::invariants::tests::{broken, busy_store, row_key};
 
     #[test]
     fn an_object_that_is_decoded_without_a_change_counts_at_once() {
@@ -435,15 +442,12 @@ mod tests {
     }
 
     #[test]
-    fn the_drop_of_a_keyspace_leaves_the_objects_of_others_in_the_cache() {
-        let keys = [1, 2].map(|id| {
-            let place = Place { keyspace: KeyspaceId(id), collection: Bytes::new(), key: "k".into() };
-            RowKey::new(Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 }, &place)
-        });
-        let mut cache = Cache::default();
-        keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
-        cache.forget_keyspaces(&[KeyspaceId(1)].into());
-        assert_eq!(keys.map(|key| cache.slot_bytes(&key) > 0), [false, true]);
+    fn the_drop_of_a_keyspace_leaves_its_objects_to_the_eviction() {
+        let (mut store, key) = (busy_store(), row_key("a"));
+        store.rules.lww = crate::LwwKeyspaces([(key.keyspace(), None)].into()).into();
+        store.set_lww(crate::LwwKeyspaces::default());
+        store.set_dropped(&std::sync::Arc::new([key.keyspace()].into()));
+        assert!(store.cache.slot_bytes(&key) > 0);
     }
 
     #[test]
