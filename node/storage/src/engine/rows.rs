@@ -18,6 +18,7 @@ mod dropping;
 mod expiries;
 mod feed;
 mod files;
+mod floors;
 mod flush;
 mod gc;
 mod index;

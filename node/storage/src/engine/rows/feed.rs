@@ -11,15 +11,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use redb::ReadableTable;
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
 
 use crate::effect::{DiskSpace, FeedContent, FeedRequest, StoreFailure};
 use crate::engine::failed;
-use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
+use crate::key::{Extent, PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::row::{Row, SealedKind, seal, unseal};
 use crate::rowset::{FeedRow, FeedRows};
 
 use super::ahead::{ReadAhead, named_rows};
+use super::floors::KeyspaceFloors;
 use super::flush::{Bounds, RowTables, put_counts};
 use super::objects::ReadPairs;
 use super::partition_counts::{self, PartitionCounts};
@@ -96,6 +97,7 @@ pub(super) fn reset(
             break;
         }
     }
+    counts.floors = KeyspaceFloors::all(counts.floor);
     Ok(())
 }
 
@@ -149,6 +151,10 @@ pub(super) fn trim(
                 break;
             }
             (counts.floor, counts.feed_bytes) = (lsn, counts.feed_bytes.saturating_sub(bytes));
+            match keyspace_in(key, value) {
+                Some(keyspace) => counts.floors.raise(keyspace, lsn),
+                None => counts.floors = KeyspaceFloors::all(lsn),
+            }
         }
         (last, removed_bytes) = (last.max(Some(lsn)), removed_bytes + bytes);
     }
@@ -206,8 +212,11 @@ pub(super) fn oldest(feed: &impl ReadPairs, partition: Partition) -> Result<Opti
 impl Snapshot {
     /// Returns a page of the changes in the rows. An unfinished page can be empty.
     pub(crate) fn feed(&self, request: &FeedRequest) -> Result<FeedRows, StoreFailure> {
-        let floor = self.floor(request.partition)?;
-        let through = request.after.max(floor.unwrap_or_default());
+        let counts = self.feed_counts(request.partition)?;
+        let through = request.after.max(counts.unwrap_or_default().floor);
+        let watched = if let FeedContent::Watched { scope } = &request.content { Extent::of(scope) } else { None };
+        let keyspace = watched.and_then(|extent| extent.keyspace);
+        let floor = counts.map(|counts| keyspace.map_or(counts.floor, |keyspace| counts.floors.of(keyspace)));
         let (rows, damaged, floor) = (Vec::new(), Vec::new(), floor.unwrap_or(UNUSABLE));
         let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
         let mut reading =
@@ -235,10 +244,14 @@ impl Snapshot {
 
     /// Returns the floor of a partition's feed; `None` if its counts are damaged or lost.
     pub(super) fn floor(&self, partition: Partition) -> Result<Option<Lsn>, StoreFailure> {
+        Ok(self.feed_counts(partition)?.map(|counts| counts.floor))
+    }
+
+    fn feed_counts(&self, partition: Partition) -> Result<Option<PartitionCounts>, StoreFailure> {
         let key = encode_partition(partition);
         Ok(match self.counts.get(key.as_slice()).map_err(failed)? {
-            Some(sealed) => PartitionCounts::decode(&key, sealed.value()).map(|counts| counts.floor),
-            None => oldest(&self.feed, partition)?.is_none().then(Lsn::default),
+            Some(sealed) => PartitionCounts::decode(&key, sealed.value()),
+            None => oldest(&self.feed, partition)?.is_none().then(PartitionCounts::default),
         })
     }
 }
@@ -329,6 +342,12 @@ pub(super) fn row_key(key: &[u8], sealed: &[u8]) -> Option<RowKey> {
     let (&version, rest) = unseal(SealedKind::Feed, key, sealed)?.split_first()?;
     let partition = key.get(..PARTITION_BYTES)?;
     (version == VERSION).then(|| RowKey::decode(&[partition, rest].concat()))?
+}
+
+/// Returns the keyspace of an entry; `None` if the entry is damaged.
+fn keyspace_in(key: &[u8], sealed: &[u8]) -> Option<KeyspaceId> {
+    let id = unseal(SealedKind::Feed, key, sealed)?.strip_prefix(&[VERSION])?.first_chunk()?;
+    Some(KeyspaceId(u64::from_be_bytes(*id)))
 }
 
 /// Returns the lsn in an entry's key.

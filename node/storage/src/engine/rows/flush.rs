@@ -279,6 +279,9 @@ fn follow(
     counts.rows += changes.iter().filter(|change| change.facts_before.is_none()).count() as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
+    for unlisted in changes.iter().filter(|change| change.lsn <= counts.floor) {
+        counts.floors.raise(unlisted.key.keyspace(), unlisted.lsn);
+    }
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
     let added_bytes = feed::append(&mut tables.feed, &mut counts, entries)?;

@@ -1,7 +1,7 @@
 //! Counts of a partition: its rows and their bytes, and the bytes of its change feed with the floor above
 //! which the feed is complete.
 //!
-//! Shape: sealed; version (1), rows (8), bytes (8), feed bytes (8), floor (8), big-endian. The key is the
+//! Shape: sealed; version (1), rows (8), bytes (8), feed bytes (8), floor (8), floors of keyspaces, big-endian. The key is the
 //! partition (5).
 //! Invariant: a partition without counts is empty, or its counts were lost, which its tree shows.
 
@@ -16,6 +16,7 @@ use crate::engine::failed;
 use crate::key::{PARTITION_BYTES, decode_partition, encode_partition, successor};
 use crate::row::{SealedKind, seal, unseal};
 
+use super::floors::KeyspaceFloors;
 use super::flush::{RowTables, put_counts};
 use super::ranges::Level;
 use super::snapshot::Snapshot;
@@ -31,12 +32,15 @@ pub(super) struct PartitionCounts {
     pub(super) feed_bytes: u64,
     /// Every change with a higher lsn has a feed entry.
     pub(super) floor: Lsn,
+    pub(super) floors: KeyspaceFloors,
 }
 
 impl PartitionCounts {
     pub(super) fn encode(self, key: &[u8]) -> Vec<u8> {
         let mut body = vec![VERSION];
-        for number in [self.rows, self.bytes, self.feed_bytes, self.floor.0] {
+        for number in
+            [self.rows, self.bytes, self.feed_bytes, self.floor.0].into_iter().chain(self.floors.encode(self.floor))
+        {
             body.extend_from_slice(&number.to_be_bytes());
         }
         seal(SealedKind::Counts, key, &[&body])
@@ -46,12 +50,14 @@ impl PartitionCounts {
     pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
         let (&version, numbers) = unseal(SealedKind::Counts, key, sealed)?.split_first()?;
         let (numbers, rest) = numbers.as_chunks::<8>();
-        let &[rows, bytes, feed_bytes, floor] = numbers else { return None };
+        let &[rows, bytes, feed_bytes, floor, ref floors @ ..] = numbers else { return None };
+        let floor = Lsn(u64::from_be_bytes(floor));
         (version == VERSION && rest.is_empty()).then_some(Self {
             rows: u64::from_be_bytes(rows),
             bytes: u64::from_be_bytes(bytes),
             feed_bytes: u64::from_be_bytes(feed_bytes),
-            floor: Lsn(u64::from_be_bytes(floor)),
+            floor,
+            floors: KeyspaceFloors::decode(floor, floors),
         })
     }
 }

@@ -224,3 +224,21 @@ fn a_lookup_reads_a_few_pages_of_a_large_index() {
     assert_eq!(rig.page(&indexes::lookup(false)).unwrap().entries.len(), 20);
     assert!(file.1.load(Relaxed) <= 3 * 4096, "{:?}", file.1);
 }
+
+#[test]
+fn a_busy_keyspace_restarts_the_watch_of_another_one_only_if_that_has_lost_a_change() {
+    let mut world = World::new();
+    world.writer.bounds = Bounds { feed_bytes_min: 64, ..Bounds::default() };
+    world.step(Step::Flush(vec![(0, 1)]));
+    let (quiet, changed) = (FeedContent::Watched { scope: row_key(0).as_bytes().to_vec() }, world.lsn);
+    world.lsn += 1;
+    world.write_until(3, 0..20, &put(1));
+
+    assert_eq!(world.named(changed, watch(0)), None);
+    assert_eq!([changed - 1, changed].map(|after| world.named(after, quiet.clone())), [None, Some(Vec::new())]);
+
+    // A later chunk of a flush can bring a change that is below the floor already.
+    world.lsn = changed;
+    world.step(Step::Flush(vec![(0, 1)]));
+    assert_eq!(world.named(changed, quiet), None);
+}
