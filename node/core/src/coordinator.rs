@@ -371,7 +371,7 @@ impl<T: Copy> Coordinator<T> {
         let Some(entry) = self.ops.get_mut(&id) else { return };
         let mut cx = OpContext {
             around,
-            deadline: entry.deadline,
+            deadline: entry.deadline_at_replicas(),
             hedge: &self.hedge,
             next_id: &mut self.next_id,
             requests: std::mem::take(&mut self.requests),

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use shoal_protocol::time::Instant;
+
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, overloaded};
+use super::{ClusterView, Coordinator, Effect, RunningOp, overloaded};
 use crate::admission::QUANTUM_BYTES;
 
 impl<T: Copy> Coordinator<T> {
@@ -48,6 +50,14 @@ impl<T: Copy> Coordinator<T> {
                 self.step(around, id, out, Op::woken);
             }
         }
+    }
+}
+
+impl<T> RunningOp<T> {
+    /// Returns the deadline of the operation's replica requests. A replica drops a late request in silence, and a write
+    /// without any ack costs its partition an anti-entropy exchange. So a client cannot shorten a write's deadline at will.
+    pub(super) fn deadline_at_replicas(&self) -> Instant {
+        if matches!(self.op, Op::Write(_)) { self.deadline.max(self.began + ACKS_WITHIN) } else { self.deadline }
     }
 }
 

@@ -245,3 +245,14 @@ fn a_fallback_whose_store_is_replaced_does_not_count() {
     scene.respond(fallbacks[1], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
 }
+
+#[test]
+fn a_write_with_a_short_deadline_does_not_expire_at_its_replica() {
+    let mut scene = Scene::new();
+    scene.deadline = Duration::from_millis(1);
+    let call = scene.call(write(None).into());
+    scene.run(|coordinator, around, out| {
+        coordinator.start(around, 9, call, out);
+        assert_eq!(coordinator.poll_request().unwrap().deadline, around.now.instant + Duration::from_secs(1));
+    });
+}
