@@ -29,8 +29,8 @@ use super::outbox::{FrameTooLarge, Outbox};
 pub(crate) struct Connections {
     worker: WorkerId,
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
-    /// The clients that have disconnected in this loop iteration.
-    pub(crate) gone: BTreeSet<ConnectionId>,
+    /// Clients that have disconnected. Their open requests count in their shares until the node has ended them.
+    ended: BTreeMap<ConnectionId, Rc<Outbox>>,
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
     /// HTTP requests that wait for a response. Each has a connection id of its own.
@@ -54,17 +54,20 @@ struct OutgoingLink {
 
 impl Connections {
     pub(crate) fn new(worker: WorkerId) -> Self {
-        let (clients, gone, links, peers, http_requests, unsent_watches) = Default::default();
-        Self { worker, clients, gone, links, peers, http_requests, http_requests_count: 0, unsent_watches }
+        let (clients, ended, links, peers, http_requests, unsent_watches) = Default::default();
+        Self { worker, clients, ended, links, peers, http_requests, http_requests_count: 0, unsent_watches }
     }
 
     pub(crate) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
         self.clients.insert(connection, outbox);
     }
 
-    /// Removes a client. Returns whether it was connected.
-    pub(crate) fn remove_client(&mut self, connection: ConnectionId) -> bool {
-        self.clients.remove(&connection).is_some()
+    /// Removes a client. The next `take_abandoned` returns it.
+    pub(crate) fn remove_client(&mut self, connection: ConnectionId) {
+        if let Some(outbox) = self.clients.remove(&connection) {
+            outbox.kill();
+            self.ended.insert(connection, outbox);
+        }
     }
 
     /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
@@ -105,14 +108,15 @@ impl Connections {
         (connection, RequestId(0))
     }
 
-    /// Whether HTTP requests wait for a response.
-    pub(crate) fn has_http_requests(&self) -> bool {
-        !self.http_requests.is_empty()
+    /// Whether `take_abandoned` can find anything.
+    pub(crate) fn may_have_abandoned(&self) -> bool {
+        !self.http_requests.is_empty() || !self.ended.is_empty()
     }
 
-    /// Removes and returns the HTTP requests of clients that have disconnected.
+    /// Removes and returns the connections and HTTP requests of clients that have disconnected.
     pub(crate) fn take_abandoned(&mut self) -> BTreeSet<ConnectionId> {
-        self.http_requests.extract_if(.., |_, waiting| waiting.is_closed()).map(|(connection, _)| connection).collect()
+        let closed = self.http_requests.extract_if(.., |_, waiting| waiting.is_closed());
+        closed.map(|(connection, _)| connection).chain(std::mem::take(&mut self.ended).into_keys()).collect()
     }
 
     /// Sends a client the response to its request.
@@ -356,5 +360,21 @@ mod tests {
             "each request that was sent is cancelled"
         );
         assert!(watch(HOG, 10_001));
+    }
+
+    #[test]
+    fn ended_connections_are_reported_together_and_their_requests_count_until_then() {
+        let (mut connections, budget) =
+            (Connections::new(WorkerId::FIRST), shoal_core::admission::Budget::new(1 << 20));
+        for connection in (0..100).map(ConnectionId) {
+            let outbox =
+                Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);
+            outbox.bill(&budget.account("ada"));
+            outbox.admit(None, RequestId(1), 10);
+            connections.add_client(connection, Rc::new(outbox));
+            connections.remove_client(connection);
+        }
+        assert!(connections.may_have_abandoned() && budget.held() == 1_000);
+        assert_eq!((connections.take_abandoned().len(), budget.held()), (100, 0));
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct EventLoop<'n> {
     pub(crate) is_abandoned: bool,
     /// Callers to be told when the node serves data.
     pub(crate) awaiting: Vec<oneshot::Sender<()>>,
-    /// When the loop last looked for HTTP requests without a client.
+    /// When the loop last looked for requests without a client.
     pub(crate) looked_at: Instant,
     pub(crate) cpu: CpuTime,
 }
@@ -189,8 +189,8 @@ impl EventLoop<'_> {
         // Another loop can bring about what the first one waits for, and does not wake it.
         let waits = self.controls.is_some() && (stage.is_some() || !self.awaiting.is_empty());
         let look = (waits && self.common.node.loops_count() > 1).then(|| Instant::now() + LOOK_AGAIN_AFTER);
-        let http_requests = self.connections.has_http_requests().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
-        [node, stage, look, http_requests].into_iter().flatten().min()
+        let abandoned = self.connections.may_have_abandoned().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
+        [node, stage, look, abandoned].into_iter().flatten().min()
     }
 
     fn take_stored(&mut self, results: &mut Vec<(CellId, Vec<StoreDone>)>) {
@@ -234,7 +234,6 @@ impl EventLoop<'_> {
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
                 self.token_checks.remove(connection);
-                self.connections.gone.insert(connection);
             }
             Event::Request { credentials, call, name, reply_to } => match self.caller(now, &credentials) {
                 Ok(caller) => {
@@ -296,16 +295,14 @@ impl EventLoop<'_> {
         self.handle(Input::ClientsGone { connections });
     }
 
-    /// Ends the requests of disconnected clients, all at once, because that visits every open request. Those over HTTP must be
-    /// looked for.
+    /// Ends the requests of disconnected clients. That takes a pass over all open requests, so it is not done for each client.
     fn end_abandoned_requests(&mut self) {
-        let mut connections = std::mem::take(&mut self.connections.gone);
-        if self.connections.has_http_requests() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
+        if self.connections.may_have_abandoned() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
             self.looked_at = Instant::now();
-            connections.extend(self.connections.take_abandoned());
-        }
-        if !connections.is_empty() {
-            self.clients_gone(connections);
+            let connections = self.connections.take_abandoned();
+            if !connections.is_empty() {
+                self.clients_gone(connections);
+            }
         }
     }
 
@@ -442,7 +439,7 @@ const LONG_ITERATION: Duration = Duration::from_millis(5);
 /// Most inputs handled before their effects are performed. Guess: about as many small writes as one sync of
 /// the WAL covers.
 const BATCH_COUNT_MAX: usize = 1_024;
-/// Interval of looking for HTTP requests without a client. Guess: long compared with a request, short
+/// Interval of looking for requests without a client. Guess: long compared with a request, short
 /// compared with a watch.
 const CHECK_ABANDONED_EVERY: Duration = Duration::from_millis(100);
 const STOPPING: &str = "the node is stopping";
