@@ -19,6 +19,7 @@ mod files;
 mod forwarded;
 mod health;
 mod history;
+mod listener;
 mod memory;
 mod messages;
 mod metrics;
@@ -44,8 +45,7 @@ use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
 use shoal_protocol::object::Limits;
 use socket2::SockRef;
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tracing::debug;
@@ -65,6 +65,7 @@ use crate::tls::web_certificate::WebCertificates;
 use commands::{CommandSender, RouteCommand};
 pub(crate) use files::Files;
 pub(crate) use health::PREFIX;
+use listener::{CountedStream, CountingListener};
 use messages::Messages;
 use middleware::Middleware;
 pub(crate) use routes::WEBTRANSPORT_PATH;
@@ -116,6 +117,8 @@ pub(crate) struct HttpServer {
     access: Arc<AccessConfig>,
     /// The permits for connections that are not WebSockets.
     limit: ConnectionLimit,
+    /// The permits for open sockets: more than both limits admit, because displaced connections take a moment to close.
+    sockets: Arc<Semaphore>,
     /// Each loop gets a copy with its own `commands`, `short_work` and `keyspace_streams`.
     site: Site,
     data_dir: PathBuf,
@@ -140,11 +143,13 @@ impl HttpServer {
             history: Arc::default(),
         };
         let limit = ConnectionLimit::new(connections_max);
-        Self { secure, access: Arc::new(access), limit, site, data_dir }
+        let sockets = Arc::new(Semaphore::new((open_files_max() / 5 * 4).min(Semaphore::MAX_PERMITS)));
+        Self { secure, access: Arc::new(access), limit, sockets, site, data_dir }
     }
 
     /// Serves HTTP connections on this thread until the node ends.
     pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
+        let listener = CountingListener { listener, files: Arc::clone(&self.sockets) };
         let (commands, receiver) = CommandSender::new();
         let site = Arc::new(Site {
             commands,
@@ -174,7 +179,7 @@ struct HttpAcceptor {
     shares: Rc<TimeShares>,
 }
 
-async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
+async fn accept(listener: CountingListener, acceptor: HttpAcceptor) {
     let HttpAcceptor { secure, access, routes, limit, shares } = acceptor;
     loop {
         step().await;
@@ -206,12 +211,12 @@ async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
 
 /// Serves a connection until it ends or becomes a WebSocket.
 async fn converse(
-    stream: TcpStream,
+    stream: CountedStream,
     link: HttpConnection,
     secure: &Secure,
     routes: Rc<Middleware>,
 ) -> Result<(), Box<dyn Error>> {
-    set_options(&SockRef::from(&stream));
+    set_options(&SockRef::from(&stream.socket));
     let (stream, link) = secure.open(stream, link).await?;
     connection::serve(stream, |request| routes.respond(&link, request)).await
 }

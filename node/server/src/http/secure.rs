@@ -13,10 +13,10 @@ use std::time::Duration;
 use rustls::ServerConfig as TlsConfig;
 use rustls::server::ResolvesServerCert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use super::listener::CountedStream;
 use super::routes::HttpConnection;
 use crate::config::ServerConfig;
 use crate::limits::time_shares::Stepped;
@@ -52,13 +52,13 @@ impl Secure {
     /// Finishes the TLS handshake of a connection that begins with one, and notes that the connection is encrypted.
     pub(super) async fn open(
         &self,
-        stream: TcpStream,
+        stream: CountedStream,
         link: HttpConnection,
     ) -> io::Result<(Box<dyn HttpStream>, HttpConnection)> {
         let opened = timeout(HANDSHAKE_WITHIN, async {
             let mut first = [0];
             // If the client has closed the connection without sending a byte, the code for HTTP handles that.
-            stream.peek(&mut first).await?;
+            stream.socket.peek(&mut first).await?;
             // Below TLS and WebSockets, so that records and frames without content are steps, too.
             let stream = Stepped(stream);
             if first != [HANDSHAKE_RECORD] {
@@ -132,13 +132,15 @@ mod tests {
     use rustls_pki_types::pem::PemObject;
     use rustls_pki_types::{CertificateDer, ServerName};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::sync::Semaphore;
     use tokio_rustls::TlsConnector;
     use tokio_rustls::server::TlsStream;
 
     use super::*;
     use crate::auth::secret::ClusterSecrets;
     use crate::config::Settings;
+    use crate::http::listener::CountingListener;
     use crate::limits::connection_limit::ConnectionLimit;
     use crate::tls::https_certificate::HttpsAuthority;
 
@@ -182,6 +184,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (secure, tls) = tls_ends(address);
+        let listener = CountingListener { listener, files: Arc::new(Semaphore::new(2)) };
         let open = async || {
             let (stream, _) = listener.accept().await.unwrap();
             let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
