@@ -16,6 +16,7 @@ mod unacked;
 mod waste;
 
 use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
@@ -25,7 +26,7 @@ use quinn_proto::crypto::{
     UnsupportedVersion,
 };
 use quinn_proto::transport_parameters::TransportParameters;
-use quinn_proto::{ConnectionId, Side, TransportError};
+use quinn_proto::{ConnectionId, Side, TransportError, TransportErrorCode};
 
 use self::numbers::PacketNumbers;
 pub(crate) use self::runtime::FairRuntime;
@@ -151,6 +152,12 @@ fn is_of_handshake(header: &[u8]) -> bool {
     header.first().is_some_and(|first| first & 0x80 != 0)
 }
 
+/// Turns a panic of a parser into an error. quinn handles a first packet under the lock of its endpoint, and aborts the
+/// process if that lock is poisoned.
+fn without_panic<T>(parse: impl FnOnce() -> T) -> Result<T, TransportError> {
+    catch_unwind(AssertUnwindSafe(parse)).map_err(|_| TransportErrorCode::INTERNAL_ERROR.into())
+}
+
 impl ServerConfig for CheckingTls {
     fn initial_keys(&self, version: u32, dst_cid: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
         Ok(PacketCheck::new().add_to(self.0.initial_keys(version, dst_cid)?))
@@ -171,7 +178,7 @@ impl Session for CheckingSession {
     }
 
     fn read_handshake(&mut self, buf: &[u8]) -> Result<bool, TransportError> {
-        let has_data = self.tls.read_handshake(buf)?;
+        let has_data = without_panic(|| self.tls.read_handshake(buf))??;
         if !self.tls.is_handshaking() {
             self.check.end_handshake(PeerIdentity::of_chain(self.tls.peer_identity()).is_nodes());
         }
@@ -209,7 +216,7 @@ impl Session for CheckingSession {
     }
 
     fn transport_parameters(&self) -> Result<Option<TransportParameters>, TransportError> {
-        self.tls.transport_parameters()
+        without_panic(|| self.tls.transport_parameters())?
     }
 
     fn is_valid_retry(&self, orig_dst_cid: &ConnectionId, header: &[u8], payload: &[u8]) -> bool {
@@ -229,7 +236,7 @@ impl Session for CheckingSession {
 impl PacketKey for CheckingKey {
     fn decrypt(&self, packet: u64, header: &[u8], payload: &mut BytesMut) -> Result<(), CryptoError> {
         self.key.decrypt(packet, header, payload)?;
-        self.check.apply(packet, header, payload)
+        without_panic(|| self.check.apply(packet, header, payload)).unwrap_or(Err(CryptoError))
     }
 
     fn encrypt(&self, packet: u64, buf: &mut [u8], header_len: usize) {

@@ -29,7 +29,7 @@ use crate::tls::web_certificate::WebCertificates;
 use crate::tls::{ClusterCa, NODE_SERVER_NAME, Role, client_config, provider};
 
 /// A congestion controller that panics once after it was armed. quinn calls it while it holds the connection's lock.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 struct Trap(Arc<AtomicBool>);
 
 /// An acceptor without an event loop, and a client's endpoint.
@@ -69,6 +69,12 @@ impl Controller for Trap {
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
         self
+    }
+}
+
+impl rustls::server::ResolvesServerCert for Trap {
+    fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        panic!("TLS has met the trap")
     }
 }
 
@@ -178,6 +184,23 @@ async fn a_panic_of_quic_ends_only_the_connection_of_that_browser() {
         // The kind of the stream, and the id of the session.
         let _open = rig.say_hello(&connection, &[0x40, 0x41, 0]).await;
         rig.survives_a_panic().await;
+    };
+    LocalSet::new().run_until(test).await;
+}
+
+#[tokio::test]
+async fn a_panic_of_tls_at_a_first_packet_ends_only_that_connection() {
+    let test = async {
+        let mut rig = Rig::start();
+        let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let tls = builder.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(Trap::default()));
+        let checking = CheckingTls(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
+        rig.server.set_server_config(Some(quinn::ServerConfig::with_crypto(Arc::new(checking))));
+        assert!(rig.dial(ALPN_CLIENT).await.is_err());
+
+        rig.server.set_server_config(Some(server_config(&rig.trap)));
+        let next = rig.dial(ALPN_CLIENT).await.unwrap();
+        rig.say_hello(&next, &[]).await;
     };
     LocalSet::new().run_until(test).await;
 }
