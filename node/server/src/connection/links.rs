@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use quinn::{Connection, RecvStream, SendStream};
@@ -346,8 +347,19 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 && is_large(bytes)
                 && let Some(account) = outbox.account()
             {
+                let received = AtomicUsize::new(0);
+                let read = async {
+                    loop {
+                        received.store(self.frames.buffer().len(), Relaxed);
+                        self.read().await?;
+                        if let Some(frame) = self.frames.next_frame().map_err(malformed)? {
+                            return Ok(frame);
+                        }
+                    }
+                };
                 // The request is counted again when it is admitted.
-                let (frame, _reservation) = take_large(&account, bytes, self.next()).await.map_err(LinkEnd::Refused)?;
+                let (frame, _reservation) =
+                    take_large(&account, bytes, &received, read).await.map_err(LinkEnd::Refused)?;
                 // The next frames would keep the memory of this one, for as long as the connection is not read.
                 if bytes as usize > READ_BYTES {
                     *self.frames.buffer() = self.frames.buffer()[..].into();

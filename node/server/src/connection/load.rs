@@ -7,6 +7,8 @@
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
 //! impossible.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use shoal_core::admission::{Account, Held, Reservation, Shares};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
 use shoal_protocol::id::Tenant;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::limits::LoadLimits;
 
@@ -75,13 +77,14 @@ pub(crate) const fn is_large(bytes: u32) -> bool {
 }
 
 /// Waits until the account has capacity for a large request, then reads it. Returns what was read, and the reserved
-/// capacity.
+/// capacity. `read` must keep `received_bytes` current.
 ///
 /// # Errors
-/// `BadRequest` if the request was not complete in time.
+/// `BadRequest` if the request was not complete in time, or has fallen behind the pace that this needs.
 pub(crate) async fn take_large<T>(
     account: &Account,
     bytes: u32,
+    received_bytes: &AtomicUsize,
     read: impl Future<Output = T>,
 ) -> Result<(T, Reservation), RequestError> {
     // A request above the limit of frames is refused later, so it needs no more capacity than that.
@@ -95,17 +98,26 @@ pub(crate) async fn take_large<T>(
             }
             pause = (2 * pause).min(LOOK_AGAIN_AFTER_MAX);
         };
-        (read.await, reservation)
+
+        let (began, mut read) = (Instant::now(), pin!(read));
+        let due = || began + WHOLE_WITHIN.mul_f64(0.1 + received_bytes.load(Relaxed) as f64 / bytes as f64);
+        while Instant::now() < due() {
+            if let Ok(whole) = timeout_at(due(), &mut read).await {
+                return Some((whole, reservation));
+            }
+        }
+        None
     };
-    let late = |_| RequestError::BadRequest { reason: format!("the request took over {} s", WHOLE_WITHIN.as_secs()) };
-    timeout(WHOLE_WITHIN, whole).await.map_err(late)
+    let late =
+        || RequestError::BadRequest { reason: format!("the request would take over {} s", WHOLE_WITHIN.as_secs()) };
+    timeout(WHOLE_WITHIN, whole).await.ok().flatten().ok_or_else(late)
 }
 
 /// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its
 /// connections and never finish it.
 const LARGE_BYTES: u32 = 16 << 10;
 /// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16 MiB, takes
-/// this long at 1 Mbit/s.
+/// this long at 1 Mbit/s. A request may lag behind an even pace by a tenth of this time.
 const WHOLE_WITHIN: Duration = Duration::from_secs(150);
 /// Delay before a waiting request looks for capacity again, because nothing tells it when there is some.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
@@ -133,16 +145,35 @@ mod tests {
         let budget = Budget::new(32 << 20);
         let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
         let slow = |account: Account| {
-            tokio::spawn(async move { take_large(&account, u32::MAX, std::future::pending::<()>()).await.map(|_| ()) })
+            tokio::spawn(async move {
+                take_large(&account, u32::MAX, &NOTHING, std::future::pending::<()>()).await.map(|_| ())
+            })
         };
         let both = [slow(hog.clone()), slow(hog.clone())];
         tokio::task::yield_now().await;
-        let late = take_large(&hog, LARGE_BYTES + 1, async { 1 });
-        assert!(timeout(WHOLE_WITHIN / 2, late).await.is_err(), "the whole capacity is taken");
-        assert_eq!(take_large(&other, LARGE_BYTES + 1, async { 2 }).await.unwrap().0, 2);
+        let late = take_large(&hog, LARGE_BYTES + 1, &NOTHING, async { 1 });
+        assert!(timeout(WHOLE_WITHIN / 20, late).await.is_err(), "the whole capacity is taken");
+        assert_eq!(take_large(&other, LARGE_BYTES + 1, &NOTHING, async { 2 }).await.unwrap().0, 2);
         for slow in both {
             assert_eq!(slow.await.unwrap().unwrap_err().code(), "bad_request");
         }
-        assert_eq!(take_large(&hog, LARGE_BYTES + 1, async { 3 }).await.unwrap().0, 3);
+        assert_eq!(take_large(&hog, LARGE_BYTES + 1, &NOTHING, async { 3 }).await.unwrap().0, 3);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_keeps_its_memory_only_while_it_keeps_pace() {
+        let account = Budget::new(1 << 20).account("ada");
+        for (piece_bytes, is_taken) in [(0, false), (100, false), (1_000, true)] {
+            let received = AtomicUsize::new(0);
+            let read = async {
+                for _ in 0..100 {
+                    tokio::time::advance(WHOLE_WITHIN / 110).await;
+                    received.fetch_add(piece_bytes, Relaxed);
+                }
+            };
+            assert_eq!(take_large(&account, 100_000, &received, read).await.is_ok(), is_taken);
+        }
+    }
+
+    static NOTHING: AtomicUsize = AtomicUsize::new(0);
 }

@@ -102,10 +102,11 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
-    let whole = upload::collect(Body::new(body), BODY_BYTES_MAX);
+    let received = 0.into();
+    let whole = upload::collect(Body::new(body), BODY_BYTES_MAX, &received);
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
-            let (body, reservation) = take_large(&account, bytes, whole).await?;
+            let (body, reservation) = take_large(&account, bytes, &received, whole).await?;
             caller.held.add(Some(reservation));
             body
         }

@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, Bytes, HttpBody};
@@ -33,11 +34,12 @@ pub(super) fn receive(request: Request<Incoming>) -> Request<Upload> {
 /// Reads a whole body. Returns `None` if it is larger than `bytes_max`, or if the connection fails.
 ///
 /// Each piece is copied and dropped at once. It is a slice of a read buffer, so a piece of one byte keeps kilobytes.
-pub(super) async fn collect(body: Body, bytes_max: usize) -> Option<Bytes> {
+pub(super) async fn collect(body: Body, bytes_max: usize, received_bytes: &AtomicUsize) -> Option<Bytes> {
     let mut pieces = body.into_data_stream();
     let mut whole = Vec::new();
     while let Some(piece) = pieces.next().await {
         whole.extend_from_slice(&piece.ok().filter(|piece| whole.len() + piece.len() <= bytes_max)?);
+        received_bytes.store(whole.len(), Relaxed);
         step().await;
     }
     // The share of the client is charged for the length, not for the capacity.
