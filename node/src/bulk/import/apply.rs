@@ -1,5 +1,5 @@
 //! Applies a chunk of lines: one request reads the keys, the next writes them, and counter operations are
-//! sent one by one.
+//! sent in rounds.
 //!
 //! Lines that may succeed later are retried, starting with the read: writes that were applied in the meantime
 //! are then visible and not repeated. Counter operations are repeated byte for byte.
@@ -22,7 +22,7 @@ use shoal_server::json::record::JsonRecord;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::sleep;
 
-use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
+use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine, rounds};
 use super::ledger::{CountId, Counted, ImportProgress, Ledger};
 use super::plan::{Counters, ImportStep, ValuesAs, is_blind, steps};
 use super::{RETRY_FOR, documents, expiry};
@@ -277,8 +277,7 @@ impl<'a> Applier<'a> {
         Ok(snapshots)
     }
 
-    /// Sends the counter operations. Those of one line are sent one after the other, because each needs the
-    /// outcome of the previous one.
+    /// Sends the counter operations, in rounds.
     async fn count(
         &self,
         client: &Client,
@@ -286,9 +285,8 @@ impl<'a> Applier<'a> {
         counts: Vec<(usize, CountId, ImportStep<'_>)>,
         tried: &mut [Option<Tried>],
     ) -> Result<(), Failure> {
-        let rounds = counts.iter().map(|(_, id, _)| id.index + 1).max().unwrap_or(0);
-        for round in 0..rounds {
-            let of_round = counts.iter().filter(|(at, id, _)| id.index == round && tried[*at].is_none());
+        for round in rounds(&counts, |(at, ..)| *at) {
+            let of_round = round.into_iter().filter(|(at, ..)| tried[*at].is_none());
             let mut sending = Vec::new();
             let mut fresh = Vec::new();
             for (at, id, step) in of_round.collect::<Vec<_>>() {
@@ -311,12 +309,6 @@ impl<'a> Applier<'a> {
             let responses = join_all(sending.iter().map(|(_, _, bound)| client.offer(bound))).await;
             let mut done = Vec::new();
             for ((at, id, bound), response) in sending.into_iter().zip(responses) {
-                let verdict = if response.is_ok() { Verdict::Applied } else { Verdict::Unknown };
-                if let Some(session) =
-                    self.counting.borrow_mut().as_mut().filter(|session| session.grant() == bound.grant)
-                {
-                    session.verdict(bound.dot, verdict);
-                }
                 match response {
                     Ok(_) => done.push(id),
                     // A session ends early when the calendar catches up after an outage. This first attempt has stored nothing.
@@ -350,7 +342,11 @@ impl<'a> Applier<'a> {
             if let Some(session) = self.counting.borrow_mut().as_mut() {
                 let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
                 match session.bind(now, &intent) {
-                    Ok(bound) => return Ok(Ok(bound)),
+                    Ok(bound) => {
+                        // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.
+                        session.verdict(bound.dot, Verdict::Unknown);
+                        return Ok(Ok(bound));
+                    }
                     // The session is too old or has no capacity for another counter.
                     Err(BindError::SessionOver) => over = Some(session.grant()),
                     Err(error) => return Ok(Err(error.to_string())),
@@ -361,8 +357,7 @@ impl<'a> Applier<'a> {
         Ok(Err("cannot open a session for counters".into()))
     }
 
-    /// Opens a new session for counters unless another chunk has just done so. If two chunks replaced each
-    /// other's session, the first would never learn the outcomes of its operations.
+    /// Opens a new session for counters unless another chunk has just done so.
     async fn renew(&self, over: Option<SessionGrant>) -> Result<(), Failure> {
         let _renewing = self.renewing.lock().await;
         if self.counting.borrow().as_ref().map(Session::grant) != over {

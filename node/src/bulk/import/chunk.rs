@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
@@ -60,4 +61,31 @@ pub(super) enum LineEffect {
     Expired,
     /// It is a deleted document or a losing revision.
     Obsolete,
+}
+
+/// Divides counter operations, which are in the order of their lines, into those that are sent together.
+pub(super) fn rounds<T>(operations: &[T], line_of: impl Fn(&T) -> usize) -> Vec<Vec<&T>> {
+    let mut rounds: Vec<Vec<&T>> = Vec::new();
+    for of_line in operations.chunk_by(|one, next| line_of(one) == line_of(next)) {
+        rounds.resize_with(rounds.len().max(of_line.len().div_ceil(KEY_COUNTS_MAX)), Vec::new);
+        for (round, some) in rounds.iter_mut().zip(of_line.chunks(KEY_COUNTS_MAX)) {
+            round.extend(some);
+        }
+    }
+    rounds.iter().flat_map(|round| round.chunks(BATCH_COUNT_MAX)).map(<[_]>::to_vec).collect()
+}
+
+/// Counter operations of one key in flight. In any order, they leave a quarter of the gaps that a session may have there.
+const KEY_COUNTS_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_counters_of_a_key_share_rounds_of_a_bounded_size() {
+        let sizes = |lines: Vec<usize>| Vec::from_iter(rounds(&lines, |line| *line).iter().map(Vec::len));
+        assert_eq!(sizes([&[0; 70][..], &[1; 3]].concat()), [35, 32, 6]);
+        assert_eq!(sizes((0..1_500).map(|count| count / 3).collect()), [1_000, 500]);
+    }
 }
