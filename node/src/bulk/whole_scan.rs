@@ -2,14 +2,16 @@
 //!
 //! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for ever. Listing keys is
 //! faster than both. So a scan that stays long in one partition lists the rest of its keys, and then leaves out newer ones.
+//! It also looks up the last key of its collection, and ends that collection there. This needs neither memory nor speed.
 //! Invariant: a row is left out only if a complete page found its key absent after the scan had begun.
 
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use shoal_client::{Cursor, Error, Page, Row, Scan, View};
-use shoal_protocol::address::encode_part;
-use shoal_protocol::client::SCAN_LIMIT_MAX;
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, encode_part};
+use shoal_protocol::client::{self, SCAN_LIMIT_MAX};
+use shoal_protocol::codec;
 
 /// A scan of one partition of a keyspace.
 pub(crate) struct WholeScan {
@@ -19,6 +21,8 @@ pub(crate) struct WholeScan {
     /// Pages read since the last listing.
     pages_count: usize,
     listing: Option<Listing>,
+    /// A collection, and a key after which it had no row.
+    collection_end: Option<(Bytes, Bytes)>,
 }
 
 /// The keys that a partition had ahead of the cursor.
@@ -34,7 +38,13 @@ struct Listing {
 impl WholeScan {
     /// Continues a scan at `cursor`, or starts it. It lists no keys until `can_list` is set.
     pub(crate) fn new(scan: Scan, cursor: Option<Cursor>) -> Self {
-        Self { scan: cursor.into_iter().fold(scan, Scan::cursor), can_list: false, pages_count: 0, listing: None }
+        Self {
+            scan: cursor.into_iter().fold(scan, Scan::cursor),
+            can_list: false,
+            pages_count: 0,
+            listing: None,
+            collection_end: None,
+        }
     }
 
     /// Returns the next rows to save. The last page has no cursor.
@@ -46,6 +56,7 @@ impl WholeScan {
 
         let mut page = self.scan.page().await?;
         self.pages_count += 1;
+        self.end_collection(&mut page).await?;
         if let Some(listing) = &self.listing {
             page.rows.retain(|row| !listing.is_newer(row));
         }
@@ -57,6 +68,29 @@ impl WholeScan {
         }
         Ok(page)
     }
+
+    /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
+    async fn end_collection(&mut self, page: &mut Page) -> Result<(), Error> {
+        // A cursor cannot name the successor of the longest name.
+        let passed = page.cursor.as_ref().and_then(passed_key).filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
+        let Some((collection, key)) = passed else { return Ok(()) };
+        let next_collection = Cursor(client::Scan::cursor_before(&[&collection[..], &[0]].concat().into()));
+        self.collection_end.take_if(|(of, _)| *of != collection);
+
+        if self.collection_end.is_none() && self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
+            let last = self.scan.clone().reverse().keys_only().page_rows(1).cursor(next_collection).page().await?;
+            let row = last.rows.into_iter().next().map(|row| (row.collection, row.key));
+            self.collection_end = row.or_else(|| passed_key(&last.cursor?)).filter(|_| last.complete);
+        } else if self.collection_end.take_if(|(_, end)| *end <= key).is_some() {
+            page.cursor = Some(next_collection);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the collection and the key after which a cursor continues.
+fn passed_key(cursor: &Cursor) -> Option<(Bytes, Bytes)> {
+    codec::decode(&cursor.0).ok()
 }
 
 /// Returns whether a row has a record. A lock that came back without its lease would stay taken for ever, and a value can

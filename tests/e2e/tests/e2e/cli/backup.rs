@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use shoal_client::{Client, Value};
 use shoal_e2e::stepped::Stepped;
+use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Element, Operation};
 
 use super::import::records;
@@ -80,6 +81,36 @@ fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_i
 
     assert!(export.wait().unwrap().success());
     assert!(during.iter().eq(before.lines()), "{} lines", during.len());
+}
+
+#[test]
+fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
+    let dev = Dev::start_one();
+    // A collection after the long one, in the same partition.
+    let info: serde_json::Value = serde_json::from_str(&dev.run(&["keyspace", "show", "core", "--json"]).ok()).unwrap();
+    let keyspace = KeyspaceId(u64::from_str_radix(info["id"].as_str().unwrap(), 16).unwrap());
+    let partition = |name: &str| {
+        let place = shoal_protocol::address::Place { keyspace, collection: name.to_owned().into(), key: "k".into() };
+        place.partition(ReplicationClass { n: 3, r: 0, w: 0 })
+    };
+    let later = (0..10_000).map(|n| format!("z{n}")).find(|name| partition(name) == partition("log")).unwrap();
+    dev.run(&["put", &format!("core/{later}/k"), "1"]).ok();
+    let line = |n: u32| {
+        format!(r#"{{"collection":"log","key":"{n}","type":"register","values":[{{"json":"{n:8000}"}}]}}"#) + "\n"
+    };
+    dev.run(&["import", "core", &dev.place.write("log.ndjson", &(0..50).map(line).collect::<String>())]).ok();
+
+    // Each page has one row, and makes one part.
+    let create = ["backup", "create", "backup", "--keyspace", "core", "--jobs", "32", "--part-bytes", "1"];
+    let mut creating = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
+    creating.run_until(|| parts(&dev.place, "core").len() > 32);
+    dev.run(&["put", "core/log/new", "1"]).ok();
+    assert!(creating.finish());
+
+    let saved_count = || dev.run(&["backup", "export", "backup", "core"]).ok().lines().count();
+    assert_eq!(saved_count(), 51);
+    dev.run(&create).ok();
+    assert_eq!(saved_count(), 52);
 }
 
 #[test]
