@@ -197,6 +197,13 @@ impl Account {
         own.subject > far_above || (own.credential / 2 > far_above && !is_small(bytes_max, own.subject))
     }
 
+    /// Returns the account for this tenant's reports. It is another subject of the same credential, so that monitoring goes
+    /// on while the tenant's data fills its share.
+    #[must_use]
+    pub fn for_reports(&self) -> Self {
+        Budget(Arc::clone(&self.0.budget)).account(Tenant { subject: !self.0.tenant.subject, ..self.tenant() })
+    }
+
     /// Creates an empty reservation.
     #[must_use]
     pub fn reservation(&self) -> Reservation {

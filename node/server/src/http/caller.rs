@@ -101,6 +101,11 @@ impl HttpCaller {
         request: ClientRequest,
     ) -> Result<Result<ClientResponse, RequestError>, Problem> {
         let (reply_to, receiver) = oneshot::channel();
+        let is_report = matches!(
+            request,
+            ClientRequest::Cluster(_)
+                | ClientRequest::Keyspace(KeyspaceRequest::List | KeyspaceRequest::Indexes { .. })
+        ) && !may_write(&request);
         let no_response = if may_write(&request) {
             || RequestError::Unknown { acked: 0, needed: 1 }.into()
         } else {
@@ -112,18 +117,25 @@ impl HttpCaller {
         self.site.commands.send(self.client(), command).await;
         let (result, held) = receiver.await.map_err(|_| no_response())?;
         self.held.add(held);
+        if is_report && result.is_ok() {
+            self.held.add_report(&self.authorize(None).await?);
+        }
         Ok(result)
     }
 
     /// Checks that the caller has `right` on every keyspace, and returns its account. `None` only checks that
-    /// the caller is authenticated.
+    /// the caller is authenticated. With `Read`, the response counts as a report.
     pub(super) async fn authorize(&self, right: Option<Right>) -> Result<Account, Problem> {
         let (reply_to, receiver) = oneshot::channel();
         self.site
             .commands
             .send(self.client(), RouteCommand::Authorize { credentials: self.credentials.clone(), right, reply_to })
             .await;
-        Ok(receiver.await.map_err(|_| Problem::stopping())??)
+        let account = receiver.await.map_err(|_| Problem::stopping())??;
+        if right == Some(Right::Read) {
+            self.held.add_report(&account);
+        }
+        Ok(account)
     }
 }
 

@@ -15,6 +15,14 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(reservation);
     }
 
+    /// Makes the response count although it is a report, for which the node reserves nothing.
+    pub(super) fn add_report(&self, account: &Account) {
+        let mut reservations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if reservations.is_empty() {
+            reservations.push(account.for_reports().reservation());
+        }
+    }
+
     /// Whether a further scan would find no capacity in the client's share. It would then wait for memory that this
     /// request holds itself.
     pub(super) fn is_full(&self) -> bool {
@@ -122,5 +130,18 @@ mod tests {
         held.add(budget.account("a").reserve(300));
         assert_eq!([200, 900, 1 << 30].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
         assert_eq!(budget.held(), 900);
+    }
+
+    #[test]
+    fn unread_reports_are_limited_and_a_few_pass_beside_a_full_share() {
+        let account = Budget::new(1 << 20).account("a");
+        let _data = account.reserve(1 << 20).unwrap();
+        let report = |_| {
+            let held = RequestMemory::default();
+            held.add_report(&account);
+            held.keep(Bytes::from(vec![b'x'; 4 << 10])).ok()
+        };
+        let unread: Vec<_> = (0..100).map_while(report).collect();
+        assert!((2..100).contains(&unread.len()), "{}", unread.len());
     }
 }
