@@ -33,6 +33,8 @@ struct Iteration {
     now: Instant,
     /// The time of its inputs that had a quantum.
     spent: Duration,
+    /// The waiting requests that it has started.
+    started_count: usize,
     /// The tenant that it has worked for last, and whether there were others.
     last: Option<Tenant>,
     has_several: bool,
@@ -79,14 +81,14 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
     /// Returns whether this iteration serves another ticket.
     pub(crate) fn may_pop(&self, now: Instant) -> bool {
         let Some((next, _)) = self.tickets.peek() else { return false };
-        let Iteration { spent, last, has_several, .. } = self.iteration;
+        let Iteration { spent, started_count, last, has_several, .. } = self.iteration;
         // Messages leave at the end of an iteration, so a long input would hold back those of the other tenants.
         let holds_back = || {
             (has_several || last.is_some_and(|last| last != next))
                 && now < self.cautious_until
                 && Duration::from_nanos(self.tickets.debt(next)) >= SLICE
         };
-        self.iteration.now != now || spent < SLICE && !holds_back()
+        self.iteration.now != now || spent < SLICE && started_count < STARTS_MAX && !holds_back()
     }
 
     /// Gives the current input to the next ticket. Returns that with its quantum in bytes.
@@ -94,6 +96,11 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
         let (tenant, source) = self.tickets.pop()?;
         self.has_quantum = true;
         Some((tenant, source, if self.iteration.now < self.cautious_until { 1 } else { QUANTUM_BYTES }))
+    }
+
+    /// Counts waiting requests that the current input has started.
+    pub(crate) const fn started(&mut self, count: usize) {
+        self.iteration.started_count += count;
     }
 
     /// Charges the `time` of the last input to the tenant of its work. An input for several tenants, such as a read of
@@ -243,6 +250,9 @@ impl<T> Backlog<T> {
 /// The time after which a loop iteration begins no more work, because the node hears no other tenant meanwhile. A request
 /// waits for several iterations of several nodes.
 const SLICE: Duration = Duration::from_millis(1);
+/// The starts after which an iteration ends: a little less than one quantum has. A start takes little time, but the
+/// responses that follow it are not queued, and thousands of them would arrive in one iteration.
+const STARTS_MAX: usize = 24;
 /// The work of one input, in bytes of encoded deltas. Maps of counters of this size take about a `SLICE`.
 pub(crate) const QUANTUM_BYTES: usize = 32 << 10;
 /// What every item counts beside its content.

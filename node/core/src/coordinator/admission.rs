@@ -145,5 +145,5 @@ fn start_bytes(request: &DataRequest) -> usize {
     }
     // A value is only copied, while a delta or a context may consist of many small parts.
     let divisor = if matches!(request, DataRequest::Write(_)) { 1 } else { 16 };
-    OP_BYTES + request.written_bytes() / divisor + request.context_bytes()
+    QUANTUM_BYTES / 40 + request.written_bytes() / divisor + request.context_bytes()
 }

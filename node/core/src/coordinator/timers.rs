@@ -42,7 +42,7 @@ impl<T: Copy> Coordinator<T> {
                 let bytes = if scan.is_yielding() { QUANTUM_BYTES } else { scan.unmerged_bytes() };
                 entry.wake = None;
                 self.wake_fairly(around, id, bytes, out);
-            } else if entry.op.is_watch() {
+            } else if entry.op.is_watch() || matches!(entry.op, Op::Read(_)) {
                 entry.wake = None;
                 self.wake_fairly(around, id, 0, out);
             } else {

@@ -443,8 +443,7 @@ impl World {
         let boot = self.hosts[node].boot;
         let now = self.now;
         let Some(process) = &mut self.hosts[node].process else { return };
-        let Some(deadline) = process.node.next_deadline() else { return };
-        let at = Instant(deadline.0.saturating_sub(process.zero)).max(now);
+        let Some(at) = process.next_tick(now) else { return };
         if process.tick_at.is_none_or(|planned| at < planned) {
             process.tick_at = Some(at);
             self.agenda.plan(at, Event::Tick { node, boot });

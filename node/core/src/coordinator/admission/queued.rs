@@ -81,6 +81,11 @@ impl<T: Copy> Coordinator<T> {
         self.start_waiting(around, out);
     }
 
+    /// Returns the number of requests that have not started.
+    pub(crate) const fn queued_count(&self) -> usize {
+        self.queued.calls.len()
+    }
+
     pub(crate) fn queued_tenants(&self) -> impl Iterator<Item = Tenant> {
         self.queued.calls.tenants().chain(self.queued.steps.tenants())
     }

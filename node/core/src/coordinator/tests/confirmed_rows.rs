@@ -32,9 +32,11 @@ impl Scene {
 #[test]
 fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
     let mut scene = Scene::new();
+    scene.occupy_processor();
     (0..100).for_each(|_| scene.confirm_page());
+    scene.resume();
     assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
-    assert!(scene.requests.len() < 100, "the reads are served round robin: {}", scene.requests.len());
+    assert!(scene.requests.len() < 100, "the reads wait for the processor: {}", scene.requests.len());
 
     let mut responses_count = 0;
     let mut reads_count = 0;
@@ -45,8 +47,7 @@ fn many_responses_of_one_client_are_confirmed_with_few_reads_at_a_time() {
             scene.run(|coordinator, around, out| coordinator.on_response(around, request_id, current, out));
             responses_count += usize::from(scene.response.take().map(Result::unwrap).is_some());
         }
-        scene.now.instant = scene.now.instant + Duration::from_micros(1);
-        scene.wait(0);
+        scene.resume();
     }
     assert_eq!((responses_count, reads_count), (100, 100 * CONFIRMED_ROWS_MAX));
 }

@@ -294,12 +294,11 @@ fn a_request_that_is_dequeued_too_late_is_refused_and_stores_nothing() {
 #[test]
 fn an_expired_batch_leaves_no_items_behind_an_older_request() {
     let mut scene = Scene::new();
-    let start = scene.now.instant;
     scene.occupy_processor();
     // The first request has the later deadline.
-    scene.now.instant = start + Duration::from_secs(30);
+    scene.deadline = Duration::from_secs(30);
     scene.start(get(Some(1)));
-    scene.now.instant = start;
+    scene.deadline = Duration::from_secs(1);
     scene.start_batch(vec![get(Some(1)), write(None)]);
 
     scene.wait(2_000);

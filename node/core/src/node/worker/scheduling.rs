@@ -101,7 +101,9 @@ impl WorkerRun<'_> {
         match source {
             WorkSource::Inputs => self.resume_inputs(cx, tenant),
             WorkSource::Coordinator => {
+                let count = self.state.coordinator.queued_count();
                 self.run_coordinator(cx, |coordinator, view, effects| coordinator.resume(view, tenant, effects));
+                self.state.cpu.queue.started(count.saturating_sub(self.state.coordinator.queued_count()));
             }
             WorkSource::Cell(cell) => self.run_cell(cx, cell, |replica, effects| replica.resume(now, tenant, effects)),
         }
@@ -336,6 +338,14 @@ mod tests {
         timed.send(timed.get(Some(HOG)));
         timed.now.instant = timed.now.instant + Duration::from_secs(2);
         assert_eq!(timed.drain(), [(HOG, false)]);
+    }
+
+    #[test]
+    fn an_iteration_starts_few_requests_however_little_time_that_takes() {
+        let mut rig = Rig::start(1);
+        let get = BatchItem::Get(Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None });
+        rig.handle(request(HOG, ClientRequest::Batch(vec![get; 1_000])));
+        assert!(rig.node.is_behind() && (32..100).contains(&rig.node.cells.waiting_count()));
     }
 
     #[test]

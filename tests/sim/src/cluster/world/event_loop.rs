@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use shoal_core::node::{Effect, Input, WorkerId};
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Instant, Now};
 
 use super::hardware::{Device, effect_time, host_time, input_time};
 use super::host::Process;
@@ -82,12 +82,18 @@ impl World {
 }
 
 impl Process {
-    /// Passes an input to a node whose work takes no time, and runs everything that it has queued.
+    /// Passes an input to a node whose work takes no time, and runs the queued work of this iteration.
     pub(super) fn handle_at_once(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.node.handle(now, input, effects);
         while let Some(resume) = self.next_resume(now) {
             self.node.handle(now, resume, effects);
         }
+    }
+
+    /// Returns the time of the world at which the node needs a tick, or the next iteration.
+    pub(super) fn next_tick(&self, now: Instant) -> Option<Instant> {
+        let due = self.node.next_deadline().map(|at| Instant(at.0.saturating_sub(self.zero)).max(now));
+        due.into_iter().chain(self.node.is_behind().then(|| now + Duration::from_micros(1))).min()
     }
 
     /// Returns the input with which a worker does waiting work in this iteration.
