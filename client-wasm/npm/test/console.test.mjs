@@ -407,6 +407,12 @@ test('a transfer shows its bytes and time left, and a stalled repair its cause a
   await pictures(page, 'overview-transfer');
 });
 
+test('the page of tenants shows the use of the node, and how to set a storage quota', async (t) => {
+  const page = await tab(t, 'tenants');
+  await page.locator('#tenants tr', { hasText: /\(operator\).*B\/s/ }).waitFor();
+  await page.locator('#quotas', { hasText: 'shoal quota set' }).waitFor();
+});
+
 test('the console has every runbook', async (t) => {
   const page = await tab(t, 'runbooks');
   for (const file of readdirSync(join(ROOT, 'docs/runbooks'))) {
