@@ -473,7 +473,7 @@ mod tests {
     fn a_goodbye_with_very_many_values_is_not_decoded() {
         let end = |padding_count: usize| {
             // Later versions may add fields, which this one skips.
-            let error = BTreeMap::from([("Overloaded", (1, vec![0; padding_count]))]);
+            let error = BTreeMap::from([("Overloaded", ("Cpu", 1, vec![0; padding_count]))]);
             let frame = Frame { kind: FrameKind::Goodbye, request: RequestId(0), body: codec::encode(&error).freeze() };
             matches!(expect(&frame, FrameKind::Request), Err(LinkEnd::Dismissed(_)))
         };
