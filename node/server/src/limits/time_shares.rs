@@ -169,12 +169,14 @@ impl TimeShares {
     }
 
     async fn run_round_robin(self: Rc<Self>) {
+        let mut round = Vec::new();
         loop {
             self.became_due.notified().await;
             yield_now().await;
             let unauthenticated = self.due_unauthenticated.borrow_mut().pop_front();
             let heaviest = self.due.borrow().iter().filter_map(|share| share.weight.get()).max().unwrap_or(1);
-            for share in self.due.take().into_iter().chain(unauthenticated) {
+            round.append(&mut self.due.borrow_mut());
+            for share in round.drain(..).chain(unauthenticated) {
                 share.is_due.set(false);
                 let quantum = QUANTUM * u32::from(share.weight.get().unwrap_or(heaviest)) / u32::from(heaviest);
                 share.spent.set(share.spent.get().saturating_sub(quantum));

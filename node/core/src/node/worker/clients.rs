@@ -45,7 +45,7 @@ impl WorkerRun<'_> {
             ClientRequest::Batch(items) => self.run_coordinator(cx, |coordinator, view, effects| {
                 coordinator.start_batch(view, tag, client.with(items), effects);
             }),
-            // Each operation over HTTP begins with this request.
+            // An operation over HTTP begins with this request, unless its keyspace and token are cached.
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 respond(tag, self.node.show_keyspace(name), cx.out);
             }

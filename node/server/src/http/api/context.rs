@@ -1,6 +1,8 @@
 //! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON documents.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::object::{Conflict, Operation};
 
@@ -76,11 +78,16 @@ impl From<SeenContext> for Option<EncodedContext> {
 pub(super) fn headers(context: &EncodedContext) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if context.0.len() <= CONTEXT_BYTES_MAX
-        && let Ok(value) = HeaderValue::try_from(context.to_string())
+        && let Ok(value) = HeaderValue::try_from(text(context))
     {
         headers.insert(CONTEXT, value);
     }
     headers
+}
+
+/// Returns the text of a context, without the copy that `to_string` makes.
+pub(super) fn text(context: &EncodedContext) -> String {
+    URL_SAFE_NO_PAD.encode(&context.0)
 }
 
 /// The header that contains a context.

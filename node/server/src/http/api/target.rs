@@ -30,7 +30,6 @@ use crate::json::reports::Versioning;
 
 /// The object that an address names, and its keyspace.
 pub(super) struct AddressedObject {
-    pub(super) address: Address,
     pub(super) place: Place,
     pub(super) info: KeyspaceInfo,
 }
@@ -81,11 +80,11 @@ pub(super) struct WriteDocument {
 impl AddressedObject {
     /// Finds the object at an address. The parts of `path` are percent-encoded.
     pub(super) async fn find(caller: &HttpCaller, path: &str) -> Result<Self, Problem> {
-        let address = Address::parse(path).map_err(Problem::request)?;
-        let info = keyspaces::find(caller, address.keyspace.clone()).await?;
-        keyspaces::check_layout(&info, !address.collection.is_empty())?;
-        let place = address.place(info.id);
-        Ok(Self { address, place, info })
+        let Address { keyspace, collection, key } = Address::parse(path).map_err(Problem::request)?;
+        let info = keyspaces::find(caller, keyspace).await?;
+        keyspaces::check_layout(&info, !collection.is_empty())?;
+        let place = Place { keyspace: info.id, collection, key };
+        Ok(Self { place, info })
     }
 
     /// Reads the key, in a state that includes `min_ctx`.
@@ -97,13 +96,13 @@ impl AddressedObject {
     ) -> Result<FoundRecord, Problem> {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx, None).await?;
         let object_bytes = object.len();
-        let address = self.address.clone();
+        let place = self.place.clone();
         let conflict = self.info.spec.conflict;
-        let (shown, now, representation) = (Some(context.to_string()), caller.now(), reading.r#as);
+        let (shown, now, representation) = (Some(context::text(&context)), caller.now(), reading.r#as);
         let record = move || {
             let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
             let (view, versioning) = (object.view(conflict, now), Versioning::of(&object));
-            let Address { collection, key, .. } = &address;
+            let Place { collection, key, .. } = &place;
             let record = if view == View::Absent {
                 Err(Problem::not_found(weak))
             } else {
