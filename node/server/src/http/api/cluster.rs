@@ -6,6 +6,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use shoal_protocol::access::Right;
+use shoal_protocol::address::Address;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::healing::RepairView;
 use shoal_storage::RowCounts;
@@ -66,7 +67,8 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
 }
 
 pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
-    let AddressedObject { address, place, .. } = AddressedObject::find(&caller, &path(&uri)).await?;
+    let AddressedObject { place, info } = AddressedObject::find(&caller, &path(&uri)).await?;
+    let address = Address { keyspace: info.name, collection: place.collection.clone(), key: place.key.clone() };
     let response = caller.request(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = response else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see pending handoffs between nodes.
