@@ -109,23 +109,22 @@ impl<T: Clone> Replica<T> {
         }
         let prev = if is_doubtful { dot.n.saturating_sub(dots_count) } else { prev.n };
 
-        self.amplification.check(cx.now.instant, cx.tenant, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta =
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        self.amplification.add(cx.now.instant, cx.tenant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
             check_date(visible, &delta, true, cx.now.wall)?;
         }
+        let bytes = delta.encode();
+        self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
         self.last_space.admit(write, visible, &delta)?;
         self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
 
         // A refused operation uses no dot, because a lease cannot be extended without a majority.
         let minted = (0..dots_count).filter_map(|_| self.store.mint(&mut self.store_effects)).max();
         debug_assert_eq!(minted, n);
-        let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
         self.leave_with_backpressure(cx.now, lsn, ack, cx.out);
@@ -167,21 +166,21 @@ impl<T: Clone> Replica<T> {
 
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
-        self.amplification.check(cx.now.instant, cx.tenant, operation, visible)?;
         basis.check(operation, visible, self.calendar.horizon)?;
         let delta =
             bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        self.amplification.add(cx.now.instant, cx.tenant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         check_bases(key, visible, &delta, cx.now.wall)?;
         if is_lww {
             check_date(visible, &delta, true, cx.now.wall)?;
         }
+        let bytes = delta.encode();
+        self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
         self.last_space.admit(write, visible, &delta)?;
         self.quotas.admit(cx.now.instant, key, visible, &delta).map_err(Refusal::Request)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
-        let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
+        let response = PeerResponse::Bound { delta: bytes, author: dot.actor };
         self.leave_at(lsn, ReplicaEffect::Respond { to: cx.from, response }, cx.out);
         Ok(())
     }
