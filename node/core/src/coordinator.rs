@@ -341,6 +341,7 @@ impl<T: Copy> Coordinator<T> {
             account.watch_began();
             self.watches.add(account.tenant())
         } else {
+            self.metrics.started += 1;
             account.began()
         }
 

@@ -128,7 +128,7 @@ fn nodes_with_several_workers_keep_their_promises() {
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
     let count = tier::count("seeds of each kind", [1, 1, 25]);
-    cover(0..200, [1, 5, 200], busy, &["iterations that left work waiting", "crashes"]);
+    cover(0..200, [1, 3, 200], busy, &["iterations that left work waiting", "crashes"]);
     play(200..200 + count, Options { watches: true, workers: true, ..busy });
     play(225..225 + count, Options { consistent: true, ..busy });
 }

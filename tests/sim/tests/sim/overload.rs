@@ -8,6 +8,8 @@ use shoal_testkit::tier;
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
 const FIRST: [&str; 8] =
     ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches", "hang-ups"];
+/// The requests of these workloads wait for several devices one after the other, and keep none of them busy all the time.
+const UNSATURATED: [&str; 3] = ["merges", "cold-patches", "conditional"];
 
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {
@@ -15,8 +17,9 @@ fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lo
     for name in FIRST.into_iter().chain(others).take(tier::count("workloads", [2, FIRST.len(), WORKLOADS.len()])) {
         let figures = Workload::named(name).unwrap().measure();
         assert!(figures.findings.is_empty() && figures.share >= 0.5, "{figures:#?}");
-        assert!(figures.beside_light.honest.latency_max < Duration::from_millis(500), "{figures:#?}");
-        assert!(figures.alone.idle <= 0.05 && figures.beside_light.idle <= 0.05, "{figures:#?}");
+        assert!(figures.beside_light.honest.latency_max < Duration::from_millis(150), "{figures:#?}");
+        let idle_max = if UNSATURATED.contains(&name) { 0.4 } else { 0.05 };
+        assert!(figures.alone.idle.max(figures.beside_light.idle) <= idle_max, "{figures:#?}");
     }
 }
 
