@@ -341,7 +341,6 @@ impl<T: Copy> Coordinator<T> {
             account.watch_began();
             self.watches.add(account.tenant())
         } else {
-            self.metrics.started += 1;
             account.began()
         }
 

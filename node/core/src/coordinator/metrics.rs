@@ -16,8 +16,6 @@ use super::op::Op;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoordinatorMetrics {
-    /// Operations that have started, without watches.
-    pub started: u64,
     /// From the start of a read to its quorum.
     pub reads: Times,
     /// From the start of a write to its quorum.
@@ -101,7 +99,6 @@ impl<'a> Sum<&'a Self> for CoordinatorMetrics {
     fn sum<I: Iterator<Item = &'a Self>>(all: I) -> Self {
         let mut sum = Self::default();
         for one in all {
-            sum.started += one.started;
             sum.reads.add(&one.reads);
             sum.writes.add(&one.writes);
             sum.noted.add(&one.noted);

@@ -130,12 +130,6 @@ impl Node {
         self.workers.0[usize::from(id.0)].as_ref().is_some_and(|state| state.cpu.queue.may_pop(now))
     }
 
-    /// Returns how many operations the coordinators have started, without watches. The simulator derives time from it.
-    #[must_use]
-    pub fn started_count(&self) -> u64 {
-        self.workers.iter().map(|(_, worker)| worker.coordinator.metrics().started).sum()
-    }
-
     /// Lets a worker handle an input, and does the work that it has passed.
     pub(super) fn handle_in_worker(&mut self, id: WorkerId, now: Now, input: Input, out: &mut Vec<Effect>) {
         let mut worker = self.lend_with_load(id);

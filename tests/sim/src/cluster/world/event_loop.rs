@@ -10,14 +10,13 @@ use std::time::Duration;
 use shoal_core::node::{Effect, Input, WorkerId};
 use shoal_protocol::time::{Instant, Now};
 
-use super::hardware::{Device, PrepaidRequests, effect_time, host_time, input_time};
+use super::hardware::{Device, effect_time, host_time, input_time};
 use super::host::Process;
 use super::{Event, World};
 
 #[derive(Debug, Default)]
 pub(super) struct EventLoop {
     inputs: VecDeque<Input>,
-    prepaid: PrepaidRequests,
     /// The effects of the running iteration; `None` while the loop is idle.
     pub(super) effects: Option<Vec<Effect>>,
 }
@@ -60,9 +59,6 @@ impl World {
             time += process.step(now, resume, &mut effects);
         }
         if time.is_zero() {
-            if process.node.is_behind() {
-                self.find("work conservation", format!("node {node} is idle while work waits"));
-            }
             return self.plan_tick(node);
         }
 
@@ -109,9 +105,7 @@ impl Process {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) -> Duration {
         let worker = self.node.worker_for(&input).unwrap_or(WorkerId::FIRST);
         let (known_count, time) = (effects.len(), input_time(&input));
-        let before = self.node.started_count();
         self.node.handle(now, input, effects);
-        let time = time + self.event_loop.prepaid.time_of(self.node.started_count() - before, &effects[known_count..]);
         let time = time + effects[known_count..].iter().map(effect_time).sum();
         self.node.took(worker, time);
         time

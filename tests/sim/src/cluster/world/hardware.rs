@@ -1,7 +1,7 @@
 //! The speed of simulated machines: the processor time of a step, and the bandwidth of disks and links.
 //!
 //! Shape: an input costs little. Most time follows from the effects of a step, and from the weight of the objects in
-//! them. So work costs the same whether it runs at once or after a wait in a queue.
+//! them. So work costs the same whether it runs at once or after a wait in a queue. Work that leaves no effect is free.
 //! Units: the times are guesses for a machine that is about six times slower than a real one, so that a few thousand
 //! requests a second saturate it. Source: docs/decisions/0083.
 
@@ -26,23 +26,6 @@ pub(in crate::cluster) enum Device {
     Link(Pair),
 }
 
-/// The number of requests to other nodes that are paid for, and not sent yet.
-///
-/// An operation pays for its first request when it starts, even if that has to wait. Otherwise starting would be free, and
-/// a node would start any number of operations in one iteration.
-#[derive(Debug, Default)]
-pub(super) struct PrepaidRequests(u64);
-
-impl PrepaidRequests {
-    /// Returns the time for the requests of a step that has started so many operations.
-    pub(super) fn time_of(&mut self, started_count: u64, effects: &[Effect]) -> Duration {
-        let sent_count = effects.iter().filter(|effect| matches!(effect, Effect::Call { .. })).count() as u64;
-        let paid_count = started_count.max(sent_count.saturating_sub(self.0));
-        self.0 = self.0 + paid_count - sent_count;
-        REQUEST * paid_count as u32
-    }
-}
-
 /// Returns the time that a node needs to take an input, without what follows from it.
 pub(super) fn input_time(input: &Input) -> Duration {
     match input {
@@ -52,9 +35,10 @@ pub(super) fn input_time(input: &Input) -> Duration {
     }
 }
 
-/// Returns the time of the work that has led to an effect, except for requests to other nodes.
+/// Returns the time of the work that has led to an effect.
 pub(super) fn effect_time(effect: &Effect) -> Duration {
     match effect {
+        Effect::Call { .. } => REQUEST,
         Effect::RespondToClient { result: Ok(response), .. } => response_time(response),
         Effect::RespondToPeer { response: PeerResponse::Refused(_), .. } => Duration::ZERO,
         Effect::RespondToPeer { response: PeerResponse::Bound { delta, .. }, .. } => RESPONSE + object_time(delta),
