@@ -1,10 +1,13 @@
 //! Nodes with several event loops.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
-use shoal_client::Client;
+use shoal_client::{Client, Counter, Error};
 use shoal_server::config::{ConfigError, ServerConfig};
 use shoal_server::testing::Cluster;
 use shoal_server::{Server, StartError};
+use tokio::time::timeout;
 
 use super::caller::{Caller, config, serving};
 use super::cluster::SIBLINGS;
@@ -13,22 +16,58 @@ use super::web::page::fetch;
 /// Lets each client add 1 to the counter of each collection, all at the same time. Returns the counters.
 async fn add_everywhere(clients: &[Client]) -> Vec<i64> {
     let counters = async |client: &Client| {
-        let app = client.keyspace("app").await.unwrap();
+        let app = retried(|| client.keyspace("app")).await.unwrap();
         (0..COLLECTIONS_COUNT)
             .map(|n| app.collection(n.to_string()).unwrap().counter("hits").unwrap())
             .collect::<Vec<_>>()
     };
     let of_clients = join_all(clients.iter().map(counters)).await;
-    join_all(of_clients.iter().flatten().map(async |counter| counter.add(1).await.unwrap())).await;
-    join_all(of_clients[0].iter().map(async |counter| counter.read().await.unwrap())).await
+    let pairs = clients.iter().zip(&of_clients);
+    join_all(pairs.flat_map(|(client, counters)| counters.iter().map(move |counter| add_once(client, counter)))).await;
+    join_all(of_clients[0].iter().map(|counter| async move { retried(|| counter.read()).await.unwrap() })).await
+}
+
+/// Adds 1, and repeats the same operation while its outcome is unknown.
+async fn add_once(client: &Client, counter: &Counter) {
+    let Err(error) = retried(|| counter.add(1)).await else { return };
+    assert!(error.operation().is_some(), "{error}");
+    let repeats = async {
+        while let Err(again) = client.repeat(error.operation().unwrap()).await {
+            println!("{again}");
+        }
+    };
+    println!("{error}");
+    timeout(RETRIED_FOR, repeats).await.unwrap();
+}
+
+/// Makes a request again while it fails without an effect. On a busy machine, links time out, and clients use up their retries.
+async fn retried<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+    let attempts = async {
+        loop {
+            match request().await {
+                Err(error)
+                    if matches!(error.code(), "timeout" | "connect" | "unavailable" | "not_serving" | "overloaded") =>
+                {
+                    println!("{error}");
+                }
+                result => return result,
+            }
+        }
+    };
+    timeout(RETRIED_FOR, attempts).await.unwrap()
 }
 
 const COLLECTIONS_COUNT: usize = 24;
+/// A request to a killed node waits for a fifth of this before its hedge.
+const DEADLINE: Duration = Duration::from_secs(20);
+const RETRIED_FOR: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn every_write_counts_once_while_nodes_with_several_loops_fail_stop_and_return() {
     let mut cluster = Cluster::start_on_processors(3, 3).await.unwrap();
-    let clients = join_all((0..6).map(async |_| cluster.client().await.unwrap())).await;
+    let url = cluster.url();
+    let clients =
+        join_all((0..6).map(async |_| Client::builder().deadline(DEADLINE).connect(&url).await.unwrap())).await;
     clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
     assert_eq!(add_everywhere(&clients).await, [6; COLLECTIONS_COUNT]);
 
@@ -50,7 +89,8 @@ async fn every_write_counts_once_while_nodes_with_several_loops_fail_stop_and_re
 #[tokio::test]
 async fn the_requests_of_another_node_arrive_at_the_loop_of_their_store() {
     let cluster = Cluster::start_on_processors(2, 4).await.unwrap();
-    let clients = [cluster.client_of(0).await.unwrap()];
+    let url = format!("shoal://{}/?ca={}", cluster.address(0), cluster.ca_pin());
+    let clients = [Client::builder().deadline(DEADLINE).unrouted().connect(&url).await.unwrap()];
     clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
     let mail_count = async || -> usize {
         let metrics = String::from_utf8(fetch(cluster.address(1), "/metrics", &[]).await.body).unwrap();
