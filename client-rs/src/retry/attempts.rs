@@ -295,11 +295,10 @@ const LEFT_MAX: u32 = 3;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::error::{Quota, Resource};
-
     use proptest::prelude::*;
     use rand_chacha::ChaCha8Rng;
     use rand_core::SeedableRng;
+    use shoal_protocol::error::{Quota, Resource};
 
     use super::*;
 

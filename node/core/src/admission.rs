@@ -28,7 +28,7 @@ pub(crate) use self::cpu::{Backlog, CpuQueue, QUANTUM_BYTES, Quantum};
 pub use self::fair_queue::FairQueue;
 pub(crate) use self::invariants::Audit;
 pub use self::link_queue::LinkQueue;
-pub use self::shares::{Held, Shares, admits, is_small};
+pub use self::shares::{Held, Shares, is_small};
 use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
 pub use self::usage::{CountedConnection, CredentialUsage, Meter, Totals, Used};
 use self::usage::{CredentialAccount, OpenCounts};

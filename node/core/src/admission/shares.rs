@@ -96,12 +96,6 @@ impl Shares {
     }
 }
 
-/// `Held::admits` for a holder of `own` that has no subjects.
-#[must_use]
-pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> bool {
-    Held { credential: own, subject: own }.admits(pool_max, taken, more)
-}
-
 /// Whether a holder with `own` of a pool may use its reserve.
 #[must_use]
 pub const fn is_small(pool_max: usize, own: usize) -> bool {
