@@ -7,6 +7,7 @@ import pathlib
 import re
 import resource
 import struct
+import subprocess
 import time
 import urllib.request
 
@@ -23,15 +24,16 @@ PROTOCOL = int(re.search(r"PROTOCOL_VERSIONS.* = \((\d+)", (ROOT / "protocol/src
 
 
 def pack(value):
-    """Returns the MessagePack of a short request."""
+    """Returns the canonical MessagePack of a short request."""
     if value is None:
         return b"\xc0"
     if isinstance(value, int):
-        return struct.pack(">BQ", 0xCF, value)
+        size = next(size for size in range(4) if value < 1 << (8 << size))
+        return bytes([value]) if value < 0x80 else bytes([0xCC + size]) + value.to_bytes(1 << size, "big")
     if isinstance(value, bytes):
-        return struct.pack(">BH", 0xC5, len(value)) + value
+        return bytes([0xC4, len(value)]) + value
     if isinstance(value, str):
-        return struct.pack(">BH", 0xDA, len(value)) + value.encode()
+        return bytes([0xA0 + len(value)] if len(value) < 32 else [0xD9, len(value)]) + value.encode()
     if isinstance(value, dict):
         return bytes([0x80 + len(value)]) + b"".join(pack(name) + pack(field) for name, field in value.items())
     return bytes([0x90 + len(value)]) + b"".join(map(pack, value))
@@ -59,7 +61,8 @@ class Watchers:
 
     def __init__(self, servers, collections):
         self.port, self.collections = servers.ports[0], collections
-        self.token = servers.begin("token", "create", "watches", "--grant", "admin:*").communicate()[0].decode().strip()
+        created = servers.begin("token", "create", "watches", "--grant", "admin:*", stderr=subprocess.DEVNULL)
+        self.token = created.communicate()[0].decode().strip()
         self.keyspace = int(self.call("PUT", "/v1/keyspaces/app", {"conflict": "lww"})["id"], 16)
         # The events of each watch that has begun.
         self.events = {}
