@@ -26,13 +26,21 @@ pub(super) struct Messages {
     beat: Interval,
     /// Whether a message has arrived since the last beat.
     is_heard: bool,
+    ping: PingStage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PingStage {
+    Due,
+    Buffered,
+    Sent,
 }
 
 impl Messages {
     pub(super) fn new(socket: WebSocket) -> Self {
         let mut beat = interval_at(Instant::now() + BEAT, BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { socket, rest: Bytes::new(), beat, is_heard: true }
+        Self { socket, rest: Bytes::new(), beat, is_heard: true, ping: PingStage::Sent }
     }
 
     /// Returns the bytes of the next message; `None` at the end of the stream.
@@ -57,17 +65,28 @@ impl Messages {
     /// Sends a ping at every beat, and fails if nothing has arrived since the beat before.
     fn poll_beat(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
+            let _ = self.poll_ping(cx);
             ready!(self.beat.poll_tick(cx));
             if !std::mem::take(&mut self.is_heard) {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
-            // If there is no capacity for a ping, the reader is slow. The outbox handles that.
-            if let Poll::Ready(Ok(())) = Pin::new(&mut self.socket).poll_ready(cx)
-                && Pin::new(&mut self.socket).start_send(Message::Ping(Bytes::new())).is_ok()
-            {
-                let _ = Pin::new(&mut self.socket).poll_flush(cx);
-            }
+            self.ping = PingStage::Due;
         }
+    }
+
+    /// Goes on with a ping. It can wait for a slow reader or for the connection's turn, and on an idle connection no other
+    /// write would flush it.
+    fn poll_ping(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
+        if self.ping == PingStage::Due {
+            ready!(Pin::new(&mut self.socket).poll_ready(cx))?;
+            Pin::new(&mut self.socket).start_send(Message::Ping(Bytes::new()))?;
+            self.ping = PingStage::Buffered;
+        }
+        if self.ping == PingStage::Buffered {
+            ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
+            self.ping = PingStage::Sent;
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
