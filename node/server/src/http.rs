@@ -151,13 +151,8 @@ impl HttpServer {
     pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
         let listener = CountingListener { listener, files: Arc::clone(&self.sockets) };
         let (commands, receiver) = CommandSender::new();
-        let site = Arc::new(Site {
-            commands,
-            short_work: FairSlots::new(1),
-            keyspace_streams: Arc::default(),
-            event_texts: Arc::default(),
-            ..self.site.clone()
-        });
+        let (short_work, event_texts) = (FairSlots::new(1), Arc::default());
+        let site = Arc::new(Site { commands, short_work, event_texts, ..self.site.clone() });
         if sender.worker == WorkerId::FIRST {
             spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
         }
