@@ -30,6 +30,7 @@ mod value;
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
@@ -102,7 +103,8 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
-    let received = 0.into();
+    // A body in chunks may be far shorter than `bytes`, so it has no pace to keep.
+    let received = AtomicUsize::new(if announced == 0 { BODY_BYTES_MAX } else { 0 });
     let whole = upload::collect(Body::new(body), BODY_BYTES_MAX, &received);
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {

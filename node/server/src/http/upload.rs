@@ -39,7 +39,7 @@ pub(super) async fn collect(body: Body, bytes_max: usize, received_bytes: &Atomi
     let mut whole = Vec::new();
     while let Some(piece) = pieces.next().await {
         whole.extend_from_slice(&piece.ok().filter(|piece| whole.len() + piece.len() <= bytes_max)?);
-        received_bytes.store(whole.len(), Relaxed);
+        received_bytes.fetch_max(whole.len(), Relaxed);
         step().await;
     }
     // The share of the client is charged for the length, not for the capacity.
