@@ -93,9 +93,14 @@ async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_
     let address = cluster.address(0);
     create_keyspace(address).await;
     let mut streams = Vec::new();
-    for _ in 0..7 {
+    for index in 0..7 {
         let mut events = EventLines::open(address, "app/").await;
-        streams.push((events.after("id: ").await, events));
+        let position = events.after("id: ").await;
+        // The memory suffices for two listings at a time. The last stream must count while it still lists.
+        if index < 6 {
+            events.after("event: caught_up").await;
+        }
+        streams.push((position, events));
     }
     let mut refused = EventLines::open(address, "app/").await;
     assert_eq!(refused.after("HTTP/1.0 ").await, "429 Too Many Requests");
@@ -105,6 +110,6 @@ async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_
     for line in ["x-accel-buffering: no", "event: caught_up", ":"] {
         events.after(line).await;
     }
-    send_to(address, "PUT /v1/data/app/c/k", &[], "1").await;
+    assert!(send_to(address, "PUT /v1/data/app/c/k", &[], "1").await.status < 300);
     events.after("event: changed").await;
 }
