@@ -39,6 +39,8 @@ pub(super) struct Subscription {
     /// The open request.
     pub(super) request: Option<RequestId>,
     is_live: bool,
+    /// Whether it was live, and its last request has ended without a change.
+    is_idle: bool,
     /// Set while the whole collection is sent again: the held keys that have not come yet. Keys that are left
     /// at the end no longer exist.
     unnamed: Option<SortedSet<Bytes>>,
@@ -59,6 +61,7 @@ impl Tab {
             watching,
             request: None,
             is_live: false,
+            is_idle: false,
             unnamed,
         });
         self.continue_subscription(collection, out);
@@ -76,6 +79,7 @@ impl Tab {
     pub(super) fn subscription_deadline_ms(&mut self, collection: &Collection) -> u32 {
         let is_patient = self.has_subscription_failed;
         match self.subscription(collection) {
+            Some(open) if open.is_idle => 3 * WAIT_MS,
             Some(open) if open.is_live => WAIT_MS,
             Some(open) if open.watching.is_waiting() && !is_patient => CATCH_UP_MS,
             Some(_) | None => DEADLINE_MS,
@@ -115,6 +119,7 @@ impl Tab {
             events.push(WatchEvent::CaughtUp);
         }
         subscription.is_live &= subscription.watching.is_waiting();
+        subscription.is_idle = subscription.is_live && events.is_empty();
         if !subscription.is_live {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Behind));
         }
@@ -185,8 +190,9 @@ fn ends_backlog(response: &ClientResponse) -> bool {
     changes.cursor.is_some() && changes.rows.len() < BACKLOG_ROWS_MIN && bytes < BACKLOG_BYTES_MIN
 }
 
-/// How long a node waits for a change before it responds that there was none.
-const WAIT_MS: u32 = 60_000;
+/// How long a node waits for a change before it responds that there was none. A subscription that is dropped counts at its node
+/// until then, so only an idle one waits three times as long.
+const WAIT_MS: u32 = 20_000;
 /// The same until a subscription is live. Guess: replicas need much less to report their changes.
 const CATCH_UP_MS: u32 = 1_000;
 /// Rows from which on more may follow a response: half of the keys in one report of a replica.
