@@ -73,9 +73,9 @@ impl Workload {
         let mut driver = Driver::new(self.hostile, self.honest);
         driver.start_hostile(self.hostile);
         let alone = driver.measure(self.period);
-        driver.start_honest(LIGHT, Tenant::WEIGHT);
+        driver.start_honest(LIGHT);
         let beside_light = driver.measure(self.period);
-        driver.start_honest(self.honest, Tenant::WEIGHT);
+        driver.start_honest(self.honest);
         let beside_busy = driver.measure(self.period);
         let findings = driver.finish();
 
@@ -90,8 +90,9 @@ impl Workload {
     #[must_use]
     pub fn share_with(&self, weight: u16) -> f64 {
         let mut driver = Driver::new(self.hostile, self.honest);
+        driver.set_honest_weight(weight);
         driver.start_hostile(self.hostile);
-        driver.start_honest(self.honest, weight);
+        driver.start_honest(self.honest);
         let due = f64::from(weight) / (f64::from(weight) + f64::from(Tenant::WEIGHT));
         driver.measure(self.period).honest.per_s / (self.honest_alone_per_s() * due)
     }

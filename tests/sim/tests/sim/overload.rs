@@ -6,10 +6,9 @@ use shoal_sim::cluster::overload::{WORKLOADS, Workload};
 use shoal_testkit::tier;
 
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
-const FIRST: [&str; 8] =
-    ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches", "hang-ups"];
-/// The requests of these workloads wait for several devices one after the other, and keep none of them busy all the time.
-const UNSATURATED: [&str; 3] = ["merges", "cold-patches", "conditional"];
+const FIRST: [&str; 7] = ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches"];
+/// These workloads keep no single device busy for 95 % of the time; see docs/decisions/0083.
+const UNSATURATED: [&str; 4] = ["merges", "amplified-deletes", "cold-patches", "conditional"];
 
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {

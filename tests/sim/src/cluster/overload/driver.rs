@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_core::node::Principal;
-use shoal_protocol::access::{Credential, Grant, Proof, Right, Rights, token_hash};
+use shoal_protocol::access::{Credential, Grant, LimitsChange, Proof, Right, Rights, token_hash};
 use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{AccessRequest, ClientCall, ClientRequest, ClientResponse, SessionGrant};
-use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
 use super::requests::{Dataset, Occasion, RequestKind};
@@ -37,7 +36,6 @@ pub(super) struct Driver {
 #[derive(Debug)]
 struct Party {
     credential: Credential,
-    weight: u16,
     latencies: Vec<Duration>,
     errors: BTreeMap<&'static str, u64>,
 }
@@ -84,13 +82,21 @@ impl Driver {
         Self { sim, dataset, sides, tasks: BTreeMap::new(), tasks_count: 0, attempts_count: 0 }
     }
 
+    /// Lets the operator set the weight of the honest credential. No load may run yet.
+    pub(super) fn set_honest_weight(&mut self, weight: u16) {
+        self.sim.world.principals.insert(0, Arc::new(Principal::operator()));
+        self.sim.leave_session();
+        let change = LimitsChange { weight: Some(weight), ..LimitsChange::default() };
+        let set = AccessRequest::SetLimits { name: self.sides[1].credential.name.clone(), change };
+        self.sim.insist(0, &ClientRequest::Access(set)).expect("a response").expect("the weight is stored");
+    }
+
     pub(super) fn start_hostile(&mut self, load: Load) {
         self.start(0, load);
     }
 
     /// Replaces the honest load.
-    pub(super) fn start_honest(&mut self, load: Load, weight: u16) {
-        self.sides[1].weight = weight;
+    pub(super) fn start_honest(&mut self, load: Load) {
         self.start(1, load);
     }
 
@@ -221,13 +227,12 @@ impl Party {
         let credential = Credential { name: name.into(), proof, grants, expires_at: None };
         let add = ClientRequest::Access(AccessRequest::Add(credential.clone()));
         sim.insist(0, &add).expect("a response").expect("the credential is stored");
-        Self { credential, weight: Tenant::WEIGHT, latencies: Vec::new(), errors: BTreeMap::new() }
+        Self { credential, latencies: Vec::new(), errors: BTreeMap::new() }
     }
 
     fn user(&self, subject: usize) -> Arc<Principal> {
         let named = Principal::named(&self.credential.name, Some(&subject.to_string()));
         Arc::new(Principal {
-            tenant: Tenant { weight: self.weight, ..named.tenant },
             rights: Rights::of(&self.credential.grants),
             credential: Some(self.credential.id()),
             ..named
