@@ -62,7 +62,7 @@ pub(super) enum Arrival {
 }
 
 /// What a request takes from the store.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Object(RowKey),
     /// An object for a watch. Watches of other tenants that share the response ask again if it is late.
@@ -170,7 +170,12 @@ impl<T> Scheduler<T> {
         let requests = &mut queue.queues[need.queue()];
         let index = match arrival {
             Arrival::New => requests.len(),
-            Arrival::Resumed => requests.partition_point(|queued| queued.arrival == arrival),
+            Arrival::Resumed => {
+                // A request whose row was evicted comes back a second time, and is older than those that have stayed.
+                let has_stayed = |queued: &Queued<T>| queued.since < gate.now && queued.need == need;
+                let end = requests.partition_point(|queued| queued.arrival == arrival);
+                is_behind_others.then(|| requests.range(..end).position(has_stayed)).flatten().unwrap_or(end)
+            }
         };
         requests.insert(index, Queued { since: gate.now, arrival, need, incoming });
         self.count += 1;

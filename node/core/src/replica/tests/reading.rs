@@ -3,6 +3,7 @@
 use shoal_protocol::conditional::{Ballot, VoteRequest};
 
 use super::*;
+use crate::replica::scheduler::{Arrival, Gate};
 
 #[test]
 fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
@@ -129,4 +130,18 @@ fn a_watch_loads_no_row_without_a_quantum_and_holds_up_no_vote() {
 
     bench.grant_quantum(HOG);
     assert_eq!((bench.replica.scheduler.len(), bench.complete(&Object::default()).len()), (0, 1));
+}
+
+#[test]
+fn requests_that_have_waited_for_their_row_twice_stay_before_the_later_ones_of_their_key() {
+    let (mut replica, tenant) = (Bench::new().replica, Tenant::of(HOG));
+    replica.quantum.begin(0);
+    for (now, from) in [(1, 3), (1, 4), (2, 1), (2, 2)] {
+        let request = ReplicaRequest::Get { place: place(0), have: None, bytes_max: None, footprint: None };
+        let incoming =
+            IncomingRequest { from, deadline: Instant(9), partition: PARTITION, tenant: Some(tenant), request };
+        let mut gate = Gate { now: Instant(now), quantum: &mut replica.quantum, lacks_row: &|_, _| false };
+        assert!(replica.scheduler.admit(&mut gate, tenant, incoming, Arrival::Resumed).is_none());
+    }
+    assert_eq!(replica.scheduler.take_all().iter().map(|incoming| incoming.from).collect::<Vec<_>>(), [1, 2, 3, 4]);
 }
