@@ -63,7 +63,7 @@ impl LeakyBucket {
 
 /// A bucket for each key. Work counts as the time that the bucket needs to leak it. Empty buckets are removed.
 #[derive(Debug)]
-pub struct LeakyBuckets<K = Option<Tenant>> {
+pub struct LeakyBuckets<K> {
     burst: Duration,
     buckets: BTreeMap<K, LeakyBucket>,
     /// The buckets that the last sweep has left.

@@ -3,7 +3,7 @@
 //! Shape: one leaky bucket for each credential. All workers share it, because a client can choose its worker.
 //! Operators have no limit.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use shoal_protocol::access::{Right, Rights};
@@ -14,7 +14,7 @@ use shoal_protocol::index::IndexRequest;
 use shoal_protocol::quota::QuotaRequest;
 use shoal_protocol::time::Instant;
 
-use crate::admission::TenantBuckets;
+use crate::admission::{TenantBuckets, lock};
 
 /// The costly requests that tenants have made recently.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl ClusterWork {
     ) -> Result<(), RequestError> {
         match interval_of(request) {
             Some(interval) if rights.check_everywhere(Right::Admin).is_err() => {
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, tenant, interval)
+                lock(&self.0).add(now, tenant, interval)
             }
             Some(_) | None => Ok(()),
         }
@@ -48,10 +48,10 @@ impl ClusterWork {
 /// Returns the least time between two such requests of a client that is no operator, if the request is costly.
 const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
-    use KeyspaceRequest::{Create, Drop, Indexes, Set};
+    use KeyspaceRequest::{Drop, Indexes, Set};
     if matches!(request, ClientRequest::Keyspace(Indexes { request: IndexRequest::List, .. })) {
         Some(REPORT_INTERVAL)
-    } else if matches!(request, ClientRequest::Keyspace(Create { .. } | Indexes { .. } | Set { .. } | Drop { .. })) {
+    } else if matches!(request, ClientRequest::Keyspace(Indexes { .. } | Set { .. } | Drop { .. })) {
         Some(KEYSPACE_CHANGE_INTERVAL)
     } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
         Some(WEIGHING_INTERVAL)
