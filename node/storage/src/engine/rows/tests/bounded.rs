@@ -238,7 +238,8 @@ fn a_busy_keyspace_restarts_the_watch_of_another_one_only_if_that_has_lost_a_cha
     assert_eq!([changed - 1, changed].map(|after| world.named(after, quiet.clone())), [None, Some(Vec::new())]);
 
     // A later chunk of a flush can bring a change that is below the floor already.
-    world.lsn = changed;
-    world.step(Step::Flush(vec![(0, 1)]));
+    let newest = std::mem::replace(&mut world.lsn, changed);
+    let late = world.work(&[(0, 1)]);
+    world.flush(Flush { replay_from: Some(Lsn(newest + 1)), ..late });
     assert_eq!(world.named(changed, quiet), None);
 }
