@@ -442,16 +442,21 @@ impl Outbox {
     }
 
     /// Removes an entry whose writes get the outcome of its replacement.
-    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId) -> Left {
-        let Some(Entry { place, acked, mut writes, .. }) = self.discard(id) else { return Left::default() };
+    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId, may_be_stored: bool) -> Left {
+        let Some(mut entry) = self.discard(id) else { return Left::default() };
+        if may_be_stored && let Stage::Bound(bound) = &entry.stage {
+            // The replacement must cover the dots, but not the counters: nodes refuse a reset of totals that they lack.
+            entry.seen.object = Object::of_context(delta(bound).context().clone());
+            entry.acked.merge(&entry.seen);
+        }
         if let Some(later) = self.entries.get_mut(&replacement) {
             let before = later.bytes_count();
-            writes.extend_from_slice(&later.writes);
-            later.writes = writes;
+            entry.writes.extend_from_slice(&later.writes);
+            later.writes = entry.writes;
             self.bytes_count = self.bytes_count + later.bytes_count() - before;
         }
-        let left = self.leave(id, &place, &acked, Vec::new());
-        self.refresh(&place);
+        let left = self.leave(id, &entry.place, &entry.acked, Vec::new());
+        self.refresh(&entry.place);
         left
     }
 

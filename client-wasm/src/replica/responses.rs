@@ -143,9 +143,9 @@ impl Replica {
     fn over_quota(&mut self, now: Now, id: EntryId) {
         self.delivery.waive_winning(id);
         if let Some(later) = self.outbox.replacement_of(id) {
-            self.close(id);
+            let may_be_stored = self.close(id) != Verdict::Refused;
             self.delivery.forget(id);
-            let left = self.outbox.absorb(id, later);
+            let left = self.outbox.absorb(id, later, may_be_stored);
             self.journal.note(Record::Entry(id));
             self.journal.note(Record::Entry(later));
             self.note_heir(&left);

@@ -219,3 +219,16 @@ fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
     assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
     assert!(writes.iter().all(|write| browser.outcomes[write] == [Outcome::Durable, Outcome::Acked]));
 }
+
+#[test]
+fn a_delete_covers_an_uncertain_patch_over_a_quota_and_resets_no_unknown_total() {
+    for (operation, is_stored) in [(merge_patch(r#"{"a":1,"b":2}"#).unwrap(), true), (vote("a"), false)] {
+        let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
+        write(&mut browser, operation);
+        write(&mut browser, Operation::Delete);
+        fail(&mut server, &mut browser, is_stored, UNKNOWN);
+        fail(&mut server, &mut browser, false, over_quota());
+        browser.settle_store();
+        assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
+    }
+}
