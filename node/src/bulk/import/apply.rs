@@ -15,7 +15,7 @@ use shoal_client::{Batch, BatchResponse, BoundOperation, Client, Error, Key, Key
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use shoal_server::json::record::JsonRecord;
@@ -217,7 +217,8 @@ impl<'a> Applier<'a> {
     async fn attempt(&self, client: &Client, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         if conflict == Conflict::Refuse {
-            return join_all(lines.iter().map(|open| put_versioned(open, self.condition))).await.into_iter().collect();
+            let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.restoring.is_some()));
+            return join_all(puts).await.into_iter().collect();
         }
 
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
@@ -248,7 +249,7 @@ impl<'a> Applier<'a> {
                 add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
             }
             for ((at, _), response) in some.iter().zip(send(batch).await?) {
-                note_error(&mut tried[*at], response.err())?;
+                note_error(&mut tried[*at], response.err(), self.restoring.is_some())?;
             }
         }
         self.count(client, lines, counts, &mut tried).await?;
@@ -266,12 +267,10 @@ impl<'a> Applier<'a> {
             match response {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
                 Ok(BatchResponse::Written(_)) => {
-                    note_error(
-                        &mut tried[at],
-                        Some(Error::Protocol { reason: "the response to a read describes a write".into() }),
-                    )?;
+                    let error = Error::Protocol { reason: "the response to a read describes a write".into() };
+                    note_error(&mut tried[at], Some(error), self.restoring.is_some())?;
                 }
-                Err(error) => note_error(&mut tried[at], Some(error))?,
+                Err(error) => note_error(&mut tried[at], Some(error), self.restoring.is_some())?,
             }
         }
         Ok(snapshots)
@@ -321,10 +320,10 @@ impl<'a> Applier<'a> {
                         return Err(foreign_session());
                     }
                     // An earlier attempt may be stored, and later totals of the session include this addition.
-                    Err(error) if is_the_lines(&error) => {
+                    Err(error) if is_the_lines(&error, self.restoring.is_some()) => {
                         tried[at] = Some(Tried::Bad(format!("{}; the addition counts at most once", coded(&error))))
                     }
-                    Err(error) => note_error(&mut tried[at], Some(error))?,
+                    Err(error) => note_error(&mut tried[at], Some(error), self.restoring.is_some())?,
                 }
             }
             self.ledger().done(&done)?;
@@ -390,7 +389,7 @@ pub(super) fn versioned_value(record: &JsonRecord) -> Result<&shoal_client::Valu
 }
 
 /// Writes the value of a line into a consistent keyspace.
-async fn put_versioned(open: &PendingLine, condition: Condition) -> Result<Tried, Failure> {
+async fn put_versioned(open: &PendingLine, condition: Condition, is_restore: bool) -> Result<Tried, Failure> {
     let value = match versioned_value(&open.line.record) {
         Ok(value) => value,
         Err(reason) => return Ok(Tried::Bad(reason)),
@@ -401,7 +400,7 @@ async fn put_versioned(open: &PendingLine, condition: Condition) -> Result<Tried
         return Ok(Tried::Done(LineEffect::Skipped));
     }
     let mut tried = None;
-    note_error(&mut tried, error)?;
+    note_error(&mut tried, error, is_restore)?;
     Ok(tried.unwrap_or(Tried::Done(LineEffect::Imported)))
 }
 
@@ -427,9 +426,9 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
 
 /// Records an error for a line. Errors of the line itself are final, temporary ones are retried, and any
 /// other ends the import.
-fn note_error(tried: &mut Option<Tried>, error: Option<Error>) -> Result<(), Failure> {
+fn note_error(tried: &mut Option<Tried>, error: Option<Error>, is_restore: bool) -> Result<(), Failure> {
     let Some(error) = error else { return Ok(()) };
-    if is_the_lines(&error) {
+    if is_the_lines(&error, is_restore) {
         *tried = Some(Tried::Bad(coded(&error)));
     } else if may_pass(&error) {
         if !matches!(tried, Some(Tried::Bad(_))) {
@@ -452,7 +451,11 @@ fn coded(error: &Error) -> String {
 }
 
 /// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
-fn is_the_lines(error: &Error) -> bool {
+fn is_the_lines(error: &Error, is_restore: bool) -> bool {
+    if let Error::Request(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, .. }) = error {
+        // Only the scope of a collection has a slash.
+        return is_restore && scope.contains('/');
+    }
     let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
     let of_the_key = [
         "context_lost",
@@ -478,3 +481,18 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 /// Enough, even if a session ends between its creation and its first use.
 const SESSIONS_TRIED: u32 = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_goes_on_beside_a_full_collection_but_not_in_a_full_keyspace() {
+        for (scope, is_restore, goes_on) in [("app/ada", true, true), ("app", true, false), ("app/ada", false, false)] {
+            let error = RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: scope.into(), limit: 1 };
+            let mut tried = None;
+            assert_eq!(note_error(&mut tried, Some(Error::Request(error)), is_restore).is_ok(), goes_on);
+            assert_eq!(matches!(tried, Some(Tried::Bad(_))), goes_on);
+        }
+    }
+}
