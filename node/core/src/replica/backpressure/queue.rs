@@ -27,6 +27,8 @@ pub(crate) struct WriteQueue<T> {
     /// The cost that tenants have taken of the reserve, and that of the writes released since its renewal.
     reserve: Shares,
     released: usize,
+    /// What `Immediate` writes have taken. They count apart, so that a tenant's import does not cost it its locks.
+    immediate: Shares,
     pub(crate) window: WalWindow,
     expiry_at: Instant,
     pub(crate) meter: Meter,
@@ -37,6 +39,7 @@ pub(crate) struct WriteQueue<T> {
 pub(crate) enum Passage {
     Free,
     Reserve,
+    Immediate,
     Released,
 }
 
@@ -69,8 +72,8 @@ impl WriteKind {
 
 impl<T> WriteQueue<T> {
     pub(crate) fn new() -> Self {
-        let (reserve, released, window, expiry_at, meter) = Default::default();
-        Self { waiting: FairQueue::new(), reserve, released, window, expiry_at, meter }
+        let (reserve, released, immediate, window, expiry_at, meter) = Default::default();
+        Self { waiting: FairQueue::new(), reserve, released, immediate, window, expiry_at, meter }
     }
 
     /// Returns how a request may pass now; `None` if it must go to `push`.
@@ -89,10 +92,13 @@ impl<T> WriteQueue<T> {
         let (tenant, bytes) = (Tenant::from(incoming.tenant), incoming.request.written_bytes().unwrap_or(0));
         let share = (store.reserve_bytes() / RESERVE_SHARES).max(WINDOW_BYTES_MIN);
         let share = if fills_wal { share.min(self.window.bytes()) } else { share };
-        let taken = self.reserve.of(tenant);
+        let (taken, passage) = match kind {
+            WriteKind::Immediate => (self.immediate.of(tenant), Passage::Immediate),
+            WriteKind::New | WriteKind::Accepted => (self.reserve.of(tenant), Passage::Reserve),
+        };
         let fits = taken.credential + bytes <= share && taken.subject + bytes <= share / 2;
         let is_first = kind == WriteKind::Immediate || self.waiting.size_of(tenant) == 0;
-        (fits && is_first && store.pressure() < PRESSURE_CEILING).then_some(Passage::Reserve)
+        (fits && is_first && store.pressure() < PRESSURE_CEILING).then_some(passage)
     }
 
     /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.
@@ -123,6 +129,7 @@ impl<T> WriteQueue<T> {
         match passage {
             Passage::Free => return,
             Passage::Reserve => self.reserve.add(tenant, cost),
+            Passage::Immediate => self.immediate.add(tenant, cost),
             Passage::Released => self.released += cost,
         }
         self.waiting.charge(tenant, cost as u64);
@@ -175,9 +182,10 @@ impl<T: Clone> Replica<T> {
             let expired = writes.waiting.extract_if(|_, (until, _)| *until <= now.instant);
             out.extend(expired.into_iter().map(|(_, (_, incoming))| refuse(incoming.from, OVERLOADED)));
         }
-        let is_repaid = writes.waiting.is_empty() || writes.released >= writes.reserve.total();
-        if writes.reserve.total() + writes.released > 0 && is_repaid && writes.has_room(&self.store) {
-            (writes.reserve, writes.released) = Default::default();
+        let taken = writes.reserve.total() + writes.immediate.total();
+        let is_repaid = writes.waiting.is_empty() || writes.released >= taken;
+        if taken + writes.released > 0 && is_repaid && writes.has_room(&self.store) {
+            (writes.reserve, writes.immediate, writes.released) = Default::default();
         }
         if let Some(next) = writes.ready(&self.store) {
             self.quantum.wait(next);

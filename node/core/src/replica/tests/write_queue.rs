@@ -88,3 +88,12 @@ fn waiting_writes_are_bounded_and_end_before_their_deadline_or_with_their_view()
     assert_eq!(bench.responses(OTHER), [&OVERLOADED]);
     assert_eq!(bench.responses(HOG), [&PeerResponse::Refused(Refusal::UnknownView); 32]);
 }
+
+#[test]
+fn a_vote_passes_when_other_writes_of_its_tenant_have_used_up_the_reserve() {
+    let mut bench = Bench::with(SMALL);
+    while bench.is_written(HOG, new, 7_000) {
+        bench.sync();
+    }
+    assert!(bench.is_written(HOG, conditional, 60_000));
+}
