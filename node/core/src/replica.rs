@@ -142,6 +142,22 @@ pub struct IncomingRequest<T> {
     /// The client that the request is made for; `None` for a node's own work.
     pub tenant: Option<Tenant>,
     pub request: ReplicaRequest,
+    /// Whether the request has had its turn in the write queue.
+    pub(crate) is_released: bool,
+}
+
+impl<T> IncomingRequest<T> {
+    /// Creates a request that has just arrived.
+    #[must_use]
+    pub const fn new(
+        from: T,
+        deadline: Instant,
+        partition: Partition,
+        tenant: Option<Tenant>,
+        request: ReplicaRequest,
+    ) -> Self {
+        Self { from, deadline, partition, tenant, request, is_released: false }
+    }
 }
 
 /// A cell: a store, and the requests that wait for it.

@@ -185,7 +185,7 @@ impl Node {
         };
         match partition {
             Ok(partition) => {
-                let incoming = IncomingRequest { from, deadline, partition, tenant: from.tenant(), request };
+                let incoming = IncomingRequest::new(from, deadline, partition, from.tenant(), request);
                 self.in_worker(self.worker_of(partition), |worker| worker.dispatch_request(cx, incoming));
             }
             Err(why) => cx.work.push_back(refused(from, why)),

@@ -317,7 +317,7 @@ impl Node {
         };
         match self.partition_of(&request) {
             Ok(partition) => {
-                self.send_to_cell(cx, IncomingRequest { from, deadline, partition, tenant: None, request });
+                self.send_to_cell(cx, IncomingRequest::new(from, deadline, partition, None, request));
             }
             Err(why) => {
                 let response = PeerResponse::Refused(why);

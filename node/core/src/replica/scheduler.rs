@@ -137,6 +137,12 @@ impl<T> Scheduler<T> {
                 .any(|held| held.total() > 0 && held.of(tenant).credential > 0)
     }
 
+    /// Returns whether a tenant's next request for an object has passed the gate before.
+    pub(super) fn has_resumed(&self, tenant: Tenant) -> bool {
+        let first = self.queues.get(&tenant).and_then(|queue| queue.queues[0].front());
+        first.is_some_and(|queued| queued.arrival == Arrival::Resumed)
+    }
+
     /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
     pub(super) fn admit(
         &mut self,
@@ -315,15 +321,15 @@ impl<T> TenantQueue<T> {
     }
 }
 
-fn memory_of(request: &ReplicaRequest) -> usize {
+pub(super) fn memory_of(request: &ReplicaRequest) -> usize {
     REQUEST_BYTES + request.written_bytes().unwrap_or(0)
 }
 
 /// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere else. This allows
 /// more small ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
-const QUEUE_BYTES_MAX: usize = 32 << 20;
+pub(super) const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Memory of a queued request without its content: the longest names twice, and its places in the queue.
-const REQUEST_BYTES: usize = 2_560;
+pub(super) const REQUEST_BYTES: usize = 2_560;
 /// Pages that the store reads for one tenant at a time.
 const SCANS_COUNT_MAX: usize = 4;
 /// Responses for one tenant that wait for a sync. Each can be another copy of an object that changes.

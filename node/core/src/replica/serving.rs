@@ -109,6 +109,12 @@ impl<T: Clone> Replica<T> {
 
     /// Serves the waiting requests of a tenant until the quantum ends.
     pub(crate) fn resume(&mut self, now: Now, tenant: Tenant, out: &mut Vec<ReplicaEffect<T>>) {
+        // Writes that were released earlier may be among these.
+        while self.scheduler.has_resumed(tenant)
+            && let Some(next) = self.at_gate(now, |scheduler, gate| scheduler.next(gate, tenant))
+        {
+            self.release(now, next, out);
+        }
         self.release_writes(now, tenant, out);
         while let Some(next) = self.at_gate(now, |scheduler, gate| scheduler.next(gate, tenant)) {
             self.release(now, next, out);

@@ -60,7 +60,7 @@ impl Bench {
         let (deadline, from) = (self.now.instant + Duration::from_secs(60), tenant);
         // The upper half of the number is the subject.
         let tenant = Some(Tenant { subject: tenant >> 32, ..Tenant::of(tenant % (1 << 32)) });
-        let incoming = IncomingRequest { from, deadline, partition: PARTITION, tenant, request };
+        let incoming = IncomingRequest::new(from, deadline, PARTITION, tenant, request);
         self.replica.handle_request(self.now, incoming, &mut self.out);
     }
 

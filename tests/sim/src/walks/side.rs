@@ -187,7 +187,7 @@ impl Side {
             {
                 let (partition, deadline, mut effects) =
                     (request.partition(CLASS), self.now + Duration::from_secs(15), Vec::new());
-                let incoming = IncomingRequest { from, deadline, partition, tenant: None, request };
+                let incoming = IncomingRequest::new(from, deadline, partition, None, request);
                 self.replica.handle_request(self.clock(), incoming, &mut effects);
                 self.take_effects(effects);
             }

@@ -52,10 +52,7 @@ impl WorkerRun<'_> {
                 if self.node.worker_of(partition) == self.id
                     && !matches!(request, ReplicaRequest::StoreHint { .. }) =>
             {
-                self.dispatch_request(
-                    cx,
-                    IncomingRequest { from, deadline, partition, tenant: from.tenant(), request },
-                );
+                self.dispatch_request(cx, IncomingRequest::new(from, deadline, partition, from.tenant(), request));
             }
             Ok(_) => cx.pass(PassedWork::Serve { from, deadline, request }),
         }

@@ -41,7 +41,7 @@ impl WorkerRun<'_> {
         let tenant = Some(tenant);
         if to == self.node.config.node {
             let from = Requester::Proposer { request_id, tenant };
-            self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
+            self.serve_partition(cx, IncomingRequest::new(from, deadline, partition, tenant, request));
         } else {
             let call = self.node.with_view(deadline.since(cx.now.instant), PeerRequest::Replica(request));
             let request = CallId { owner: Owner::Proposer, number: request_id.0 }.into();

@@ -130,7 +130,7 @@ impl WorkerRun<'_> {
             });
         }
         if let Some(partition) = partition {
-            self.serve_partition(cx, IncomingRequest { from, deadline, partition, tenant, request });
+            self.serve_partition(cx, IncomingRequest::new(from, deadline, partition, tenant, request));
         } else {
             self.serve(cx, from, deadline, request);
         }

@@ -18,6 +18,7 @@ use shoal_storage::{PRESSURE_CEILING, PRESSURE_FULL, RowKey, Store};
 
 use super::wal_window::{WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WalWindow};
 use crate::admission::{FairQueue, Meter, Shares, Used};
+use crate::replica::scheduler::{QUEUE_BYTES_MAX, REQUEST_BYTES, memory_of};
 use crate::replica::{IncomingRequest, Replica, ReplicaEffect, refuse};
 
 #[derive(Debug)]
@@ -79,6 +80,10 @@ impl<T> WriteQueue<T> {
     /// Returns how a request may pass now; `None` if it must go to `push`.
     pub(crate) fn passage(&self, store: &Store, incoming: &IncomingRequest<T>) -> Option<Passage> {
         let Some(kind) = WriteKind::of(&incoming.request) else { return Some(Passage::Free) };
+        // It has waited for its row since. In the queue, it would be behind later writes of its key.
+        if incoming.is_released && store.pressure() < PRESSURE_CEILING {
+            return Some(Passage::Released);
+        }
         let fills_wal = kind != WriteKind::Immediate && self.window.is_full(store);
         if self.waiting.is_empty() && !fills_wal && has_memory(store) {
             return Some(Passage::Free);
@@ -112,10 +117,10 @@ impl<T> WriteQueue<T> {
         if self.waiting.is_empty() {
             self.expiry_at = now + EXPIRY_PERIOD;
         }
-        let (tenant, bytes) = (Tenant::from(incoming.tenant), incoming.request.written_bytes().unwrap_or(0));
+        let (tenant, bytes) = (Tenant::from(incoming.tenant), memory_of(&incoming.request));
         self.meter.delayed(tenant, Resource::Writes);
         // The repair of an object that is far above its limit must fit, too.
-        self.waiting.push_sized(tenant, (until, incoming), (REQUEST_BYTES + bytes).min(QUEUE_BYTES_MAX));
+        self.waiting.push_sized(tenant, (until, incoming), bytes.min(QUEUE_BYTES_MAX));
         while self.waiting.size() > QUEUE_BYTES_MAX
             && let Some((_, (_, shed))) = self.waiting.shed()
         {
@@ -169,7 +174,7 @@ impl<T: Clone> Replica<T> {
             && self.writes.ready(&self.store) == Some(tenant)
             && let Some((_, (_, incoming))) = self.writes.waiting.pop()
         {
-            self.serve_passed(now, incoming, Passage::Released, out);
+            self.serve_passed(now, IncomingRequest { is_released: true, ..incoming }, Passage::Released, out);
         }
         self.wake_writes(now, out);
     }
@@ -200,10 +205,6 @@ fn has_memory(store: &Store) -> bool {
 const OVERLOADED: Refusal = Refusal::Request(RequestError::overloaded(Resource::Writes));
 /// A credential may take this part of the reserve, and one of its subjects half of that.
 const RESERVE_SHARES: usize = 4;
-/// Most memory of the waiting writes.
-const QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX;
-/// Memory of a waiting write without its content: the longest names twice, and its place in the queue.
-const REQUEST_BYTES: usize = 2_560;
 /// Time between two searches for writes that have waited too long.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
-const _: () = assert!(REQUEST_BYTES < WINDOW_BYTES_MIN && WINDOW_BYTES_MIN < QUEUE_BYTES_MAX);
+const _: () = assert!(REQUEST_BYTES < WINDOW_BYTES_MIN && WINDOW_BYTES_MAX <= QUEUE_BYTES_MAX);

@@ -14,7 +14,7 @@ fn while_space_is_scarce_a_principal_can_leave_few_removals_as_hints() {
         bench.now.instant = bench.now.instant + PAST;
         let request = ReplicaRequest::StoreHint { target: NodeId(2), place: place(key), delta: delta.clone() };
         let (deadline, tenant) = (bench.now.instant + Duration::from_secs(60), Some(Tenant::of(from)));
-        let incoming = IncomingRequest { from, deadline, partition: hint_partition(PARTITION), tenant, request };
+        let incoming = IncomingRequest::new(from, deadline, hint_partition(PARTITION), tenant, request);
         bench.replica.handle_request(bench.now, incoming, &mut bench.out);
         bench.responses(from) == [&PeerResponse::Refused(Refusal::Full)]
     };

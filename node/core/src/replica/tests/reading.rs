@@ -138,8 +138,7 @@ fn requests_that_have_waited_for_their_row_twice_stay_before_the_later_ones_of_t
     replica.quantum.begin(0);
     for (now, from) in [(1, 3), (1, 4), (2, 1), (2, 2)] {
         let request = ReplicaRequest::Get { place: place(0), have: None, bytes_max: None, footprint: None };
-        let incoming =
-            IncomingRequest { from, deadline: Instant(9), partition: PARTITION, tenant: Some(tenant), request };
+        let incoming = IncomingRequest::new(from, Instant(9), PARTITION, Some(tenant), request);
         let mut gate = Gate { now: Instant(now), quantum: &mut replica.quantum, lacks_row: &|_, _| false };
         assert!(replica.scheduler.admit(&mut gate, tenant, incoming, Arrival::Resumed).is_none());
     }

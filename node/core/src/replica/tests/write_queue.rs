@@ -97,3 +97,19 @@ fn a_vote_passes_when_other_writes_of_its_tenant_have_used_up_the_reserve() {
     }
     assert!(bench.is_written(HOG, conditional, 60_000));
 }
+
+#[test]
+fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
+    let mut bench = Bench::new();
+    let (tenant, deadline) = (Tenant::of(HOG), bench.now.instant + Duration::from_secs(60));
+    let evicted = IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(100), 1));
+    bench.replica.writes.push(bench.now.instant, evicted, &mut bench.out);
+    bench.replica.resume(bench.now, tenant, &mut bench.out);
+    assert_eq!(bench.replica.parked.len(), 1);
+
+    (0..15).for_each(|key| bench.request(HOG, accepted(place(key), 1_000_000)));
+    let (waiting_count, before) = (bench.replica.writes.len(), bench.replica.store.last_appended());
+    bench.complete(&Object::default());
+    assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);
+    assert_eq!(bench.replica.writes.len(), waiting_count);
+}
