@@ -1,6 +1,7 @@
 //! The coordinator's side of the CPU queue: requests that have not started, and costly steps of those in flight.
 //!
-//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory.
+//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. A query that yields can go on
+//! for long, so its steps alternate with the start of requests.
 //! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of its tenant. A tick that
 //! comes `SWEEP_EVERY` after the deadline of a request leaves that request in no queue.
 
@@ -18,6 +19,7 @@ use crate::coordinator::{Call, ClusterView, Coordinator, Effect, OVERLOADED, OpI
 pub(crate) struct QueuedWork<T> {
     pub(crate) calls: Backlog<PendingCall<T>>,
     steps: Backlog<PendingStep>,
+    turns: Backlog<Turn>,
     /// When expired requests are removed next.
     sweep_at: Option<Instant>,
 }
@@ -35,9 +37,16 @@ enum PendingStep {
     Wake { op: OpId, bytes: usize },
 }
 
+/// What gets the rest of a quantum while a tenant has operations that yield.
+#[derive(Debug)]
+enum Turn {
+    Calls,
+    Yielded(OpId),
+}
+
 impl<T> QueuedWork<T> {
     pub(crate) const fn new() -> Self {
-        Self { calls: Backlog::new(), steps: Backlog::new(), sweep_at: None }
+        Self { calls: Backlog::new(), steps: Backlog::new(), turns: Backlog::new(), sweep_at: None }
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
@@ -75,10 +84,20 @@ impl<T: Copy> Coordinator<T> {
                 }
             }
         }
+        while let Some(turn) = self.queued.turns.pop(tenant, &mut self.quantum) {
+            match turn {
+                Turn::Calls => self.start_queued(around, tenant, out),
+                Turn::Yielded(op) => self.wake_fairly(around, op, QUANTUM_BYTES, out),
+            }
+        }
+        self.start_queued(around, tenant, out);
+        self.start_waiting(around, out);
+    }
+
+    fn start_queued(&mut self, around: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
         while let Some(pending) = self.queued.calls.pop(tenant, &mut self.quantum) {
             self.start_late(around, pending, out);
         }
-        self.start_waiting(around, out);
     }
 
     /// Returns the number of requests that have not started.
@@ -87,7 +106,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     pub(crate) fn queued_tenants(&self) -> impl Iterator<Item = Tenant> {
-        self.queued.calls.tenants().chain(self.queued.steps.tenants())
+        self.queued.calls.tenants().chain(self.queued.steps.tenants()).chain(self.queued.turns.tenants())
     }
 
     pub(super) fn queue_call(&mut self, now: Instant, reply: ReplySlot<T>, call: Call) {
@@ -110,10 +129,14 @@ impl<T: Copy> Coordinator<T> {
 
     /// Wakes an operation that will work on `bytes`: now, or in a later quantum of its tenant.
     pub(crate) fn wake_fairly(&mut self, around: ClusterView<'_>, op: OpId, bytes: usize, out: &mut Vec<Effect<T>>) {
-        let Some(tenant) = self.ops.get(&op).map(|entry| entry.reservation.account().tenant()) else { return };
+        let Some(entry) = self.ops.get(&op) else { return };
+        let tenant = entry.reservation.account().tenant();
         if self.quantum.has_time() {
             self.quantum.spend(tenant, bytes);
             self.step(around, op, out, Op::woken);
+        } else if matches!(&entry.op, Op::Scan(scan) if scan.is_yielding()) {
+            self.queued.turns.push(tenant, Turn::Calls, &mut self.quantum);
+            self.queued.turns.push(tenant, Turn::Yielded(op), &mut self.quantum);
         } else {
             self.queued.steps.push(tenant, PendingStep::Wake { op, bytes }, &mut self.quantum);
         }

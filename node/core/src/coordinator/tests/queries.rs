@@ -422,3 +422,21 @@ fn the_cursor_of_another_order_is_refused() {
         assert_eq!(cluster.page(&query).is_ok(), fits, "{json}");
     }
 }
+
+#[test]
+fn a_query_that_yields_alternates_with_the_start_of_requests() {
+    let mut cluster = Cluster::with_budget(256 << 20);
+    cluster.put("c", 0, format!(r#"{{"a":1,"b":"{}"}}"#, "x".repeat(3 << 20)));
+    let Cluster { mut scene, rows, .. } = cluster;
+    let rows: Vec<_> = rows.into_values().flatten().map(|((name, key), object)| (name, key, object)).collect();
+    scene.start(DataRequest::Find(Box::new(find(r#"{"where":{"a":{"ge":2}}}"#))));
+    (1..=2).for_each(|node| scene.respond(node, PeerResponse::Rows { rows: rows.clone(), finished: true }));
+
+    scene.occupy_processor();
+    scene.wait(1);
+    (0..100).for_each(|_| scene.start(get(Some(1))));
+    scene.resume();
+    assert!(scene.response.is_none() && scene.coordinator.queued_count() < 100, "{}", scene.trace);
+    scene.resume();
+    assert!(scene.response.is_some() && scene.coordinator.queued_count() > 0, "{}", scene.trace);
+}
