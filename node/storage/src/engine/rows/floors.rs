@@ -30,6 +30,9 @@ impl KeyspaceFloors {
 
     /// Notes that the feed does not list this change.
     pub(super) fn raise(&mut self, keyspace: KeyspaceId, lsn: Lsn) {
+        if lsn <= self.common {
+            return;
+        }
         if let Some((floor, _)) = self.named.iter_mut().flatten().find(|(_, id)| *id == keyspace) {
             *floor = lsn.max(*floor);
         } else if let Some((floor, _)) = self.named.iter_mut().min().and_then(|lowest| lowest.replace((lsn, keyspace)))
