@@ -245,4 +245,4 @@ fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
 /// Largest encoded state in bytes: space for 100,000 dropped keyspaces, all live ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
