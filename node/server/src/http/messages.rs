@@ -26,6 +26,7 @@ pub(super) struct Messages {
     beat: Interval,
     /// Whether a message has arrived since the last beat.
     is_heard: bool,
+    is_beat_due: bool,
     ping: PingStage,
 }
 
@@ -40,7 +41,7 @@ impl Messages {
     pub(super) fn new(socket: WebSocket) -> Self {
         let mut beat = interval_at(Instant::now() + BEAT, BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { socket, rest: Bytes::new(), beat, is_heard: true, ping: PingStage::Sent }
+        Self { socket, rest: Bytes::new(), beat, is_heard: true, is_beat_due: false, ping: PingStage::Sent }
     }
 
     /// Returns the bytes of the next message; `None` at the end of the stream.
@@ -66,7 +67,15 @@ impl Messages {
     fn poll_beat(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             let _ = self.poll_ping(cx);
-            ready!(self.beat.poll_tick(cx));
+            if !self.is_beat_due {
+                ready!(self.beat.poll_tick(cx));
+                self.is_beat_due = true;
+            }
+
+            // A connection that waits for its turn has not been read, and may not be silent.
+            ready!(poll_step());
+            self.is_beat_due = false;
+            self.beat.reset();
             if !std::mem::take(&mut self.is_heard) {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
