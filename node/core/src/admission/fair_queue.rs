@@ -123,6 +123,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Like `pop`, but skips the tenants whose first item `is_ready` rejects. They earn no credit meanwhile.
+    /// Looks at the first few subjects of each credential only.
     pub fn pop_where(&mut self, mut is_ready: impl FnMut(Tenant, &T) -> bool) -> Option<(Tenant, T)> {
         let tenant = self.heads().find(|item| is_ready(item.tenant, &item.value))?.tenant;
         self.credentials.advance_to(tenant.credential)?.advance_to(tenant.subject)?;
@@ -204,7 +205,8 @@ impl<T> FairQueue<T> {
     }
 
     fn heads(&self) -> impl Iterator<Item = &Item<T>> {
-        self.credentials.in_order().flat_map(Level::in_order).filter_map(VecDeque::front)
+        let subjects = self.credentials.in_order().flat_map(|subjects| subjects.in_order().take(HEADS_MAX));
+        subjects.filter_map(VecDeque::front)
     }
 
     fn take(
@@ -301,3 +303,6 @@ impl<C: Default> Level<C> {
         Ok(self.flows.values().map(|flow| flow.size).sum())
     }
 }
+
+/// The subjects of a credential that one search looks at. Another tenant may pay for that search.
+const HEADS_MAX: usize = 16;

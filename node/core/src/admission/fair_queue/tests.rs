@@ -160,3 +160,15 @@ fn a_corrupt_queue_is_reported() {
     assert_eq!(broken(|queue| queue.len += 1), "items of a fair queue");
     assert_eq!(broken(|queue| queue.credentials.waiting.clear()), "flows of a fair queue");
 }
+
+#[test]
+fn a_search_passes_a_crowd_of_blocked_subjects_in_a_few_steps() {
+    let (mut queue, mut steps_count) = (FairQueue::new(), 0);
+    (0..1_000).for_each(|subject| queue.push(tenant(1, subject), false));
+    queue.push(tenant(2, 0), true);
+    let found = queue.pop_where(|_, is_ready| {
+        steps_count += 1;
+        *is_ready
+    });
+    assert_eq!((found, steps_count), (Some((tenant(2, 0), true)), HEADS_MAX + 1));
+}
