@@ -155,6 +155,12 @@ impl Object {
         self.is_removal() && self.gone.weight() <= SMALL_REMOVAL_BYTES_MAX
     }
 
+    /// Returns the weight of the context and of the removals that wait for missing writes, in bytes.
+    #[must_use]
+    pub fn history_weight(&self) -> usize {
+        CONTEXT_RANGE_WEIGHT * self.context.ranges_count() + self.gone.weight()
+    }
+
     /// Returns whether merging `delta` would remove live content, or would only repeat what this object has seen.
     #[must_use]
     pub fn is_reduced_by(&self, delta: &Self) -> bool {

@@ -75,8 +75,10 @@ impl Quotas {
                 merged.prune_lww();
             }
             let shrinks = || merged.encode().len() <= current.encode().len();
+            // The removal of a few bytes can bring kilobytes about writes that never come.
+            let adds_little = merged.history_weight() <= current.history_weight() + FAR_HISTORY_BYTES_MAX;
             // Concurrent replacements become siblings, so they could grow an object without end.
-            let may_pass = !is_far || delta.is_removal() && (current.is_reduced_by(delta) || shrinks());
+            let may_pass = !is_far || delta.is_removal() && (adds_little && current.is_reduced_by(delta) || shrinks());
             let is_admitted = is_repeated || may_pass && (delta.is_small_removal() || shrinks());
             if !is_admitted {
                 return Err(error);
@@ -224,3 +226,5 @@ impl Quotas {
 
 /// A use is far above its limit at twice the limit, but not before one value of the largest size is too much.
 const FAR_BYTES_MIN: u64 = 1 << 20;
+/// The history that a removal may then add: its own actor, and a few writes that this replica has missed.
+const FAR_HISTORY_BYTES_MAX: usize = 128;

@@ -66,6 +66,19 @@ fn a_full_quota_admits_repetitions_and_deletes_and_bounds_the_rest() {
 }
 
 #[test]
+fn far_above_a_quota_a_delete_cannot_leave_much_more_than_it_removes() {
+    let (quotas, absent) = (quotas(&[("app/c", 10_000)]), Object::default());
+    let stored = write(1, 1, &absent);
+    let invented = (2..40).fold(stored.clone(), |seen, actor| {
+        let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        merge(&seen, &bind(&Operation::Replace { value: Value::json("1".repeat(2)) }, &mint, &absent).unwrap())
+    });
+    quotas.note_totals(NOW, &[(subtree("c"), 10_000 + FAR_BYTES_MIN)]);
+    let admitted = [&stored, &invented].map(|seen| quotas.admit(NOW, &key(), &stored, &write(2, 0, seen)).is_ok());
+    assert_eq!(admitted, [true, false]);
+}
+
+#[test]
 fn new_rows_count_before_they_are_measured_and_nothing_counts_twice() {
     let (quotas, absent) = (quotas(&[("app/*", 10_000)]), Object::default());
     let row = write(1, 1_000, &absent);
