@@ -4,6 +4,7 @@
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
 //! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
+//! A second one is for a client whose whole credential has none.
 //! The subjects of a credential have one place in the round, and take it in turn.
 //! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
 //! which they came.
@@ -25,8 +26,9 @@ pub(crate) struct FairSlots(Arc<Mutex<SlotQueues>>);
 
 #[derive(Debug)]
 struct SlotQueues {
-    /// The free slots, with the spare one.
+    /// The free slots, with the spare ones.
     free_count: usize,
+    /// The spare slots for subjects. As many are kept for credentials.
     spare_count: usize,
     /// The number of slots of each client that has any.
     taken: BTreeMap<ClientKey, usize>,
@@ -55,9 +57,9 @@ impl FairSlots {
         })))
     }
 
-    /// Creates `count` slots and a spare one.
+    /// Creates `count` slots and the two spare ones.
     pub(crate) fn with_spare(count: usize) -> Self {
-        let slots = Self::new(count + 1);
+        let slots = Self::new(count + 2);
         slots.queues().spare_count = 1;
         slots
     }
@@ -84,7 +86,21 @@ impl FairSlots {
 
 impl SlotQueues {
     fn has_slot_for(&self, client: &ClientKey) -> bool {
-        self.free_count > if self.taken.contains_key(client) { self.spare_count } else { 0 }
+        let last = last_of(client);
+        let has_fellow = self.taken.range(..=last.clone()).next_back().is_some_and(|(one, _)| last_of(one) == last);
+        self.free_count > self.spare_count * (usize::from(has_fellow) + usize::from(self.taken.contains_key(client)))
+    }
+
+    /// Returns the first waiting client that may take a slot.
+    fn first_ready(&self, mut from: Bound<ClientKey>) -> Option<ClientKey> {
+        loop {
+            let (client, _) = self.waiting.range((from, Bound::Unbounded)).next()?;
+            if self.has_slot_for(client) {
+                return Some(client.clone());
+            }
+            // None of its fellows may take the last slot either, and there can be thousands.
+            from = Bound::Excluded(if self.free_count > self.spare_count { client.clone() } else { last_of(client) });
+        }
     }
 
     fn give(&mut self, client: &ClientKey) {
@@ -103,9 +119,8 @@ impl SlotQueues {
     /// Gives a free slot to the request that is next, and returns that request.
     fn next(&mut self) -> Option<(ClientKey, oneshot::Sender<FairSlot>)> {
         while self.free_count > 0 {
-            let behind = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut clients = self.waiting.range((behind, Bound::Unbounded)).chain(&self.waiting);
-            let mut client = clients.find(|(client, _)| self.has_slot_for(client))?.0.clone();
+            let behind = self.last.clone().map_or(Bound::Unbounded, Bound::Excluded);
+            let mut client = self.first_ready(behind).or_else(|| self.first_ready(Bound::Unbounded))?;
             if let ClientKey::Tenant(tenant) = client {
                 let behind =
                     self.last_subjects.get(&tenant.credential).map_or(Bound::Included(&client), Bound::Excluded);
@@ -220,6 +235,15 @@ mod tests {
         assert!((&mut third).now_or_never().is_none());
         drop(first);
         assert!(third.now_or_never().is_some());
+    }
+
+    #[test]
+    fn the_subjects_of_one_credential_leave_a_spare_slot_to_another() {
+        let slots = FairSlots::with_spare(1);
+        let taken = [(1, 1), (1, 2), (1, 3), (2, 0)].map(|(credential, subject)| {
+            slots.take(ClientKey::Tenant(Tenant { subject, ..Tenant::of(credential) })).now_or_never()
+        });
+        assert_eq!(taken.each_ref().map(Option::is_some), [true, true, false, true]);
     }
 
     #[tokio::test(start_paused = true)]
