@@ -56,8 +56,8 @@ use survey::InputSurvey;
 /// With --key, each row becomes the JSON value of one key. Without it, the input consists of records as `shoal export`
 /// prints them. The input can be compressed with gzip or zstd, and be UTF-8 or UTF-16. Run the same command again to
 /// continue an interrupted import. Importing a file a second time writes its registers again, but does not add to
-/// counters again. The first import does add to existing counters, also to fields that a patch has added to, so an export
-/// doubles them in its own keyspace. To set them instead, use --documents, or a backup and `shoal restore --as-new`.
+/// counters again. The counters of documents are set. The first import adds to all other counters, so an export
+/// doubles them in its own keyspace. To set those, too, use a backup and `shoal restore --as-new`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The keyspace to write to.
@@ -150,11 +150,8 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     }
     import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
     let counts = import.run(input.lines).await?;
+    import.applier.ledger().clear()?;
     import.finish()?;
-    if args.documents {
-        // These counters are set, which the next import must do again.
-        import.applier.ledger().clear()?;
-    }
     if counts.failed > 0 && import.applier.ledger().has_counted() {
         note("note: import only the corrected rows; a changed file would add all its counters again");
     }
@@ -365,7 +362,8 @@ impl<'a> Import<'a> {
                     if let Some(survey) = &self.survey {
                         survey.borrow_mut().add(line.number, &record);
                     }
-                    chunk.lines.push(ValidLine { numbers: line.number..=line.number, hash, record });
+                    let counters = self.applier.counters_of(&record);
+                    chunk.lines.push(ValidLine { numbers: line.number..=line.number, hash, record, counters });
                 }
                 (Ok((None, _)), _) => chunk.outcomes.push((line.number, Ok(LineEffect::Obsolete))),
                 (Err(reason), _) => chunk.outcomes.push((line.number, Err(reason))),

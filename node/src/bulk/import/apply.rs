@@ -91,6 +91,12 @@ impl<'a> Applier<'a> {
         self.ledger.borrow_mut()
     }
 
+    /// Returns the effect of a record on counters. An import that replaces values also sets the numbers of documents.
+    pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
+        let replaces = self.restoring.is_none() && self.values == ValuesAs::Replacements;
+        if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
+    }
+
     /// Applies every valid line of a chunk.
     ///
     /// # Errors
@@ -228,13 +234,13 @@ impl<'a> Applier<'a> {
         let mut counts = Vec::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
-            match self.values.record_steps(&open.line.record, there, conflict, self.counters) {
+            match self.values.record_steps(&open.line.record, there, conflict, open.line.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
                     for step in steps {
                         match step.count_index {
                             None => batched.push((at, step)),
-                            Some(index) => counts.push((at, open.count_id(index), step)),
+                            Some(index) => counts.push((at, open.line.count_id(index), step)),
                         }
                     }
                 }
@@ -370,12 +376,6 @@ impl<'a> Applier<'a> {
         };
         *self.counting.borrow_mut() = stored.map(StoredSession::resume);
         Ok(())
-    }
-}
-
-impl PendingLine {
-    fn count_id(&self, index: u32) -> CountId {
-        CountId { line: *self.line.numbers.start(), hash: self.line.hash, index }
     }
 }
 

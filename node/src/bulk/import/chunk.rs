@@ -8,7 +8,8 @@ use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
-use super::ledger::ImportProgress;
+use super::ledger::{CountId, ImportProgress};
+use super::plan::Counters;
 
 /// Lines that are applied together.
 #[derive(Default)]
@@ -28,9 +29,14 @@ pub(super) struct ValidLine {
     pub(super) numbers: RangeInclusive<u64>,
     pub(super) hash: [u8; 16],
     pub(super) record: JsonRecord,
+    pub(super) counters: Counters,
 }
 
 impl ValidLine {
+    pub(super) fn count_id(&self, index: u32) -> CountId {
+        CountId { line: *self.numbers.start(), hash: self.hash, index, sets: self.counters == Counters::Set }
+    }
+
     /// Takes in the next line, which has another type of the same key.
     pub(super) fn add_type(&mut self, number: u64, record: JsonRecord) {
         let JsonRecord { view, lifetime, .. } = record;

@@ -49,6 +49,9 @@ pub(super) struct CountId {
     pub(super) line: u64,
     pub(super) hash: [u8; 16],
     pub(super) index: u32,
+    /// Whether the line sets its counters, instead of adding to them.
+    #[serde(default)]
+    pub(super) sets: bool,
 }
 
 /// The state of a counter operation.
@@ -71,7 +74,7 @@ enum LedgerEntry {
     Settled(ImportProgress),
     Finished,
     Refused(CountId),
-    /// The acknowledged operations are forgotten.
+    /// The acknowledged operations that set counters are forgotten.
     Cleared,
 }
 
@@ -128,7 +131,7 @@ impl Ledger {
     }
 
     pub(super) fn has_counted(&self) -> bool {
-        !self.counted.is_empty()
+        self.counted.keys().any(|id| !id.sets)
     }
 
     /// Returns the state of an operation.
@@ -170,7 +173,7 @@ impl Ledger {
         self.write(&[LedgerEntry::Finished])
     }
 
-    /// Forgets the acknowledged operations, so that the next import binds new ones.
+    /// Forgets the acknowledged operations that set counters, so that the next import sets them again.
     pub(super) fn clear(&mut self) -> Result<(), Failure> {
         self.learn(LedgerEntry::Cleared, None);
         self.write(&[LedgerEntry::Cleared])
@@ -192,7 +195,7 @@ impl Ledger {
             (LedgerEntry::Refused(id), None) => _ = self.counted.remove(&id),
             (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
             (LedgerEntry::Finished, None) => self.progress = None,
-            (LedgerEntry::Cleared, None) => self.counted.retain(|_, counted| *counted != Counted::Done),
+            (LedgerEntry::Cleared, None) => self.counted.retain(|id, counted| !id.sets || *counted != Counted::Done),
         }
         Some(())
     }
@@ -227,7 +230,7 @@ mod tests {
     use crate::connection::samples::bound;
 
     fn id(line: u64) -> CountId {
-        CountId { line, hash: [7; 16], index: 0 }
+        CountId { line, hash: [7; 16], index: 0, sets: true }
     }
 
     #[test]
@@ -252,11 +255,14 @@ mod tests {
         let mut ledger = Ledger::open(&path, "here").unwrap();
         assert_eq!(ledger.progress(), None);
         assert_eq!(ledger.counted(&id(1)), Some(&Counted::Done));
+        let addition = CountId { sets: false, ..id(3) };
+        ledger.done(&[addition]).unwrap();
         ledger.clear().unwrap();
         drop(ledger);
 
         let ledger = Ledger::open(&path, "here").unwrap();
         assert!(ledger.counted(&id(1)).is_none() && ledger.counted(&id(2)).is_some());
+        assert_eq!(ledger.counted(&addition), Some(&Counted::Done));
     }
 
     #[test]

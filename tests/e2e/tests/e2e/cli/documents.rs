@@ -84,3 +84,17 @@ fn documents_under_delete_wins_survive_import_export_and_restore_with_their_inde
     }
     assert!(ok("index list restored").contains("c-to.city"));
 }
+
+#[test]
+fn each_import_of_an_export_sets_the_counters_of_documents() {
+    let dev = Dev::start_one();
+    let ok = |command: &str| run(&dev, command).ok();
+    ok(r#"put docs/c/1 {"id":1} --document"#);
+    ok("patch docs/c/1 --add votes=3");
+    ok("export docs --output dump");
+    for change in ["patch docs/c/1 --add votes=1", "del docs/c/1"] {
+        ok(change);
+        ok("import docs dump");
+        assert_eq!(ok("get docs/c/1").trim(), r#"{"id":1,"votes":3}"#, "{change}");
+    }
+}
