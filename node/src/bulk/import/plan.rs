@@ -284,10 +284,12 @@ impl<'a> Planner<'a> {
     fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, there: Option<&View>) {
         let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) { *known } else { 0 };
         let by = match (value.saturating_sub(known), there) {
-            (0, Some(_)) => [0, 0],
+            (0, Some(_)) if self.counters == Counters::Set => [0, 0],
             // A counter that exists with value 0 differs from an absent one, and adding 0 would not create
-            // it.
-            (0, None) => [1, -1],
+            // it. An existing counter may hold only the first of the two, so the ledger decides which are still due.
+            (0, _) => [1, -1],
+            // A retry after that first operation must give the second its own number.
+            (-1, _) if value == 0 => [0, -1],
             (by, _) => [by, 0],
         };
         for by in by {
@@ -438,7 +440,11 @@ mod tests {
         assert_eq!(siblings(&map, &map), [(Some(0), expected)]);
         let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
-        assert_eq!(siblings(&View::Counter(0), &View::Counter(7)), []);
+        assert_eq!(
+            siblings(&View::Counter(0), &View::Counter(1)),
+            [count(0, 1), count(1, -1)],
+            "a retry ends the pair"
+        );
     }
 
     #[test]
@@ -461,6 +467,7 @@ mod tests {
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
         assert_eq!(set(5, View::Absent), [count(0, 5)]);
+        assert_eq!(set(0, View::Counter(1)), [count(1, -1)], "a retry ends the pair that creates a zero");
     }
 
     /// The ledger identifies a counter operation by its number, so a changed number would count twice or not
@@ -473,7 +480,7 @@ mod tests {
         };
         let numbers = |steps: &[(Option<u32>, Operation)]| steps.iter().map(|(index, _)| index.unwrap()).collect();
         let [before, after]: [Vec<u32>; 2] =
-            [View::Absent, counters(0, 0)].map(|there| numbers(&siblings(&counters(0, 5), &there)));
+            [View::Absent, counters(0, 0)].map(|there| numbers(&planned(&counters(0, 5), &there, Counters::Set)));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
     }
 
