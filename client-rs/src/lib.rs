@@ -66,6 +66,8 @@ pub use error::Error;
 /// Gives `Rows` and `Watch` their method `next`.
 pub use futures_util::StreamExt;
 pub use listing::CollectionSize;
+#[cfg(feature = "quic")]
+pub use quic::close_all_connections;
 pub use session::{BoundOperation, StoredSession};
 pub use watching::WatchEvent;
 #[cfg(feature = "quic")]

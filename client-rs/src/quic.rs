@@ -10,7 +10,7 @@ mod pin;
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -31,7 +31,7 @@ use pin::{NODE_SERVER_NAME, PinnedCa};
 
 pub(crate) struct QuicDial {
     config: ClientConfig,
-    endpoints: Mutex<Endpoints>,
+    endpoints: Arc<Mutex<Endpoints>>,
 }
 
 #[derive(Default)]
@@ -55,7 +55,12 @@ impl QuicDial {
         let quic = QuicClientConfig::try_from(tls).map_err(|error| wrong(&error))?;
         let mut config = ClientConfig::new(Arc::new(quic));
         config.transport_config(Arc::new(transport()));
-        Ok(Self { config, endpoints: Mutex::default() })
+
+        let endpoints = Arc::new(Mutex::new(Endpoints::default()));
+        let mut all = locked(&ALL_ENDPOINTS);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&endpoints));
+        Ok(Self { config, endpoints })
     }
 
     fn endpoint(&self, to: SocketAddr) -> std::io::Result<Endpoint> {
@@ -118,6 +123,23 @@ impl QuicDial {
     }
 }
 
+/// Closes the connections of all clients of this process, which must not be used afterwards. Call it before the process
+/// exits, or nodes count the connections for ten more seconds. It waits for no response.
+pub async fn close_all_connections() {
+    let all = std::mem::take(&mut *locked(&ALL_ENDPOINTS));
+    if all.is_empty() {
+        return;
+    }
+    for endpoints in all.iter().filter_map(Weak::upgrade) {
+        let endpoints = locked(&endpoints);
+        endpoints.v4.iter().chain(&endpoints.v6).for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b""));
+    }
+
+    // Other tasks send the packets, also for dropped clients. `Endpoint::wait_idle` would take about 100 ms.
+    sleep(CLOSE_PAUSE).await;
+    tokio::task::yield_now().await;
+}
+
 /// Completes when the machine at `to` reports that no process listens on the port. QUIC's own socket does not
 /// get that report, because it is not connected.
 async fn refusal(to: SocketAddr) {
@@ -173,6 +195,11 @@ fn transport() -> TransportConfig {
     transport
 }
 
+/// The endpoints of each client. Its background tasks can keep them open after it was dropped.
+static ALL_ENDPOINTS: Mutex<Vec<Weak<Mutex<Endpoints>>>> = Mutex::new(Vec::new());
+
+/// Time for sending the last packets: the shortest that a timer waits.
+const CLOSE_PAUSE: Duration = Duration::from_millis(1);
 /// Delay before the next address of a name is tried in parallel (RFC 8305 §8).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// What native clients speak (docs/design/wire.md#one-port).

@@ -190,6 +190,7 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(dispatch(connect, command, out));
+    runtime.block_on(shoal_client::close_all_connections());
     // A blocked read of standard input cannot be cancelled, so the process does not wait for it.
     runtime.shutdown_background();
     done

@@ -64,3 +64,14 @@ fn an_operator_limits_a_credential_while_it_is_in_use_and_sees_the_effect() {
     assert!(servers.run(0, &["token", "list"]).ok().contains("weight=300 rate=5 watches=10\n"));
     assert_eq!(exceeded(&watch_keyspace(&servers, &shop))[0], "watches");
 }
+
+#[test]
+fn commands_that_have_exited_do_not_count_as_connections() {
+    let servers = Servers::start_first(1);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let token = servers.run(0, &["token", "create", "shop", "--grant", "read:*", "--connections", "8"]).ok();
+    let place = Place::new().with("SHOAL_TOKEN", token.trim()).with("SHOAL_URL", servers.url(0));
+    for _ in 0..12 {
+        place.run(&["keyspace", "list"]).ok();
+    }
+}
