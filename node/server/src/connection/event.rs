@@ -38,6 +38,8 @@ pub(crate) type HttpResult = (Result<ClientResponse, RequestError>, Option<Reser
 pub(crate) enum Event {
     /// An input that is passed on to the node.
     Input(Input),
+    /// The quota of connections has refused a client after its hello.
+    ClientThrottled(Arc<Principal>, RequestError),
     /// A client has sent its hello, with these credentials. If the response is `Ok`, requests follow.
     ClientHello {
         connection: ConnectionId,

@@ -67,8 +67,11 @@ where
             .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
-        if let Some(account) = outbox.account() {
-            permit.belongs_to(&account).map_err(LinkEnd::Refused)?;
+        if let Some(account) = outbox.account()
+            && let Err(error) = permit.belongs_to(&account)
+        {
+            sender.send(Event::ClientThrottled(principal, error.clone())).await?;
+            return Err(LinkEnd::Refused(error));
         }
         let caller = Caller { session: welcome.session.actor, principal, features };
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;

@@ -231,6 +231,7 @@ impl EventLoop<'_> {
                 }
                 let _ = verdict.send(welcomed);
             }
+            Event::ClientThrottled(by, error) => self.audit.throttled_client(now.instant, &by, &error),
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
                 self.token_checks.remove(connection);

@@ -161,9 +161,14 @@ impl Audit {
 
     /// Names the principal of a request that admission control has refused, once a minute. Metrics name no subjects.
     pub(crate) fn throttled(&mut self, now: Instant, of: (ConnectionId, RequestId), error: &RequestError) {
-        if let Some(AuditedRequest { by, .. }) = self.in_flight.get(&of)
-            && self.throttled_lines.add(now, by.tenant, Duration::from_secs(60)).is_ok()
-        {
+        if let Some(by) = self.in_flight.get(&of).map(|request| Arc::clone(&request.by)) {
+            self.throttled_client(now, &by, error);
+        }
+    }
+
+    /// Does the same for a refusal outside of a request, such as that of a connection.
+    pub(crate) fn throttled_client(&mut self, now: Instant, by: &Principal, error: &RequestError) {
+        if self.throttled_lines.add(now, by.tenant, Duration::from_secs(60)).is_ok() {
             let (by, credential, address) = fields(by);
             info!(target: "audit", by, credential, address, error = %excerpt(error), "throttled");
         }

@@ -94,14 +94,16 @@ impl EventLoop<'_> {
         // The result may have been cached before the token expired.
         let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
         let found = found.inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))?;
-        credentials.belongs_to(|| self.node.read().budget().account(found.tenant))?;
+        let counted = credentials.belongs_to(|| self.node.read().budget().account(found.tenant));
+        counted.inspect_err(|error| self.audit.throttled_client(now.instant, &found, error))?;
         Ok(found)
     }
 
     /// Counts an action that is no request, such as a hello, for the rate of a credential.
     fn admit_operation(&mut self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let account = self.node.read().budget().account(principal.tenant);
-        account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error))
+        let admitted = account.admit_operations(now.instant, 1).map_err(|error| account.refuse(error));
+        admitted.inspect_err(|error| self.audit.throttled_client(now.instant, principal, error))
     }
 
     /// Counts a request that admission control has refused, or the refused items of a batch.
