@@ -7,7 +7,7 @@ use shoal_client::{QuotaInfo, QuotaScope};
 use super::rate::parse_bytes;
 use crate::connection::Connect;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -36,6 +36,13 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Set { scope, bytes } => {
             let mut all = client.set_quota(&scope, bytes).await?;
             all.retain(|info| info.scope == scope);
+            // The first round of a new quota runs before the stores have flushed, so its 0 says nothing.
+            all.iter_mut().for_each(|info| info.used_bytes = info.used_bytes.filter(|bytes| *bytes > 0));
+            if let Some((_, name)) = scope.to_string().split_once('/')
+                && name.contains('/')
+            {
+                note(format_args!("note: quotas do not apply to keys; all of `{name}` is taken as a collection"));
+            }
             print(&all, out)
         }
         Command::List => print(&client.quotas().await?, out),

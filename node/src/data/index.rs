@@ -61,6 +61,9 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Create(IndexArgs { scope, path, name, across, wait }) => {
             let keyspace = client.keyspace(&scope.keyspace).await?;
             let spec = IndexSpec { collection: scope.collection.unwrap_or_default().into(), path, across };
+            if spec.collection.contains(&b'*') {
+                note("note: `*` is not a wildcard here; an index of `app/user` also covers `app/user:ada`");
+            }
             let created = keyspace.create_index(&name.unwrap_or_else(|| default_name(&spec)), spec).await?;
             print(&[if wait { built(&keyspace, created).await? } else { created }], out)
         }

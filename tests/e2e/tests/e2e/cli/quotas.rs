@@ -21,3 +21,12 @@ fn a_quota_counts_existing_data_and_refuses_writes_but_no_deletes() {
     run("put app/user:ada/b 1").ok();
     assert_eq!(run("quota list --json").ok(), "");
 }
+
+#[test]
+fn a_scope_that_looks_like_a_key_or_a_wildcard_gets_a_note() {
+    let dev = Dev::start_one();
+    let quota = dev.run(&["quota", "set", "app/c/key", "--bytes", "1KB", "--json"]);
+    assert!(quota.err.contains("`c/key`") && quota.out.contains(r#""used_bytes":null"#), "{quota:?}");
+    let index = dev.run(&["index", "create", "docs/clinic:*", "age"]);
+    assert!(index.err.contains("not a wildcard"), "{index:?}");
+}
