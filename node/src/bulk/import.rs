@@ -381,7 +381,8 @@ impl<'a> Import<'a> {
     ) -> Result<(), Failure> {
         let (mut progress, outcomes) = outcomes.map_err(|failure| match failure.code() {
             "config" => failure,
-            _ => failure.hint("nothing is lost; run the same command again to continue"),
+            "quota_exceeded" => failure.or_hint(GOES_ON),
+            _ => failure.hint(GOES_ON),
         })?;
         for (line, outcome) in outcomes {
             match outcome {
@@ -453,6 +454,7 @@ fn another(path: &Path) -> Failure {
         .hint("choose another file with --resume, or delete this one")
 }
 
+const GOES_ON: &str = "nothing is lost; run the same command again to continue";
 /// Lines per request: enough to share its cost, few enough for a response within milliseconds.
 const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16 MiB.

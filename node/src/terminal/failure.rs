@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::{fmt, io};
 
-use shoal_client::BoundOperation;
+use shoal_client::{BoundOperation, Quota};
 use shoal_protocol::address::{Address, AddressError};
 use shoal_server::config::ConfigError;
 use shoal_server::tls::TlsError;
@@ -89,9 +89,14 @@ impl Failure {
         &self.message
     }
 
-    /// Returns whether the credential is above its rate. The message begins with the stable name of the quota.
+    /// Returns whether the credential is above its rate.
     pub(crate) fn is_rate_limit(&self) -> bool {
-        self.code() == "quota_exceeded" && self.message.starts_with("quota `rate`")
+        self.exceeds(Quota::Rate { retry_after_ms: 0 })
+    }
+
+    /// Returns whether this quota is the reason. The message begins with its stable name.
+    fn exceeds(&self, quota: Quota) -> bool {
+        self.code() == "quota_exceeded" && self.message.starts_with(&format!("quota `{}`", quota.name()))
     }
 
     /// Returns the write whose outcome is unknown.
@@ -144,6 +149,10 @@ impl From<shoal_client::Error> for Failure {
             "unknown" => failure.hint("read the key first: running the command again is a new write"),
             "unauthenticated" => {
                 failure.hint("set SHOAL_TOKEN to a valid token; operators set SHOAL_SECRET_FILE instead")
+            }
+            "quota_exceeded" if failure.exceeds(Quota::StoredBytes) => failure.hint(MAKE_ROOM),
+            "quota_exceeded" if failure.exceeds(Quota::Watches) => {
+                failure.hint("a watch of a keyspace counts as 256; watch a collection, or raise --watches")
             }
             "unavailable" => failure.hint("`shoal status` shows which nodes are down or have lost data"),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
@@ -201,6 +210,8 @@ impl From<ServerFailure> for Failure {
     }
 }
 
+const MAKE_ROOM: &str = "delete data or raise the limit with `shoal quota set`, then run the command again";
+
 /// The arguments are invalid or do not fit together.
 pub(crate) const USAGE: FailureCode = FailureCode { name: "usage", exit: 2 };
 /// A setting is missing or wrong. The client uses the same code.
@@ -237,6 +248,14 @@ pub(crate) const NOT_EMPTY: FailureCode = FailureCode { name: "not_empty", exit:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exceeded_quota_has_its_own_hint() {
+        for (quota, hint) in [(Quota::StoredBytes, "shoal quota set"), (Quota::Watches, "256")] {
+            let error = shoal_client::RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 1 };
+            assert!(Failure::from(shoal_client::Error::Request(error)).hint.unwrap().contains(hint));
+        }
+    }
 
     #[test]
     fn a_failure_is_printed_as_code_message_and_hint() {
