@@ -160,14 +160,19 @@ fn a_watch_that_joins_gets_no_older_state_than_the_replicas_have() {
 }
 
 #[test]
-fn the_poll_of_two_tenants_counts_for_neither_and_ends_after_its_last_watch() {
+fn the_poll_of_two_subjects_counts_for_neither_and_ends_after_its_last_watch() {
     let (mut scene, cursor) = Scene::watched(1);
-    let payers = |scene: &Scene| scene.watches.open.values().filter_map(|open| open.1).collect::<Vec<_>>();
-    assert_eq!(payers(&scene), [Tenant::from(""); 3]);
-    scene.tenant = "other";
-    scene.continue_at(cursor);
-    assert_eq!(payers(&scene).len(), 3);
-    assert!(payers(&scene).iter().all(|payer| !["", "other"].map(Tenant::from).contains(payer)));
+    let users = ["ada", "bob"].map(|subject| Tenant::named("app", Some(subject)));
+    for user in users {
+        let place = Place { key: Bytes::new(), ..place() };
+        let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor: cursor.clone(), partition: None });
+        let call = Call { account: scene.coordinator.budget.account(user), ..scene.call(watch) };
+        scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+        scene.exchange();
+    }
+    let payers: Vec<_> = scene.watches.open.values().filter_map(|open| open.1).collect();
+    assert_eq!(payers, [[Tenant::from(""); 3], [payers[3]; 3]].concat());
+    assert!(payers[3].credential == users[0].credential && !users.contains(&payers[3]));
 
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |caller| caller == 9));
     scene.wait(5_000);
@@ -211,6 +216,21 @@ fn all_watches_of_a_poll_hear_of_a_gap_and_of_a_node_that_is_cut_off() {
     scene.down(2);
     scene.wait(1);
     assert_eq!(scene.watches.results, vec![Err(RequestError::Unavailable { replied: 1, needed: 2 }); 2]);
+}
+
+#[test]
+fn refusals_from_before_a_change_of_the_view_end_no_watch() {
+    let (mut scene, _) = Scene::watched(1);
+    let earlier = std::mem::take(&mut scene.watches.open);
+    scene.run(|coordinator, around, out| {
+        let around = ClusterView { view: ViewId(1), ..around };
+        coordinator.view_changed(around, out);
+        coordinator.tick(around, out);
+        for id in earlier.into_keys() {
+            coordinator.on_response(around, id, PeerResponse::Refused(Refusal::UnknownView), out);
+        }
+    });
+    assert_eq!((scene.watches.open.len(), scene.watches.results), (3, Vec::new()));
 }
 
 #[test]

@@ -64,7 +64,7 @@ impl KeyRead {
         let ShownRow { object, digest, bytes, at, .. } = row;
         self.source.take_if(|source| *source == from);
         if self.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
-            // This is the response to a request from before a change of the view, and lacks the reported change.
+            // The object lacks the change that its replica has reported.
             return self.ask(cx, from, SMALL_BYTES);
         }
 

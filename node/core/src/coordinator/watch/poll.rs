@@ -45,6 +45,8 @@ pub(super) struct ChangePoll {
     changed: BTreeMap<Place, Reporters>,
     reading: ChangeReading,
     stage: PollStage,
+    /// Earlier requests were made under another view, or by another poll of the same watch.
+    first_request: RequestId,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +84,18 @@ impl ChangePoll {
     /// Creates a poll, which starts when it is woken.
     pub(super) fn new(watched: Watched, kind: PollKind, seen: Marks) -> Self {
         let (waiting, probed, changed, reading) = Default::default();
-        Self { watched, kind, told: seen.clone(), seen, waiting, probed, changed, reading, stage: PollStage::Unstarted }
+        Self {
+            watched,
+            kind,
+            told: seen.clone(),
+            seen,
+            waiting,
+            probed,
+            changed,
+            reading,
+            stage: PollStage::Unstarted,
+            first_request: RequestId(u64::MAX),
+        }
     }
 
     /// Forgets all that replicas have said.
@@ -110,6 +123,9 @@ impl ChangePoll {
         id: RequestId,
         response: PeerResponse,
     ) -> Step {
+        if id < self.first_request {
+            return Step::Pending;
+        }
         let PeerResponse::Watch(response) = response else { return self.refused(cx, from, response) };
         match response {
             WatchResponse::Shown(row) => self.shown(cx, from, *row),
@@ -208,6 +224,7 @@ impl ChangePoll {
         if self.kind == PollKind::Own && !self.watched.leads_on(cx.around, &self.seen) {
             return cursor_is_lost();
         }
+        self.first_request = cx.next_request_id();
         self.stage = if self.kind == PollKind::Own { PollStage::Probing } else { PollStage::Waiting };
         for node in owners {
             self.ask(cx, node);

@@ -1,9 +1,9 @@
-//! Shared polls: one poll of the replicas for all watches of a place.
+//! Shared polls: one poll of the replicas for all watches of a place that have the same credential.
 //!
 //! Shape: a shared poll runs one *round* after the other, each an operation of its own. A round adds its result to
 //! `RecentChanges`, and wakes the watches that wait. The poll ends after an error, or when no watch has used it for `KEPT_FOR`.
 //! Invariants: a poll starts at marks that replicas have just given, and never waits for a watch. Its work and memory count for
-//! a tenant of its own as soon as two tenants use it. So no watch can delay the others, by its cursor, its pace or its load.
+//! a subject of its own as soon as two subjects use it. So no watch can delay the others, by its cursor, its pace or its load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,8 +34,8 @@ pub struct SharedPollId(pub(super) u64);
 #[derive(Debug)]
 pub(crate) struct SharedPolls {
     polls: BTreeMap<SharedPollId, Box<SharedPoll>>,
-    /// The poll of each place and index of a partition. A poll that is missing here was replaced, and is about to end.
-    by_place: BTreeMap<(Place, u16), SharedPollId>,
+    /// The poll of each place, index of a partition and credential. A poll that is missing here was replaced, and is about to end.
+    by_place: BTreeMap<(Place, u16, u64), SharedPollId>,
     timers: BTreeSet<(Instant, SharedPollId)>,
     last_id: u64,
     /// Orders the subjects of a credential differently in each process.
@@ -80,7 +80,7 @@ impl SharedPolls {
         account: &Account,
         present: impl FnOnce() -> Marks,
     ) -> Option<(SharedPollId, &RecentChanges)> {
-        let (key, tenant, salt) = (key_of(watched), account.tenant(), self.salt);
+        let (key, tenant, salt) = (key_of(watched, account.tenant()), account.tenant(), self.salt);
         let found = self.by_place.get(&key).and_then(|id| Some((*id, self.polls.get(id)?.tenants)));
         let earlier = found.map_or([tenant; 2], |(_, tenants)| tenants);
         let mut all = [earlier[0], earlier[1], tenant];
@@ -157,8 +157,8 @@ impl SharedPolls {
     }
 
     /// Returns the object that was last read for a key of a watched place.
-    pub(super) fn object(&self, watched: &Watched, place: &Place) -> Option<Bytes> {
-        self.polls.get(self.by_place.get(&key_of(watched))?)?.recent.object(place)
+    pub(super) fn object(&self, watched: &Watched, tenant: Tenant, place: &Place) -> Option<Bytes> {
+        self.polls.get(self.by_place.get(&key_of(watched, tenant))?)?.recent.object(place)
     }
 
     fn tend_at(&mut self, at: Instant, id: SharedPollId) {
@@ -264,7 +264,7 @@ impl<T: Copy> Coordinator<T> {
         self.quantum.spend(poll.reservation.account().tenant(), 0);
         let ends_at = poll.waiting.is_empty().then_some(poll.used_at + KEPT_FOR);
         let gone = validate::keyspace(around, poll.watched.place.keyspace).err();
-        let is_replaced = shared.by_place.get(&key_of(&poll.watched)) != Some(&id);
+        let is_replaced = shared.by_place.get(&key_of(&poll.watched, poll.tenants[0])) != Some(&id);
         if is_replaced || gone.is_some() || ends_at.is_some_and(|at| at <= now) {
             return self.end_shared_poll(around, id, gone, out);
         }
@@ -291,7 +291,7 @@ impl<T: Copy> Coordinator<T> {
     ) {
         let shared = &mut self.shared_polls;
         let Some(poll) = shared.polls.remove(&id) else { return };
-        let key = key_of(&poll.watched);
+        let key = key_of(&poll.watched, poll.tenants[0]);
         if shared.by_place.get(&key) == Some(&id) {
             shared.by_place.remove(&key);
         }
@@ -311,26 +311,18 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-fn key_of(watched: &Watched) -> (Place, u16) {
-    (watched.place.clone(), watched.partition.index)
+fn key_of(watched: &Watched, tenant: Tenant) -> (Place, u16, u64) {
+    (watched.place.clone(), watched.partition.index, tenant.credential)
 }
 
 const fn rank(tenant: Tenant, salt: u64) -> (u64, u64) {
     (tenant.credential, tenant.subject.wrapping_mul(salt))
 }
 
-/// Returns the tenant that pays for a poll: its only user, or else a further subject of its users' credential, or else a further
-/// credential. All polls of the same users have the same one, so that many polls get no larger share.
+/// Returns the tenant that pays for a poll: its only user, or else a further subject of the credential. All polls of the same
+/// users have the same one, so that many polls get no larger share.
 fn payer([first, last]: [Tenant; 2]) -> Tenant {
-    let mixed = |a: u64, b: u64| a.rotate_left(1) ^ !b;
-    if first == last {
-        first
-    } else if first.credential == last.credential {
-        Tenant { subject: mixed(first.subject, last.subject), ..first }
-    } else {
-        let credential = Tenant::of(mixed(first.credential, last.credential));
-        Tenant { subject: mixed(first.subject, last.subject), ..credential }
-    }
+    if first == last { first } else { Tenant { subject: first.subject.rotate_left(1) ^ !last.subject, ..first } }
 }
 
 /// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent its next request by then.

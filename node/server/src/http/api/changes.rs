@@ -242,7 +242,7 @@ const QUIET_POSITION_EVERY: Duration = Duration::from_secs(15);
 const LARGE_TEXT_BYTES: usize = 1 << 20;
 /// Writing a position of this length takes less time than waiting for a turn.
 const SHORT_POSITION_BYTES: usize = 512;
-/// Memory of a stream's request in flight. Guess.
-const REQUEST_BYTES: usize = 1_536;
+/// Memory of a stream's request in flight, beside what the coordinator counts for it. Guess.
+const REQUEST_BYTES: usize = 1 << 10;
 /// A position is in the stream, in its requests, and in its next id.
 const POSITION_COPIES_COUNT: usize = 3;

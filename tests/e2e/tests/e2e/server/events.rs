@@ -88,7 +88,7 @@ async fn a_node_without_its_peers_ends_its_streams_and_is_not_ready() {
 async fn a_new_stream_beyond_the_limit_is_refused_and_an_accepted_one_continues_unbuffered_and_never_silent() {
     let mut limits = ServerLimits::default();
     // This allows 2,000 watches.
-    limits.node.client_bytes_max = 8_000 << 10;
+    limits.node.client_bytes_max = 10_000 << 10;
     let cluster = Cluster::start_with(1, limits).await.unwrap();
     let address = cluster.address(0);
     create_keyspace(address).await;

@@ -125,7 +125,8 @@ impl ChangePoll {
         let place = self.watched.place_of(&row.collection, &row.key);
         let reading = &mut self.reading;
         let Some(mut read) = reading.open.remove(&place) else { return Step::Pending };
-        let known = row.object.is_none().then(|| cx.shared_polls.object(&self.watched, &place)).flatten();
+        let known =
+            row.object.is_none().then(|| cx.shared_polls.object(&self.watched, cx.account.tenant(), &place)).flatten();
         read.shown(cx, from, row, known);
 
         let coming_bytes: usize = reading.open.values().chain([&read]).map(|read| read.object_bytes).sum();
