@@ -150,7 +150,18 @@ impl Sim {
 
     /// Checks that the last state of each key that a watcher received is the current one.
     pub(super) fn check_watches(&mut self, objects: &[Object]) {
+        let until = self.world.now + SETTLE_MAX;
         self.run_for(SETTLE);
+        while self.world.now < until && !self.missed_states(objects).is_empty() {
+            self.run_for(SETTLE);
+        }
+        for what in self.missed_states(objects) {
+            self.world.find("watch", what);
+        }
+    }
+
+    fn missed_states(&self, objects: &[Object]) -> Vec<String> {
+        let mut missed = Vec::new();
         for watcher in &self.watchers {
             let place = watcher.watching.place();
             let keys = self.history.keys.iter().zip(objects).filter(|(key, _)| {
@@ -161,13 +172,15 @@ impl Sim {
                 let seen = watcher.seen.get(&key.place.key).cloned().unwrap_or_default();
                 let is_gone = seen.is_vacant() && object.is_vacant();
                 if !is_gone && seen != *object {
-                    let what = format!("{:?} is {object:?}, and a watcher saw {seen:?} last", key.place);
-                    self.world.find("watch", what);
+                    missed.push(format!("{:?} is {object:?}, and a watcher saw {seen:?} last", key.place));
                 }
             }
         }
+        missed
     }
 }
 
 /// Time in which every open request of a watcher ends, and the next one is served.
 const SETTLE: Duration = Duration::from_secs(8);
+/// The same for the round of a shared poll whose messages were lost. Unlike QUIC, this network loses some without a notice.
+const SETTLE_MAX: Duration = Duration::from_secs(80);

@@ -49,7 +49,9 @@ impl KeyRead {
         owners: &[NodeId],
     ) -> Self {
         // All replicas that reported the key must respond, because the others may not have the change yet.
-        tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
+        if !reporters.is_empty() {
+            tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
+        }
         let source = owners.contains(&cx.around.me).then_some(cx.around.me);
         let (objects, missing) = Default::default();
         let read = Self { place, reporters, tally, objects, missing, source, object_bytes: 0 };
