@@ -132,12 +132,6 @@ impl Bench {
         self.replica.resume(self.now, Tenant::of(tenant), &mut self.out);
     }
 
-    fn next_iteration(&mut self) {
-        self.now.instant = self.replica.next_deadline().unwrap();
-        self.replica.tick(self.now, &mut self.out);
-        self.serve_tickets();
-    }
-
     /// Returns the responses that a tenant has received so far.
     fn responses(&self, tenant: u64) -> Vec<&PeerResponse> {
         let responses = self.out.iter().filter_map(|effect| {

@@ -102,8 +102,13 @@ impl<T> WriteQueue<T> {
             WriteKind::New | WriteKind::Accepted => (self.reserve.of(tenant), Passage::Reserve),
         };
         let fits = taken.credential + bytes <= share && taken.subject + bytes <= share / 2;
+        // Waiting writes take all room that a flush makes, so those that cannot wait get their part of it in advance.
+        let is_advance = kind == WriteKind::Immediate
+            && !self.waiting.is_empty()
+            && !has_memory(store)
+            && self.immediate.total() + bytes <= store.reserve_bytes() / 2;
         let is_first = kind == WriteKind::Immediate || self.waiting.size_of(tenant) == 0;
-        (fits && is_first && store.pressure() < PRESSURE_CEILING).then_some(passage)
+        ((fits || is_advance) && is_first && store.pressure() < PRESSURE_CEILING).then_some(passage)
     }
 
     /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.

@@ -99,6 +99,18 @@ fn a_vote_passes_when_other_writes_of_its_tenant_have_used_up_the_reserve() {
 }
 
 #[test]
+fn votes_get_half_of_the_reserve_while_other_writes_wait_for_a_flush() {
+    let mut bench = Bench::with(SMALL);
+    while bench.is_written(HOG, new, 7_000) {
+        bench.sync();
+    }
+    let votes_count = (0..100).take_while(|_| bench.is_written(OTHER, conditional, 60_000)).count();
+    let reserve = bench.replica.store.reserve_bytes();
+    assert!((reserve / 3..=reserve / 2).contains(&(votes_count * 60_000)), "{votes_count} votes");
+    assert!(bench.is_written(3, new, 1) && bench.is_written(3, conditional, 1));
+}
+
+#[test]
 fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     let mut bench = Bench::new();
     let (tenant, deadline) = (Tenant::of(HOG), bench.now.instant + Duration::from_secs(60));
