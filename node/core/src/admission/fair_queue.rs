@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use shoal_protocol::id::Tenant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
@@ -172,15 +172,29 @@ impl<T> FairQueue<T> {
         tenants.into_iter().filter_map(|tenant| self.discard(tenant, VecDeque::pop_front)).collect()
     }
 
-    /// Removes the newest item of the largest subject of the credential that is largest for its weight. Looks at all
-    /// credentials, and at the subjects of that one.
-    pub fn shed(&mut self) -> Option<(Tenant, T)> {
-        let credential = self.credentials.flows.values().max_by_key(|credential| {
+    /// Removes items until the size is at most `size_max`: each time the newest of the largest subject of the credential that
+    /// is largest for its weight. Looks at the subjects of a credential once.
+    pub fn shed(&mut self, size_max: usize) -> Vec<(Tenant, T)> {
+        let (mut shed, mut by_size) = (Vec::new(), BTreeMap::new());
+        while self.size > size_max
+            && let Some(item) = self.shed_one(&mut by_size)
+        {
+            shed.push(item);
+        }
+        shed
+    }
+
+    fn shed_one(&mut self, by_size: &mut BTreeMap<u64, BinaryHeap<(usize, Tenant)>>) -> Option<(Tenant, T)> {
+        let (id, credential) = self.credentials.flows.iter().max_by_key(|(_, credential)| {
             let weight = credential.content.in_order().next()?.back()?.tenant.weight;
             Some(((credential.size as u128) << u16::BITS) / u128::from(weight.max(1)))
         })?;
-        let tenant = credential.content.flows.values().max_by_key(|subject| subject.size)?.content.back()?.tenant;
-        self.discard(tenant, VecDeque::pop_back)
+        let sizes = credential.content.flows.values().filter_map(|flow| Some((flow.size, flow.content.back()?.tenant)));
+        let subjects = by_size.entry(*id).or_insert_with(|| sizes.collect());
+        let (_, tenant) = subjects.pop()?;
+        let item = self.discard(tenant, VecDeque::pop_back);
+        subjects.push((self.size_of(tenant), tenant));
+        item
     }
 
     /// Returns all items, tenant by tenant.

@@ -54,7 +54,7 @@ proptest! {
                     prop_assert_eq!(left.first(), model.iter().find(|item| item.0 == left[0].0));
                 }
                 1 => queue.charge(of, number as u64),
-                2 => left.extend(queue.shed()),
+                2 => left.extend(queue.shed(queue.size().saturating_sub(1))),
                 3 => left.extend(queue.remove(of, |item| item % 2 == 0).map(|item| (of, item))),
                 4 => {
                     left = queue.extract_if(|_, item| item % 3 == 0);
@@ -145,7 +145,7 @@ fn the_newest_item_of_the_largest_tenant_for_its_weight_is_shed() {
     for (subject, item, size) in [(0, 'b', 3), (0, 'c', 3), (1, 'd', 5)] {
         queue.push_sized(tenant(2, subject), item, size);
     }
-    let shed: String = std::iter::from_fn(|| queue.shed()).map(|(_, item)| item).collect();
+    let shed: String = queue.shed(0).into_iter().map(|(_, item)| item).collect();
     assert_eq!((shed.as_str(), subjects_count(&queue)), ("cdab", 0));
 }
 

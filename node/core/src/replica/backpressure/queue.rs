@@ -126,9 +126,7 @@ impl<T> WriteQueue<T> {
         self.meter.delayed(tenant, Resource::Writes);
         // The repair of an object that is far above its limit must fit, too.
         self.waiting.push_sized(tenant, (until, incoming), bytes.min(QUEUE_BYTES_MAX));
-        while self.waiting.size() > QUEUE_BYTES_MAX
-            && let Some((_, (_, shed))) = self.waiting.shed()
-        {
+        for (_, (_, shed)) in self.waiting.shed(QUEUE_BYTES_MAX) {
             out.push(refuse(shed.from, OVERLOADED));
         }
     }
