@@ -132,6 +132,7 @@ impl<T: Copy> Coordinator<T> {
             && entry.reservation.grow_to(bytes)
         {
             self.waiting.remove(entry.reservation.account(), id);
+            self.quantum.spend(entry.reservation.account().tenant(), 0);
             self.step(around, id, out, Op::start);
         }
         self.waiting.looked(around.now.instant);
