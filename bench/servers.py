@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -44,8 +45,8 @@ def table(head, lines):
 
 
 def cpu_seconds(pid):
-    threads = pathlib.Path(f"/proc/{pid}/task").iterdir()
-    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+    """Returns the CPU time of a process, with its ended threads. The clock is that of clock_getcpuclockid(3) on Linux."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def free_ports(count, kind=socket.SOCK_DGRAM):

@@ -1,7 +1,7 @@
 //! The resources used by processes of this machine, as Linux counts them; on other systems all counts are 0.
 //!
 //! CPU: the sum over a process's threads of /proc/PID/task/*/schedstat (ns on a processor), user and system
-//! time.
+//! time. Once threads have ended, the coarser total in /proc/PID/stat.
 //! Written: `write_bytes` of /proc/PID/io, in whole pages; 0 for files in memory.
 //! Loopback: bytes received by `lo` in /proc/net/dev. This counts all traffic on the machine, so measure
 //! while nothing else runs.
@@ -72,10 +72,16 @@ impl Usage {
 fn cpu_ns(process: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for thread in std::fs::read_dir(process.join("task"))? {
-        let schedstat = std::fs::read_to_string(thread?.path().join("schedstat"))?;
+        // A thread may end at any moment.
+        let Ok(schedstat) = std::fs::read_to_string(thread?.path().join("schedstat")) else { continue };
         sum += first_number(&schedstat)?;
     }
-    Ok(sum)
+
+    // The fields 14 and 15 of proc_pid_stat(5), in hundredths of a second.
+    let stat = std::fs::read_to_string(process.join("stat"))?;
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace();
+    let ticks = fields.skip(11).take(2).map(first_number).sum::<io::Result<u64>>()?;
+    Ok(sum.max(ticks * 10_000_000))
 }
 
 fn written(process: &Path) -> io::Result<u64> {
