@@ -119,7 +119,7 @@ pub(crate) struct HttpServer {
     limit: ConnectionLimit,
     /// The permits for open sockets: more than both limits admit, because displaced connections take a moment to close.
     sockets: Arc<Semaphore>,
-    /// Each loop gets a copy with its own `commands`, `short_work` and `keyspace_streams`.
+    /// Each loop gets a copy with its own `commands`, `short_work` and `event_texts`.
     site: Site,
     data_dir: PathBuf,
 }

@@ -49,8 +49,9 @@ pub(super) struct Site {
     pub(super) long_work: FairSlots,
     /// The slot for short work, which runs on the node's own thread.
     pub(super) short_work: FairSlots,
-    /// Counts the streams that watch a whole keyspace: each holds a clone.
-    pub(super) keyspace_streams: Arc<()>,
+    /// Counts the streams that watch a whole keyspace: each holds a clone of the inner `Arc`.
+    #[expect(clippy::redundant_allocation, reason = "the sites of the loops share the count without adding to it")]
+    pub(super) keyspace_streams: Arc<Arc<()>>,
     pub(super) event_texts: Arc<super::event_texts::EventTexts>,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,

@@ -80,7 +80,7 @@ pub(super) async fn watch(
     let watcher = Watcher::new(LocalSender(Arc::clone(&caller)), info.name, place, from).map_err(Problem::request)?;
 
     // The node counts the partitions of a keyspace only when they are listed, which can take long.
-    let (streams, count) = (&caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
+    let (streams, count) = (&*caller.site.keyspace_streams, if is_whole { PARTITIONS_COUNT.into() } else { 1 });
     if is_whole {
         WatchDemand { count, is_new }.check(&account, (Arc::strong_count(streams) - 1) * count)?;
     }
