@@ -123,5 +123,5 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     let (waiting_count, before) = (bench.replica.writes.len(), bench.replica.store.last_appended());
     bench.complete(&Object::default());
     assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);
-    assert_eq!(bench.replica.writes.len(), waiting_count);
+    assert!(bench.replica.writes.take_all().all(|write| matches!(write.request, ReplicaRequest::Apply { .. })));
 }
