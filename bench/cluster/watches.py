@@ -212,5 +212,6 @@ def watches(binary, connections=5_000, seconds=60):
     for per_connection, is_shared in (WATCHES_PER_CONNECTION, True), (WATCHES_PER_CONNECTION, False), (1, False):
         with cluster(binary, 3) as servers:
             lines.append(asyncio.run(measure(servers, connections, per_connection, is_shared, seconds)))
+            print(*lines[-1], flush=True)
     memory = ["KiB/CONNECTION", "KiB/WATCH", "AT A REPLICA"]
     table(["OVER", "WATCHES", "COLLECTIONS", *memory, "IDLE CPU %", "ALL WRITTEN AND HEARD s", "EVENTS/WATCH", "ERRORS"], lines)

@@ -93,7 +93,9 @@ impl Messages {
         }
         if self.ping == PingStage::Buffered {
             ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
-            self.ping = PingStage::Sent;
+            // The client has a whole beat for its response, however long the ping has waited.
+            (self.ping, self.is_beat_due) = (PingStage::Sent, false);
+            self.beat.reset();
         }
         Poll::Ready(Ok(()))
     }
