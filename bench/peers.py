@@ -6,7 +6,6 @@ import pathlib
 import pwd
 import shutil
 import signal
-import socket
 import subprocess
 import time
 
@@ -23,7 +22,7 @@ class PostgresServers:
         self.clients = clients
         self.directory = directory / "postgres"
         self.directory.mkdir()
-        self.ports = free_ports(3, socket.SOCK_STREAM)
+        self.ports = free_ports(3)
         self.login = ["--host", "127.0.0.1", "--port", str(self.ports[0]), "--username", "bench"]
         self.tools = pathlib.Path(find("postgres")).resolve().parent
         self.processes = []

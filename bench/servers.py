@@ -1,5 +1,6 @@
 """Runs real `shoal server` processes on loopback, for the benchmarks in this directory."""
 
+import contextlib
 import json
 import os
 import pathlib
@@ -49,14 +50,16 @@ def cpu_seconds(pid):
     return time.clock_gettime(~pid << 3 | 2)
 
 
-def free_ports(count, kind=socket.SOCK_DGRAM):
-    """Returns ports that are free at this moment."""
-    sockets = [socket.socket(socket.AF_INET, kind) for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
+def free_ports(count):
+    """Returns ports that are free for both TCP and UDP at this moment."""
+    ports = []
+    with contextlib.ExitStack() as stack:
+        while len(ports) < count:
+            tcp, udp = (stack.enter_context(socket.socket(type=kind)) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM))
+            tcp.bind(("127.0.0.1", 0))
+            with contextlib.suppress(OSError):
+                udp.bind(tcp.getsockname())
+                ports.append(tcp.getsockname()[1])
     return ports
 
 

@@ -52,7 +52,7 @@ class Redis(Peer):
 
     def __init__(self, directory, load):
         self.load = load
-        ports = free_ports(3, socket.SOCK_STREAM)
+        ports = free_ports(3)
         self.endpoints = [f"127.0.0.1:{ports[0]}"]
         self.processes = []
         for n, port in enumerate(ports):
@@ -94,7 +94,7 @@ class Etcd(Peer):
 
     def __init__(self, directory, load, options):
         self.load, self.interface = load, "etcd-http" if options.http else "etcd"
-        ports = free_ports(6, socket.SOCK_STREAM)
+        ports = free_ports(6)
         self.endpoints = [f"127.0.0.1:{port}" for port in ports[:3]]
         peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
         members = ",".join(f"m{n}={peer}" for n, peer in enumerate(peers))
@@ -149,7 +149,7 @@ class Garage(Peer):
 
     def __init__(self, directory, load):
         self.load, self.directory, self.processes = load, directory, []
-        ports = free_ports(6, socket.SOCK_STREAM)
+        ports = free_ports(6)
         self.endpoints = [f"127.0.0.1:{port}" for port in ports[:3]]
         for n, (endpoint, port) in enumerate(zip(self.endpoints, ports[3:])):
             (directory / f"garage-{n}.toml").write_text(f"""
