@@ -100,10 +100,10 @@ impl Binding<'_> {
         Ok(body)
     }
 
-    /// Removes `null` or `{}` from the current place, if it has no other sibling and the parts bring content.
+    /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
         if self.latest_seen(here).is_some()
-            && here.register.iter().all(|(_, entry)| entry.value.is_placeholder())
+            && here.register.iter().all(|(dot, entry)| entry.value.is_placeholder() || !self.seen.covers(dot))
             && parts.iter().any(|(_, part)| part.brings_content())
         {
             self.remove(Part::Type(TypeTag::Register));
