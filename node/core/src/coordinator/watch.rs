@@ -113,7 +113,7 @@ impl Watch {
         self.step_poll(cx, |poll, cx| poll.lost(cx, node))
     }
 
-    /// Responds at the deadline with what is known so far.
+    /// Responds at the deadline with the changes that the watch has found.
     pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
         if let Some(error) = self.failure.take() {
             return self.respond(Err(*error));

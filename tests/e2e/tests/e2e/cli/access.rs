@@ -82,11 +82,11 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     let listed = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let id = listed.into_iter().find(|one| one["name"] == "ada").unwrap()["id"].as_str().unwrap().to_owned();
     assert!(!all.contains(&ada), "a token must be printed only once");
-    let stranger = create("stranger", "read:other");
+    let outsider = create("outsider", "read:other");
     // The node has the tokens and the keyspace in its cache the second time. A 400 would tell the layout of the keyspace.
     for _ in 0..2 {
         assert_eq!(http(&servers, "GET /v1/data/app/user:ada/name", Some(&ada), "").0, 200);
-        assert_eq!(http(&servers, "GET /v1/data/app/name", Some(&stranger), "").0, 403);
+        assert_eq!(http(&servers, "GET /v1/data/app/name", Some(&outsider), "").0, 403);
     }
     servers.run(0, &["token", "revoke", &id]).ok();
     assert_eq!(http(&servers, "GET /v1/data/app/user:ada/name", Some(&ada), "").0, 401);
