@@ -92,6 +92,7 @@ class Rows extends Observable {
   // Why no changes arrive, until they do again.
   error = null;
   #isLive = false;
+  #followers = new Set();
 
   constructor(source) {
     super();
@@ -146,6 +147,7 @@ class Rows extends Observable {
     const shown = later.length > 0 && (told || this.isComplete) ? previewed(told, later) : told;
     if (shown === this.#rows.get(key)) return;
     shown ? this.#rows.set(key, shown) : this.#rows.delete(key);
+    for (const onKey of this.#followers) onKey(key);
     if (this.changes.push(key) > CHANGES_MAX) this.changes = [];
     this.changed();
   }
@@ -159,10 +161,22 @@ class Rows extends Observable {
   replace(rows) {
     this.isTold = true;
     this.isComplete = rows !== undefined;
+    const before = this.#rows;
     this.#rows = new Map(rows?.map(([key, told]) => [key, new Reading(told)]));
     for (const key of this.#own.keys()) this.#show(key, this.#rows.get(key));
+    for (const onKey of this.#followers) for (const key of [...before.keys(), ...this.keys()]) onKey(key);
     this.changes = [];
     this.changed();
+  }
+
+  // Calls `onKey` with each key whose reading changes. Returns a function that ends this.
+  follow(onKey) {
+    this.#followers.add(onKey);
+    return () => this.#followers.delete(onKey);
+  }
+
+  keys() {
+    return this.#rows.keys();
   }
 
   // Returns pairs of key and reading, in no particular order.
