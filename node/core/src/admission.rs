@@ -26,6 +26,7 @@ pub use self::buckets::LeakyBuckets;
 pub(crate) use self::buckets::{LeakyBucket, TenantBuckets};
 pub(crate) use self::cpu::{Backlog, CpuQueue, QUANTUM_BYTES, Quantum};
 pub use self::fair_queue::FairQueue;
+pub(crate) use self::fair_queue::HEADS_MAX;
 pub(crate) use self::invariants::Audit;
 pub use self::link_queue::LinkQueue;
 pub use self::shares::{Held, Shares, is_small};

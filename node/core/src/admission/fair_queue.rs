@@ -319,4 +319,4 @@ impl<C: Default> Level<C> {
 }
 
 /// The subjects of a credential that one search looks at. Another tenant may pay for that search.
-const HEADS_MAX: usize = 16;
+pub(crate) const HEADS_MAX: usize = 16;

@@ -7,6 +7,7 @@
 //! Invariant: requests of one tenant for one key stay in order, unless they are for a watch or a vote.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, Tenant};
@@ -16,12 +17,16 @@ use shoal_protocol::watch::WatchRequest;
 use shoal_storage::RowKey;
 
 use super::IncomingRequest;
-use crate::admission::{Held, Quantum, Shares};
+use crate::admission::{HEADS_MAX, Held, Quantum, Shares};
 
-/// The queues of all tenants that have waiting requests or reads in flight.
+/// The queues of all tenants that have waiting requests.
 #[derive(Debug)]
 pub(super) struct Scheduler<T> {
     queues: BTreeMap<Tenant, TenantQueue<T>>,
+    /// For each credential with waiting requests, the subject that was looked at last.
+    cursors: BTreeMap<u64, Tenant>,
+    /// The responses in `held.unsynced` with their bytes, in the order of their lsns.
+    unsynced: VecDeque<(Lsn, Tenant, usize)>,
     held: StoreShares,
     count: usize,
     due_at: Option<Instant>,
@@ -42,8 +47,6 @@ struct TenantQueue<T> {
     queues: [VecDeque<Queued<T>>; 4],
     /// The number of queued requests for each key.
     keys: BTreeMap<RowKey, usize>,
-    /// The lsn that the last unsynced response waits for.
-    unsynced: Option<Lsn>,
 }
 
 #[derive(Debug)]
@@ -126,7 +129,8 @@ impl Need {
 
 impl<T> Scheduler<T> {
     pub(super) fn new() -> Self {
-        Self { queues: BTreeMap::new(), held: StoreShares::default(), count: 0, due_at: None }
+        let (queues, cursors, unsynced, held) = Default::default();
+        Self { queues, cursors, unsynced, held, count: 0, due_at: None }
     }
 
     /// Returns whether anything was noted for a tenant or its credential.
@@ -152,13 +156,12 @@ impl<T> Scheduler<T> {
         arrival: Arrival,
     ) -> Option<Released<T>> {
         let Some(need) = Need::of(&incoming) else { return Some(Released::Served(incoming)) };
-        let queue = self.queues.entry(tenant).or_insert_with(TenantQueue::new);
-        let is_behind_others = match &need {
+        let is_behind_others = self.queues.get(&tenant).is_some_and(|queue| match &need {
             Need::Object(key) => queue.keys.contains_key(key),
             // The key's next round waits for this one, and may be that of another tenant.
             Need::Vote(_) => false,
             Need::Shown(_) | Need::Scan => !queue.queues[need.queue()].is_empty(),
-        };
+        });
         let is_ready = !self.held.waits_for_store(gate, tenant, &need);
         if is_ready && !is_behind_others && (gate.quantum.has_time() || matches!(need, Need::Vote(_))) {
             return Some(Released::Served(incoming));
@@ -170,6 +173,8 @@ impl<T> Scheduler<T> {
         }
         self.held.queued.add(tenant, memory_of(&incoming.request));
 
+        self.cursors.entry(tenant.credential).or_insert(tenant);
+        let queue = self.queues.entry(tenant).or_insert_with(TenantQueue::new);
         if let Need::Object(key) = &need {
             *queue.keys.entry(key.clone()).or_default() += 1;
         }
@@ -211,7 +216,21 @@ impl<T> Scheduler<T> {
     /// Asks for tickets for the requests that can go on. Call it after each completion of the store, and at `next_deadline`.
     pub(super) fn wake(&mut self, gate: &mut Gate<'_>) {
         self.due_at = (self.count > 0).then(|| gate.now + LOOK_AGAIN_AFTER);
-        for (tenant, queue) in &self.queues {
+        let mut after = Unbounded;
+        while let Some((&credential, _)) = self.cursors.range((after, Unbounded)).next() {
+            self.wake_subjects(gate, credential);
+            after = Excluded(credential);
+        }
+    }
+
+    /// Like `wake`, for the next few subjects of a credential, because another tenant may pay for this search. Call it after
+    /// each ticket, too. No subject is left out: each of these gets a ticket or waits for a completion, and both lead here again.
+    pub(super) fn wake_subjects(&mut self, gate: &mut Gate<'_>, credential: u64) {
+        let Some(cursor) = self.cursors.remove(&credential) else { return };
+        let (first, last) = cursor.credential_range().into_inner();
+        let subjects = self.queues.range((Excluded(cursor), Included(last))).chain(self.queues.range(first..=cursor));
+        for (tenant, queue) in subjects.take(HEADS_MAX) {
+            self.cursors.insert(credential, *tenant);
             if queue.ready_kind(&self.held, gate, *tenant).is_some() {
                 gate.quantum.wait(*tenant);
             }
@@ -232,6 +251,7 @@ impl<T> Scheduler<T> {
                 }
             }
         }
+        self.queues.retain(|_, queue| !queue.is_idle());
         self.count -= taken.len();
         taken
     }
@@ -243,7 +263,7 @@ impl<T> Scheduler<T> {
 
     /// Counts a response of `bytes` that leaves when `lsn` is synced.
     pub(super) fn on_response(&mut self, tenant: Tenant, lsn: Lsn, bytes: usize) {
-        self.queues.entry(tenant).or_insert_with(TenantQueue::new).unsynced = Some(lsn);
+        self.unsynced.push_back((lsn, tenant, bytes));
         self.held.unsynced.add(tenant, bytes);
     }
 
@@ -256,14 +276,11 @@ impl<T> Scheduler<T> {
         self.held.scans.remove(tenant, self.held.scans.of(tenant).subject.min(1));
     }
 
-    /// Drops the responses that have left, and the queues that hold nothing back.
-    pub(super) fn tidy(&mut self, synced: Lsn) {
-        self.queues.retain(|tenant, queue| {
-            if queue.unsynced.take_if(|lsn| *lsn <= synced).is_some() {
-                self.held.unsynced.remove(*tenant, self.held.unsynced.of(*tenant).subject);
-            }
-            !queue.is_idle()
-        });
+    /// Stops counting the responses that have left.
+    pub(super) fn on_synced(&mut self, synced: Lsn) {
+        while let Some((_, tenant, bytes)) = self.unsynced.pop_front_if(|(lsn, ..)| *lsn <= synced) {
+            self.held.unsynced.remove(tenant, bytes);
+        }
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -294,11 +311,11 @@ impl StoreShares {
 
 impl<T> TenantQueue<T> {
     fn new() -> Self {
-        Self { queues: Default::default(), keys: BTreeMap::new(), unsynced: None }
+        Self { queues: Default::default(), keys: BTreeMap::new() }
     }
 
     fn is_idle(&self) -> bool {
-        self.queues.iter().all(VecDeque::is_empty) && self.unsynced.is_none()
+        self.queues.iter().all(VecDeque::is_empty)
     }
 
     /// Returns the queue with the oldest request that can go on, or has expired.

@@ -119,11 +119,12 @@ impl<T: Clone> Replica<T> {
         while let Some(next) = self.at_gate(now, |scheduler, gate| scheduler.next(gate, tenant)) {
             self.release(now, next, out);
         }
+        self.at_gate(now, |scheduler, gate| scheduler.wake_subjects(gate, tenant.credential));
     }
 
-    /// Asks for a ticket for each tenant whose requests no longer wait for the store.
+    /// Asks for tickets for tenants whose requests no longer wait for the store.
     pub(super) fn wake_scheduled(&mut self, now: Now) {
-        self.scheduler.tidy(self.store.synced());
+        self.scheduler.on_synced(self.store.synced());
         self.at_gate(now, Scheduler::wake);
     }
 

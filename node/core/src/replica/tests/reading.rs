@@ -3,6 +3,7 @@
 use shoal_protocol::conditional::{Ballot, VoteRequest};
 
 use super::*;
+use crate::admission::HEADS_MAX;
 use crate::replica::scheduler::{Arrival, Gate};
 
 #[test]
@@ -143,4 +144,18 @@ fn requests_that_have_waited_for_their_row_twice_stay_before_the_later_ones_of_t
         assert!(replica.scheduler.admit(&mut gate, tenant, incoming, Arrival::Resumed).is_none());
     }
     assert_eq!(replica.scheduler.take_all().iter().map(|incoming| incoming.from).collect::<Vec<_>>(), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_completion_wakes_few_subjects_of_a_credential_and_their_tickets_wake_the_rest() {
+    let mut bench = Bench::new();
+    (1..=1_000).for_each(|subject| bench.get(HOG + (subject << 32), 0));
+    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(0)), row: Some(RowRead::Absent) }];
+    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
+    assert_eq!(bench.replica.quantum.waiting.len(), HEADS_MAX);
+
+    while let Some(tenant) = bench.replica.quantum.waiting.pop() {
+        bench.replica.resume(bench.now, tenant, &mut bench.out);
+    }
+    assert_eq!((bench.out.len(), bench.replica.waiting_count()), (1_000, 0));
 }
