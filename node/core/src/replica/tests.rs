@@ -37,6 +37,8 @@ struct Bench {
     now: Now,
     out: Vec<ReplicaEffect<u64>>,
     dots_count: u64,
+    /// The weight of the next requests.
+    weight: u16,
 }
 
 impl Bench {
@@ -53,13 +55,19 @@ impl Bench {
         let mut store = Store::new(budget, recovered, &mut Vec::new());
         store.set_digest_key(DigestKey([1; 32]), &mut Vec::new());
         let replica = Replica::new(1, store, Limits::default(), None).unwrap();
-        Self { replica, now: Now { instant: Instant(1), wall: WallTime(1) }, out: Vec::new(), dots_count: 0 }
+        Self {
+            replica,
+            now: Now { instant: Instant(1), wall: WallTime(1) },
+            out: Vec::new(),
+            dots_count: 0,
+            weight: Tenant::WEIGHT,
+        }
     }
 
     fn request(&mut self, tenant: u64, request: ReplicaRequest) {
         let (deadline, from) = (self.now.instant + Duration::from_secs(60), tenant);
         // The upper half of the number is the subject.
-        let tenant = Some(Tenant { subject: tenant >> 32, ..Tenant::of(tenant % (1 << 32)) });
+        let tenant = Some(Tenant { credential: tenant % (1 << 32), subject: tenant >> 32, weight: self.weight });
         let incoming = IncomingRequest::new(from, deadline, PARTITION, tenant, request);
         self.replica.handle_request(self.now, incoming, &mut self.out);
     }

@@ -41,6 +41,7 @@ pub(crate) enum Passage {
     Free,
     Reserve,
     Immediate,
+    Advance,
     Released,
 }
 
@@ -102,13 +103,17 @@ impl<T> WriteQueue<T> {
             WriteKind::New | WriteKind::Accepted => (self.reserve.of(tenant), Passage::Reserve),
         };
         let fits = taken.credential + bytes <= share && taken.subject + bytes <= share / 2;
-        // Waiting writes take all room that a flush makes, so those that cannot wait get their part of it in advance.
-        let is_advance = kind == WriteKind::Immediate
-            && !self.waiting.is_empty()
-            && !has_memory(store)
-            && self.immediate.total() + bytes <= store.reserve_bytes() / 2;
         let is_first = kind == WriteKind::Immediate || self.waiting.size_of(tenant) == 0;
-        ((fits || is_advance) && is_first && store.pressure() < PRESSURE_CEILING).then_some(passage)
+        if fits && is_first && store.pressure() < PRESSURE_CEILING {
+            return Some(passage);
+        }
+
+        // Waiting writes take all room that a flush makes, so those that cannot wait get their share of it in advance.
+        // Their debt shrinks by weight as the waiting ones are served. Half of the reserve stays for small writers.
+        let (next, _) = self.waiting.peek().filter(|_| kind == WriteKind::Immediate)?;
+        let debt_max = store.reserve_bytes() as u64 / 2 * u64::from(tenant.weight) / u64::from(next.weight.max(1));
+        let is_due = self.waiting.debt(tenant).saturating_add(bytes as u64) <= debt_max;
+        (is_due && store.pressure() < PRESSURE_FULL.midpoint(PRESSURE_CEILING)).then_some(Passage::Advance)
     }
 
     /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.
@@ -138,6 +143,7 @@ impl<T> WriteQueue<T> {
             Passage::Free => return,
             Passage::Reserve => self.reserve.add(tenant, cost),
             Passage::Immediate => self.immediate.add(tenant, cost),
+            Passage::Advance => {}
             Passage::Released => self.released += cost,
         }
         self.waiting.charge(tenant, cost as u64);

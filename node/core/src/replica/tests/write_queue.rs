@@ -99,15 +99,18 @@ fn a_vote_passes_when_other_writes_of_its_tenant_have_used_up_the_reserve() {
 }
 
 #[test]
-fn votes_get_half_of_the_reserve_while_other_writes_wait_for_a_flush() {
-    let mut bench = Bench::with(SMALL);
-    while bench.is_written(HOG, new, 7_000) {
-        bench.sync();
+fn votes_get_room_by_weight_while_other_writes_wait_for_a_flush() {
+    for (weight, percents) in [(50, 16..=25), (100, 33..=50), (10_000, 33..=50)] {
+        let mut bench = Bench::with(SMALL);
+        while bench.is_written(HOG, new, 7_000) {
+            bench.sync();
+        }
+        bench.weight = weight;
+        let votes_count = (0..100).take_while(|_| bench.is_written(OTHER, conditional, 60_000)).count();
+        let percent = 100 * votes_count * 60_000 / bench.replica.store.reserve_bytes();
+        assert!(percents.contains(&percent), "{percent} % of the reserve for weight {weight}");
+        assert!(bench.is_written(3, new, 1) && bench.is_written(3, conditional, 1));
     }
-    let votes_count = (0..100).take_while(|_| bench.is_written(OTHER, conditional, 60_000)).count();
-    let reserve = bench.replica.store.reserve_bytes();
-    assert!((reserve / 3..=reserve / 2).contains(&(votes_count * 60_000)), "{votes_count} votes");
-    assert!(bench.is_written(3, new, 1) && bench.is_written(3, conditional, 1));
 }
 
 #[test]
