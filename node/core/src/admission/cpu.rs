@@ -23,6 +23,8 @@ pub(crate) struct CpuQueue<S> {
     iteration: Iteration,
     /// Until when a long input is recent, so that more are likely. Meanwhile all work is queued, and runs item by item.
     cautious_until: Instant,
+    /// The last ticket, with the time of its iteration.
+    served: Option<(Instant, Tenant, S)>,
     /// Whether the current input has a quantum.
     has_quantum: bool,
     meter: Meter,
@@ -47,6 +49,7 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
             tickets: FairQueue::new(),
             iteration: Iteration::default(),
             cautious_until: Instant(0),
+            served: None,
             has_quantum: false,
         }
     }
@@ -93,9 +96,15 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
 
     /// Gives the current input to the next ticket. Returns that with its quantum in bytes.
     pub(crate) fn pop(&mut self) -> Option<(Tenant, S, usize)> {
-        let (tenant, source) = self.tickets.pop()?;
+        // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise each of its cheap items would
+        // wait for a long step of another module.
+        let (now, (next, _)) = (self.iteration.now, self.tickets.peek()?);
+        let kept = self.served.filter(|(at, tenant, _)| (*at, *tenant) == (now, next) && now < self.cautious_until);
+        let kept = kept.and_then(|(.., source)| self.tickets.remove(next, |ticket| *ticket == source));
+        let (tenant, source) = kept.map(|source| (next, source)).or_else(|| self.tickets.pop())?;
+        self.served = Some((now, tenant, source));
         self.has_quantum = true;
-        Some((tenant, source, if self.iteration.now < self.cautious_until { 1 } else { QUANTUM_BYTES }))
+        Some((tenant, source, if now < self.cautious_until { 1 } else { QUANTUM_BYTES }))
     }
 
     /// Counts waiting requests that the current input has started.
@@ -212,6 +221,14 @@ impl<T> Backlog<T> {
         self.len += 1;
     }
 
+    /// Puts an item before the others of its tenant, if there are any.
+    pub(crate) fn interpose(&mut self, tenant: Tenant, item: T) {
+        if let Some(queue) = self.queues.get_mut(&tenant) {
+            queue.push_front(item);
+            self.len += 1;
+        }
+    }
+
     /// Removes the first item of a tenant, or asks for another ticket if the quantum has ended. Call it until it returns
     /// `None`.
     pub(crate) fn pop(&mut self, tenant: Tenant, quantum: &mut Quantum) -> Option<T> {
@@ -304,6 +321,17 @@ mod tests {
         assert_eq!(queue.pop(), Some((LIGHT, (), 1)));
         charge(&mut queue, LIGHT, SLICE / 10);
         assert!(!queue.may_pop(now) && queue.may_pop(now + SLICE / 10));
+    }
+
+    #[test]
+    fn a_module_whose_items_run_singly_keeps_its_turn_for_an_iteration() {
+        let mut queue = CpuQueue { cautious_until: Instant(9), ..CpuQueue::new(Meter::default()) };
+        let sources = [1, 1, 1, 2, 3].map(|now| {
+            "ab".chars().for_each(|source| queue.push(HOG, source));
+            queue.begin(Instant(now), true);
+            queue.pop().unwrap().1
+        });
+        assert_eq!(String::from_iter(sources), "aaaba");
     }
 
     #[test]

@@ -26,8 +26,8 @@ struct Arguments {
     #[arg(required_unless_present = "overload")]
     seed: Option<u64>,
     /// Measure what honest tenants get beside each hostile workload, instead of a history. For workloads that are named,
-    /// print details, too.
-    #[arg(long, exclusive = true, num_args = 0.., value_name = "NAME", value_parser = workload)]
+    /// print details, too. With a small seed, run them only alone, with other start times.
+    #[arg(long, num_args = 0.., value_name = "NAME", value_parser = workload)]
     overload: Option<Vec<&'static Workload>>,
     /// Number of histories, with this seed and those after it. If there are several, only those that break a
     /// rule are printed, and a sum of all.
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let out = &mut io::stdout().lock();
     let broken_count = match &arguments.overload {
-        Some(named) => measure(named, out),
+        Some(named) => measure(named, arguments.seed, out),
         None => play(&arguments, out),
     };
     match broken_count {
@@ -98,7 +98,11 @@ fn main() -> ExitCode {
 }
 
 /// Runs the named workloads, or all. Returns how many of them broke a rule.
-fn measure(named: &[&Workload], out: &mut impl Write) -> io::Result<u64> {
+fn measure(named: &[&Workload], seed: Option<u64>, out: &mut impl Write) -> io::Result<u64> {
+    if let Some(seed) = seed {
+        named.iter().try_for_each(|workload| writeln!(out, "{}: {:.2?}", workload.name, workload.alone(seed)))?;
+        return Ok(0);
+    }
     writeln!(out, "{}", Figures::HEAD)?;
     let mut broken_count = 0;
     for workload in if named.is_empty() { WORKLOADS.iter().collect() } else { named.to_vec() } {

@@ -83,6 +83,18 @@ impl Workload {
         Figures { name: self.name, alone, beside_light, beside_busy, share, findings }
     }
 
+    /// Returns `Figures::alone` for other start times of the tasks. Seed 0 has those of `measure`.
+    ///
+    /// # Panics
+    /// As `measure`.
+    #[must_use]
+    pub fn alone(&self, seed: u64) -> Phase {
+        let mut driver = Driver::new(self.hostile, self.honest);
+        driver.skip_dice(seed);
+        driver.start_hostile(self.hostile);
+        driver.measure(self.period)
+    }
+
     /// Returns `Figures::share` for an honest credential of this weight. The hostile one has the default weight.
     ///
     /// # Panics

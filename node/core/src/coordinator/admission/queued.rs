@@ -1,6 +1,7 @@
 //! The coordinator's side of the CPU queue: requests that have not started, and costly steps of those in flight.
 //!
-//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. A query that yields can go on
+//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Each one that responds lets
+//! a request start, so that other nodes work meanwhile. A query that yields can go on
 //! for long, so its steps alternate with the start of requests.
 //! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of its tenant. A tick that
 //! comes `SWEEP_EVERY` after the deadline of a request leaves that request in no queue.
@@ -35,6 +36,7 @@ pub(crate) struct PendingCall<T> {
 enum PendingStep {
     Response { arrived: Instant, request_id: RequestId, response: Box<PeerResponse>, reservation: Reservation },
     Wake { op: OpId, bytes: usize },
+    Start,
 }
 
 /// What gets the rest of a quantum while a tenant has operations that yield.
@@ -70,7 +72,13 @@ impl<T: Copy> Coordinator<T> {
     /// Does the waiting work of a tenant until the quantum ends.
     pub(crate) fn resume(&mut self, around: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
         while let Some(step) = self.queued.steps.pop(tenant, &mut self.quantum) {
+            let known_count = out.len();
             match step {
+                PendingStep::Start => {
+                    if let Some(pending) = self.queued.calls.pop(tenant, &mut self.quantum) {
+                        self.start_late(around, pending, out);
+                    }
+                }
                 PendingStep::Wake { op, bytes } => self.wake_fairly(around, op, bytes, out),
                 PendingStep::Response { arrived, request_id, response, reservation } => {
                     drop(reservation);
@@ -82,6 +90,9 @@ impl<T: Copy> Coordinator<T> {
                         self.apply_response(around, request_id, response, out);
                     }
                 }
+            }
+            if out[known_count..].iter().any(|effect| matches!(effect, Effect::Respond { result: Ok(_), .. })) {
+                self.queued.steps.interpose(tenant, PendingStep::Start);
             }
         }
         while let Some(turn) = self.queued.turns.pop(tenant, &mut self.quantum) {

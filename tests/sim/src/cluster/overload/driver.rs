@@ -91,6 +91,10 @@ impl Driver {
         self.sim.insist(0, &ClientRequest::Access(set)).expect("a response").expect("the weight is stored");
     }
 
+    pub(super) fn skip_dice(&mut self, count: u64) {
+        (0..count).for_each(|_| _ = self.sim.world.dice.seed());
+    }
+
     pub(super) fn start_hostile(&mut self, load: Load) {
         self.start(0, load);
     }
