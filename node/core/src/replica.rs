@@ -67,7 +67,6 @@ use shoal_storage::{
 };
 
 use self::backpressure::amplification::WriteAmplification;
-use self::backpressure::delayed_acks::Backpressure;
 use self::backpressure::space::LastSpace;
 use self::scheduler::Scheduler;
 use self::waiting::{Parked, Unsynced};
@@ -186,7 +185,8 @@ pub struct Replica<T> {
     scheduler: Scheduler<T>,
     parked: Parked<T>,
     unsynced: Unsynced<T>,
-    backpressure: Backpressure<T>,
+    /// The acks that backpressure delays, by their time and the lsn of their write.
+    delayed_acks: BTreeMap<(Instant, Lsn), ReplicaEffect<T>>,
     scans: BTreeMap<ScanId, RunningScan<T>>,
     feeds: BTreeMap<FeedId, KeysRequest<T>>,
     lookups: BTreeMap<LookupId, (T, Option<Tenant>)>,
@@ -226,7 +226,7 @@ impl<T: Clone> Replica<T> {
             scheduler: Scheduler::new(),
             parked: Parked::default(),
             unsynced: Unsynced::default(),
-            backpressure: Backpressure::default(),
+            delayed_acks: BTreeMap::new(),
             scans: BTreeMap::new(),
             feeds: BTreeMap::new(),
             lookups: BTreeMap::new(),
@@ -269,7 +269,7 @@ impl<T: Clone> Replica<T> {
         let unserved = self.scheduler.len() + self.parked.len() + self.unleased.len() + self.writes.len();
         unserved
             + self.unsynced.len()
-            + self.backpressure.len()
+            + self.delayed_acks.len()
             + self.scans.len()
             + self.feeds.len()
             + self.lookups.len()
@@ -303,7 +303,7 @@ impl<T: Clone> Replica<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let unleased = self.unleased.iter().map(|incoming| incoming.deadline + PAST);
         let queues = [
-            self.backpressure.next_deadline(),
+            self.delayed_acks.first_key_value().map(|((at, _), _)| *at),
             self.watches.next_deadline(),
             self.parked.next_deadline(),
             self.writes.next_deadline(),
@@ -317,7 +317,8 @@ impl<T: Clone> Replica<T> {
         let expired = self.unleased.extract_if(.., |incoming| incoming.deadline < now.instant);
         let expired = expired.chain(self.parked.take_expired(now.instant));
         out.extend(expired.map(|incoming| ReplicaEffect::Dropped { to: incoming.from }));
-        for (lsn, ack) in self.backpressure.due(now.instant) {
+        while let Some(due) = self.delayed_acks.first_entry().filter(|first| first.key().0 <= now.instant) {
+            let ((_, lsn), ack) = due.remove_entry();
             self.leave_at(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
@@ -442,7 +443,7 @@ impl<T: Clone> Replica<T> {
     /// Refuses all requests that were not applied. Writes that were applied but not synced get no response,
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
-        for response in self.unsynced.take_all().chain(self.backpressure.take_all()) {
+        for response in self.unsynced.take_all().chain(std::mem::take(&mut self.delayed_acks).into_values()) {
             if let ReplicaEffect::Respond { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
                 response
             {
@@ -487,7 +488,7 @@ impl<T: Clone> Replica<T> {
         if wait.is_zero() {
             self.leave_at(lsn, ack, out);
         } else {
-            self.backpressure.push(now.instant + wait, lsn, ack);
+            self.delayed_acks.insert((now.instant + wait, lsn), ack);
         }
     }
 }

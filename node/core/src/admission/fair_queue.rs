@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use shoal_protocol::id::Tenant;
 use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
+use super::Held;
+
 /// Items that wait for a resource, in fair order. The owner decides when the resource has capacity, and limits the size.
 #[derive(Debug)]
 pub struct FairQueue<T> {
@@ -77,6 +79,12 @@ impl<T> FairQueue<T> {
     #[must_use]
     pub fn size_of(&self, tenant: Tenant) -> usize {
         self.flow(tenant).map_or(0, |flow| flow.size)
+    }
+
+    /// Like `size_of`, for the tenant and for its credential.
+    pub(crate) fn held(&self, tenant: Tenant) -> Held {
+        let credential = self.credentials.flows.get(&tenant.credential).map_or(0, |flow| flow.size);
+        Held { credential, subject: self.size_of(tenant) }
     }
 
     /// Returns the items of a tenant, in order.

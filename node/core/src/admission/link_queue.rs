@@ -5,13 +5,12 @@
 
 use shoal_protocol::id::Tenant;
 
-use super::{FairQueue, Shares};
+use super::FairQueue;
 
 /// Messages in fair order. Those of one tenant keep their order; `None` is the node's own work.
 #[derive(Debug)]
 pub struct LinkQueue<T> {
     messages: FairQueue<(T, usize)>,
-    waiting: Shares,
 }
 
 impl<T> LinkQueue<T> {
@@ -24,26 +23,23 @@ impl<T> LinkQueue<T> {
     /// bytes have a reserve beyond that.
     #[must_use]
     pub fn admits(&self, bytes_max: usize, tenant: Option<Tenant>) -> bool {
-        self.is_empty() || self.waiting.admits(bytes_max, tenant.unwrap_or(Tenant::BACKGROUND), 1)
+        self.is_empty() || self.messages.held(tenant.into()).admits(bytes_max, self.messages.size(), 1)
     }
 
     pub fn push(&mut self, tenant: Option<Tenant>, message: T, bytes: usize) {
-        let tenant = tenant.unwrap_or(Tenant::BACKGROUND);
-        self.waiting.add(tenant, bytes);
-        self.messages.push(tenant, (message, bytes));
+        self.messages.push_sized(tenant.into(), (message, bytes), bytes);
     }
 
     /// Removes the next message, and charges its tenant.
     pub fn pop(&mut self) -> Option<T> {
         let (tenant, (message, bytes)) = self.messages.pop()?;
         self.messages.charge(tenant, bytes as u64);
-        self.waiting.remove(tenant, bytes);
         Some(message)
     }
 }
 
 impl<T> Default for LinkQueue<T> {
     fn default() -> Self {
-        Self { messages: FairQueue::new(), waiting: Shares::default() }
+        Self { messages: FairQueue::new() }
     }
 }

@@ -3,7 +3,6 @@
 //! Source: docs/design/admission.md#writes.
 
 pub(crate) mod amplification;
-pub(crate) mod delayed_acks;
 pub(crate) mod queue;
 pub(crate) mod space;
 mod wal_window;

@@ -1,19 +1,20 @@
-//! A semaphore at which clients are served round robin. It limits the work for HTTP requests, and their queued
+//! A semaphore at which clients are served in fair order. It limits the work for HTTP requests, and their queued
 //! commands.
 //!
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
 //! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
 //! A second one is for a client whose whole credential has none.
-//! The subjects of a credential have one place in the round, and take it in turn.
+//! Unauthenticated clients count as the subjects of one credential.
 //! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
 //! which they came.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shoal_core::admission::{FairQueue, Shares};
+use shoal_protocol::id::Tenant;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, spawn_blocking, yield_now};
 use tokio::time::Instant;
@@ -26,54 +27,53 @@ pub(crate) struct FairSlots(Arc<Mutex<SlotQueues>>);
 
 #[derive(Debug)]
 struct SlotQueues {
-    /// The free slots, with the spare ones.
-    free_count: usize,
-    /// The spare slots for subjects. As many are kept for credentials.
-    spare_count: usize,
-    /// The number of slots of each client that has any.
-    taken: BTreeMap<ClientKey, usize>,
-    /// The waiting requests of each client. A request gets its slot through the channel.
-    waiting: BTreeMap<ClientKey, VecDeque<oneshot::Sender<FairSlot>>>,
-    /// The client that got the last slot, or the last possible subject of its credential.
-    last: Option<ClientKey>,
-    /// The subject of each credential that was served last after a wait.
-    last_subjects: BTreeMap<u64, ClientKey>,
+    pool: SlotPool,
+    /// A request gets its slot through the channel.
+    waiting: FairQueue<oneshot::Sender<FairSlot>>,
+}
+
+#[derive(Debug)]
+struct SlotPool {
+    /// The slots without the spare ones.
+    count: usize,
+    has_spare: bool,
+    taken: Shares,
 }
 
 /// One slot. Dropping it frees the slot.
 #[derive(Debug)]
-pub(crate) struct FairSlot(FairSlots, ClientKey);
+pub(crate) struct FairSlot(FairSlots, Tenant);
 
 impl FairSlots {
     pub(crate) fn new(count: usize) -> Self {
-        let (taken, waiting, last_subjects) = Default::default();
-        Self(Arc::new(Mutex::new(SlotQueues {
-            free_count: count,
-            spare_count: 0,
-            taken,
-            waiting,
-            last_subjects,
-            last: None,
-        })))
+        let pool = SlotPool { count, has_spare: false, taken: Shares::default() };
+        Self(Arc::new(Mutex::new(SlotQueues { pool, waiting: FairQueue::new() })))
     }
 
     /// Creates `count` slots and the two spare ones.
     pub(crate) fn with_spare(count: usize) -> Self {
-        let slots = Self::new(count + 2);
-        slots.queues().spare_count = 1;
+        let slots = Self::new(count);
+        slots.queues().pool.has_spare = true;
         slots
     }
 
-    /// Takes a slot when the round robin reaches the client.
+    /// Takes a slot when it is the client's turn.
     pub(crate) async fn take(&self, client: ClientKey) -> FairSlot {
+        let address = |subject| Tenant { subject, ..Tenant::BACKGROUND };
+        let tenant = match client {
+            ClientKey::Tenant(tenant) => tenant,
+            ClientKey::Unauthenticated(Some(IpAddr::V4(ip)), _) => address(ip.to_bits().into()),
+            ClientKey::Unauthenticated(Some(IpAddr::V6(ip)), _) => address((ip.to_bits() >> 64) as u64),
+            ClientKey::Unauthenticated(None, number) => address(!number),
+        };
         let slot = {
             let mut queues = self.queues();
-            if queues.has_slot_for(&client) {
-                queues.give(&client);
-                return FairSlot(self.clone(), client);
+            if queues.pool.admits(tenant) {
+                queues.pool.taken.add(tenant, 1);
+                return FairSlot(self.clone(), tenant);
             }
             let (request, slot) = oneshot::channel();
-            queues.waiting.entry(client).or_default().push_back(request);
+            queues.waiting.push(tenant, request);
             slot
         };
         slot.await.expect("a request that still waits leaves its queue only with a slot")
@@ -84,72 +84,11 @@ impl FairSlots {
     }
 }
 
-impl SlotQueues {
-    fn has_slot_for(&self, client: &ClientKey) -> bool {
-        let last = last_of(client);
-        let has_fellow = self.taken.range(..=last.clone()).next_back().is_some_and(|(one, _)| last_of(one) == last);
-        self.free_count > self.spare_count * (usize::from(has_fellow) + usize::from(self.taken.contains_key(client)))
-    }
-
-    /// Returns the first waiting client that may take a slot.
-    fn first_ready(&self, mut from: Bound<ClientKey>) -> Option<ClientKey> {
-        loop {
-            let (client, _) = self.waiting.range((from, Bound::Unbounded)).next()?;
-            if self.has_slot_for(client) {
-                return Some(client.clone());
-            }
-            // None of its fellows may take the last slot either, and there can be thousands.
-            from = Bound::Excluded(if self.free_count > self.spare_count { client.clone() } else { last_of(client) });
-        }
-    }
-
-    fn give(&mut self, client: &ClientKey) {
-        self.free_count -= 1;
-        *self.taken.entry(client.clone()).or_default() += 1;
-        self.last = Some(last_of(client));
-    }
-
-    fn take_back(&mut self, client: &ClientKey) {
-        self.free_count += 1;
-        if let Some((client, count @ 2..)) = self.taken.remove_entry(client) {
-            self.taken.insert(client, count - 1);
-        }
-    }
-
-    /// Gives a free slot to the request that is next, and returns that request.
-    fn next(&mut self) -> Option<(ClientKey, oneshot::Sender<FairSlot>)> {
-        while self.free_count > 0 {
-            let behind = self.last.clone().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut client = self.first_ready(behind).or_else(|| self.first_ready(Bound::Unbounded))?;
-            if let ClientKey::Tenant(tenant) = client {
-                let behind =
-                    self.last_subjects.get(&tenant.credential).map_or(Bound::Included(&client), Bound::Excluded);
-                let mut fellows =
-                    self.waiting.range((behind, Bound::Included(&last_of(&client)))).map(|(fellow, _)| fellow);
-                client = fellows.find(|fellow| self.has_slot_for(fellow)).cloned().unwrap_or(client);
-                self.last_subjects.insert(tenant.credential, client.clone());
-            }
-
-            let queue = self.waiting.get_mut(&client)?;
-            // A request is closed if its client has disconnected.
-            let request = std::iter::from_fn(|| queue.pop_front()).find(|request| !request.is_closed());
-            if queue.is_empty() {
-                self.waiting.remove(&client);
-            }
-            if let Some(request) = request {
-                self.give(&client);
-                return Some((client, request));
-            }
-        }
-        None
-    }
-}
-
-/// Returns the last key that shares the place of `client` in the round.
-fn last_of(client: &ClientKey) -> ClientKey {
-    match client {
-        ClientKey::Tenant(tenant) => ClientKey::Tenant(*tenant.credential_range().end()),
-        ClientKey::Unauthenticated(..) => client.clone(),
+impl SlotPool {
+    fn admits(&self, tenant: Tenant) -> bool {
+        let Some(excess) = self.taken.total().checked_sub(self.count) else { return true };
+        let own = self.taken.of(tenant);
+        self.has_spare && excess < usize::from(own.subject == 0) + usize::from(own.credential == 0)
     }
 }
 
@@ -180,12 +119,25 @@ impl FairSlot {
 impl Drop for FairSlot {
     fn drop(&mut self) {
         let mut queues = self.0.queues();
-        queues.take_back(&self.1);
-        let requests: Vec<_> = std::iter::from_fn(|| queues.next()).collect();
+        let SlotQueues { pool, waiting } = &mut *queues;
+        pool.taken.remove(self.1, 1);
+        // A job is charged at both ends, so that one that has not waited counts, too.
+        if !waiting.is_empty() {
+            waiting.charge(self.1, 1);
+        }
+        let mut requests = Vec::new();
+        while let Some((tenant, request)) = waiting.pop_where(|tenant, _| pool.admits(tenant)) {
+            waiting.charge(tenant, 1);
+            // A request is closed if its client has disconnected.
+            if !request.is_closed() {
+                pool.taken.add(tenant, 1);
+                requests.push((tenant, request));
+            }
+        }
         // A slot comes back at once if its request has just ended, and then needs the lock.
         drop(queues);
-        for (client, request) in requests {
-            let _ = request.send(Self(self.0.clone(), client));
+        for (tenant, request) in requests {
+            let _ = request.send(Self(self.0.clone(), tenant));
         }
     }
 }
@@ -196,7 +148,6 @@ const NOTICEABLE: Duration = Duration::from_micros(100);
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use shoal_protocol::id::Tenant;
 
     use super::*;
 
