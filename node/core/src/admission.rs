@@ -19,6 +19,7 @@ pub(crate) mod watches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use shoal_protocol::id::Tenant;
 
@@ -325,6 +326,15 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The least time for which a request to another node counts without a response. Otherwise a client with short deadlines
+/// would free its share while the work goes on. Guess: a slow link or disk carries a share in this time.
+pub(crate) const RESPONSE_WITHIN: Duration = Duration::from_secs(1);
+/// Time between two looks at a coordinator's waiting requests. A search of ten thousand takes far less.
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
+/// The memory of an open request between nodes that has the longest names and no content.
+pub(crate) const PEER_REQUEST_BYTES: usize = 4 << 10;
+/// Requests and responses up to this size never wait for larger ones. Guess: more than most objects have.
+pub(crate) const MEDIUM_BYTES: u32 = 32 << 10;
 /// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
 /// The JSON of the largest response: a control character takes six bytes there.

@@ -12,11 +12,11 @@ pub(crate) mod waiting;
 use shoal_protocol::client::{BatchItem, DataRequest, ScanScope, check_batch};
 use shoal_protocol::error::{RequestError, Resource};
 
-use self::queued::{PendingCall, SWEEP_EVERY};
+use self::queued::PendingCall;
 use super::batch::Batch;
 use super::op::Op;
 use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
-use crate::admission::{QUANTUM_BYTES, WatchDemand};
+use crate::admission::{QUANTUM_BYTES, SWEEP_EVERY, WatchDemand};
 
 impl<T: Copy> Coordinator<T> {
     /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.

@@ -11,7 +11,6 @@
 pub(crate) mod abandoned;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::backup::FEED_KEYS_BYTES;
@@ -23,7 +22,8 @@ use shoal_protocol::watch::WatchRequest;
 use shoal_storage::invariants::{Violation, ensure_count};
 
 use super::OutgoingRequest;
-use crate::admission::{FairQueue, Held, Meter, Shares};
+pub(super) use crate::admission::MEDIUM_BYTES;
+use crate::admission::{FairQueue, Held, Meter, RESPONSE_WITHIN, SWEEP_EVERY, Shares};
 
 /// The requests in flight to all other nodes, and those that wait.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl<T> Flow<T> {
         self.meter.delayed(claim.tenant, Resource::Links);
         self.delta_bytes += delta_bytes(&request);
         self.waiting.insert(request.request_id, (claim, request));
-        self.look_at.get_or_insert(now + LOOK_AGAIN_AFTER);
+        self.look_at.get_or_insert(now + SWEEP_EVERY);
     }
 
     /// Notes the last response to a request, and sends requests that have capacity now.
@@ -156,7 +156,7 @@ impl<T> Flow<T> {
         for to in Vec::from_iter(self.windows.keys().copied()) {
             self.advance(now, to, out);
         }
-        self.look_at = (!self.waiting.is_empty()).then_some(now + LOOK_AGAIN_AFTER);
+        self.look_at = (!self.waiting.is_empty()).then_some(now + SWEEP_EVERY);
     }
 
     /// Returns the class of a request. A write takes the class and the stream of an open bulk write to its key, which it
@@ -235,7 +235,7 @@ impl WindowClaim {
     /// Counts a request as in flight. Returns the claim, and until when it lasts without a response.
     fn begin<T>(self, now: Instant, in_flight: &mut [Shares; 3], request: &mut OutgoingRequest<T>) -> (Self, Instant) {
         in_flight[self.class as usize].add(self.tenant, self.bytes);
-        let until = request.deadline.max(now + CARRIED_WITHIN);
+        let until = request.deadline.max(now + RESPONSE_WITHIN);
         if until > request.deadline && request.request.written_bytes().is_none() {
             request.deadline = until;
         }
@@ -299,14 +299,7 @@ const WINDOW_BYTES: usize = 3 * SHARE_BYTES;
 /// Bytes of a write on a link beside its names and its content.
 const FRAME_BYTES: usize = 64;
 /// A read counts with this size if this node holds the object.
-pub(super) const SMALL_BYTES: u32 = 16 << 10;
-/// Requests up to this size never wait for larger ones. Guess: more than most objects have.
-pub(super) const MEDIUM_BYTES: u32 = 2 * SMALL_BYTES;
-/// The least time for which a request without a response counts. Otherwise a client with short deadlines would free
-/// the window while its bytes are still in flight. Guess: a slow link carries a window in this time.
-const CARRIED_WITHIN: Duration = Duration::from_secs(1);
-/// Interval between two checks of the waiting requests, in case a response never comes.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+pub(super) const SMALL_BYTES: u32 = MEDIUM_BYTES / 2;
 
 #[cfg(test)]
 mod tests {
@@ -413,7 +406,7 @@ mod tests {
         sender.send(HOG, 1, &read(SHARE_BYTES / 2));
         sender.flow.tick(sender.flow.next_deadline().unwrap(), &mut sender.out);
         assert!(sender.out.is_empty(), "the responses can be in flight, although their client no longer waits");
-        sender.flow.tick(Instant(1) + CARRIED_WITHIN, &mut sender.out);
+        sender.flow.tick(Instant(1) + RESPONSE_WITHIN, &mut sender.out);
         assert_eq!(sender.out[0].request_id, RequestId(4), "the deadline of the third has passed");
         sender.flow.lost(sender.to);
         assert_eq!(sender.send(HOG, 2, &read(SHARE_BYTES / 2)), 2);

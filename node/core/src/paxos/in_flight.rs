@@ -12,7 +12,7 @@ use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::time::Instant;
 use shoal_storage::invariants::{Violation, ensure};
 
-use crate::admission::Shares;
+use crate::admission::{PEER_REQUEST_BYTES, Shares};
 use crate::coordinator::PendingHandoff;
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl OpenVotes {
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
         let VoterShare { to, tenant } = voter;
-        let (weight, deadline) = (REQUEST_WEIGHT + bytes, now + RESPONSE_TIMEOUT);
+        let (weight, deadline) = (PEER_REQUEST_BYTES + bytes, now + RESPONSE_TIMEOUT);
         let load = self.loads.entry(to).or_default();
         if load.total() >= LOAD_MAX && !load.admits(LOAD_MAX, tenant, weight) {
             return None;
@@ -115,8 +115,6 @@ impl OpenVotes {
 
 /// Most weight of the open requests to one node, in bytes: more than the largest states of all rounds have.
 const LOAD_MAX: usize = 32 << 20;
-/// Weight of a request without its state. So about 8,000 small ones can be open.
-const REQUEST_WEIGHT: usize = 4 << 10;
 /// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 

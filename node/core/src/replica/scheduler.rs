@@ -190,7 +190,7 @@ impl<T> Scheduler<T> {
         };
         requests.insert(index, Queued { since: gate.now, arrival, need, incoming });
         self.count += 1;
-        self.due_at.get_or_insert(gate.now + LOOK_AGAIN_AFTER);
+        self.due_at.get_or_insert(gate.now + EXPIRY_PERIOD);
         if is_ready {
             gate.quantum.wait(tenant);
         }
@@ -215,7 +215,7 @@ impl<T> Scheduler<T> {
 
     /// Asks for tickets for the requests that can go on. Call it after each completion of the store, and at `next_deadline`.
     pub(super) fn wake(&mut self, gate: &mut Gate<'_>) {
-        self.due_at = (self.count > 0).then(|| gate.now + LOOK_AGAIN_AFTER);
+        self.due_at = (self.count > 0).then(|| gate.now + EXPIRY_PERIOD);
         let mut after = Unbounded;
         while let Some((&credential, _)) = self.cursors.range((after, Unbounded)).next() {
             self.wake_subjects(gate, credential);
@@ -350,6 +350,6 @@ pub(super) const REQUEST_BYTES: usize = 2_560;
 /// Pages that the store reads for one tenant at a time.
 const SCANS_COUNT_MAX: usize = 4;
 /// Responses for one tenant that wait for a sync. Each can be another copy of an object that changes.
-const UNSYNCED_BYTES_MAX: usize = 16 << 20;
+const UNSYNCED_BYTES_MAX: usize = QUEUE_BYTES_MAX / 2;
 /// Time between two looks for requests that have waited too long.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+pub(super) const EXPIRY_PERIOD: Duration = Duration::from_millis(100);

@@ -4,12 +4,11 @@
 //! Invariant: a key counts until all nodes have responded, even if its client has left or has a short deadline.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
-use crate::admission::Account;
+use crate::admission::{Account, RESPONSE_WITHIN};
 
 /// The explained keys for which responses of nodes are missing.
 #[derive(Debug)]
@@ -37,7 +36,7 @@ impl KeyReads {
 
     pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, requests: BTreeSet<u64>) {
         self.0.retain(|read| read.until > now);
-        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + RESPONSES_WITHIN), requests });
+        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + RESPONSE_WITHIN), requests });
     }
 
     pub(super) fn on_response(&mut self, number: u64) {
@@ -51,8 +50,6 @@ impl KeyReads {
 /// Keys of one tenant at a time; its credential has twice as many. Objects of the largest default size then
 /// fill an eighth of a connection's buffer.
 const KEYS_MAX: usize = 2;
-/// The least time for which a missing response counts. Guess: a slow link carries the largest object in this time.
-const RESPONSES_WITHIN: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -68,7 +65,7 @@ mod tests {
 
         reads.on_response(1);
         assert!(!reads.admits(Instant(2), "ada".into()) && reads.admits(Instant(2), "bob".into()));
-        assert!(reads.admits(Instant(0) + RESPONSES_WITHIN, "ada".into()), "responses can get lost");
+        assert!(reads.admits(Instant(0) + RESPONSE_WITHIN, "ada".into()), "responses can get lost");
         reads.on_response(2);
         assert!(reads.admits(Instant(2), "ada".into()));
     }

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use shoal_core::admission::{Account, CountedConnection};
+use shoal_core::admission::{Account, CountedConnection, is_small};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Tenant;
 use tokio::sync::Notify;
@@ -120,7 +120,7 @@ impl ConnectionLimit {
 impl Permits {
     /// Returns the connection that loses its permit to the next one.
     fn loser(&self, count_max: usize) -> Option<u64> {
-        let holders = match self.by_count.last().filter(|(count, _)| *count > count_max / SMALL_PART) {
+        let holders = match self.by_count.last().filter(|(count, _)| !is_small(count_max, *count)) {
             Some((_, largest)) if self.unauthenticated.permits_count <= count_max / UNAUTHENTICATED_PART => {
                 self.credentials.get(largest)?
             }
@@ -245,11 +245,9 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// While unauthenticated clients have at most one in this many permits, a credential above `SMALL_PART` loses a permit
+/// While unauthenticated clients have at most one in this many permits, a credential that is not small loses a permit
 /// first.
 const UNAUTHENTICATED_PART: usize = 8;
-/// A credential with no more than one in this many permits loses none.
-const SMALL_PART: usize = 32;
 
 #[cfg(test)]
 mod tests {

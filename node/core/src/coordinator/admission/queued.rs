@@ -6,13 +6,11 @@
 //! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of its tenant. A tick that
 //! comes `SWEEP_EVERY` after the deadline of a request leaves that request in no queue.
 
-use std::time::Duration;
-
 use shoal_protocol::id::{RequestId, Tenant};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
-use crate::admission::{Audit, Backlog, CountedRequest, QUANTUM_BYTES, Reservation};
+use crate::admission::{Audit, Backlog, CountedRequest, QUANTUM_BYTES, Reservation, SWEEP_EVERY};
 use crate::coordinator::op::Op;
 use crate::coordinator::{Call, ClusterView, Coordinator, Effect, OVERLOADED, OpId, ReplySlot};
 
@@ -183,7 +181,5 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// Time between two searches for expired requests. A search of ten thousand requests takes far less.
-pub(super) const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// Responses up to this size never wait. Their number is limited by the requests that have started.
 const CHEAP_BYTES: usize = QUANTUM_BYTES / 64;

@@ -4,12 +4,11 @@
 //! ended does not stay here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Instant;
 
-use crate::admission::Account;
+use crate::admission::{Account, SWEEP_EVERY};
 use crate::coordinator::OpId;
 
 /// The waiting scans, by tenant.
@@ -28,7 +27,7 @@ impl Waiting {
     pub(crate) fn push(&mut self, now: Instant, account: &Account, op: OpId) {
         let queue = self.queues.entry(account.tenant()).or_insert_with(|| (account.clone(), BTreeSet::new()));
         queue.1.insert(op);
-        self.look_at.get_or_insert(now + LOOK_AGAIN_AFTER);
+        self.look_at.get_or_insert(now + SWEEP_EVERY);
     }
 
     /// Returns the scan that starts next.
@@ -55,9 +54,6 @@ impl Waiting {
 
     /// Sets the time of the next check.
     pub(crate) fn looked(&mut self, now: Instant) {
-        self.look_at = (!self.is_empty()).then_some(now + LOOK_AGAIN_AFTER);
+        self.look_at = (!self.is_empty()).then_some(now + SWEEP_EVERY);
     }
 }
-
-/// Delay between two checks. Guess: a few round trips between nodes.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);

@@ -5,13 +5,11 @@
 //! arrive, but never with more than the scan had reserved.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 
-use crate::admission::Audit;
-use crate::admission::Reservation;
+use crate::admission::{Audit, RESPONSE_WITHIN, Reservation};
 use crate::coordinator::op::Op;
 use crate::coordinator::{Coordinator, OutgoingRequest, RunningOp};
 
@@ -75,12 +73,8 @@ impl<T: Copy> Coordinator<T> {
             } else if matches!(ended.op, Op::Scan(_)) && !self.flow.withdraw(request_id) && is_abandoned {
                 let mut page = ended.reservation.account().reservation();
                 page.set(page_bytes);
-                self.abandoned.0.insert(request_id, (now + PAGE_WITHIN, page));
+                self.abandoned.0.insert(request_id, (now + RESPONSE_WITHIN, page));
             }
         }
     }
 }
-
-/// How long a missing page counts against the client's share. Guess: a replica reads all pages that the budget allows
-/// in this time.
-const PAGE_WITHIN: Duration = Duration::from_secs(1);

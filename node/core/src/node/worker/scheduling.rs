@@ -16,7 +16,7 @@ use shoal_storage::invariants::Violation;
 use shoal_storage::{CellId, StoreDone};
 
 use super::{WorkerRun, WorkerState};
-use crate::admission::{Backlog, CpuQueue, Meter, QUANTUM_BYTES, Quantum, Shares};
+use crate::admission::{Backlog, CpuQueue, Meter, PEER_REQUEST_BYTES, QUANTUM_BYTES, Quantum, Shares};
 use crate::coordinator::ACKS_WITHIN;
 use crate::node::calls::{CallId, Owner};
 use crate::node::clients::respond;
@@ -146,7 +146,7 @@ impl WorkerRun<'_> {
     fn places_for(&self, input: &Input) -> Option<usize> {
         if let Input::PeerCall { call, .. } = input {
             let PeerRequest::Replica(request) = &call.request else { return Some(1) };
-            may_wait(request).then(|| 1 + request.written_bytes().unwrap_or(0) / PLACE_BYTES)
+            may_wait(request).then(|| 1 + request.written_bytes().unwrap_or(0) / PEER_REQUEST_BYTES)
         } else if let Input::Stored { cell, done } = input {
             // Flushes wait for a page that is read for the second time.
             let store = self.cells[self.node.cells.position(*cell)].store();
@@ -221,8 +221,6 @@ fn refuse(cx: &mut StepContext<'_>, input: &Input) {
     }
 }
 
-/// The content for which a waiting request takes one more place: about the memory of a request with the longest names.
-const PLACE_BYTES: usize = 4 << 10;
 /// Most waiting requests of clients that are not about data. No memory is reserved for their responses.
 const CLIENT_CALLS_MAX: usize = 256;
 

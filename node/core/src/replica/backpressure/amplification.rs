@@ -10,7 +10,7 @@ use shoal_protocol::id::Tenant;
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
-use crate::admission::TenantBuckets;
+use crate::admission::{MEDIUM_BYTES, TenantBuckets};
 
 #[derive(Debug)]
 pub(crate) struct WriteAmplification(TenantBuckets);
@@ -27,15 +27,14 @@ impl WriteAmplification {
     /// # Errors
     /// `overloaded`: the delta must not be used.
     pub(crate) fn add(&mut self, now: Instant, of: Option<Tenant>, bytes: usize) -> Result<(), Refusal> {
-        if bytes > FREE_BYTES {
+        // A small read can have such a response, too.
+        if bytes > MEDIUM_BYTES as usize {
             self.0.add(now, of.into(), Duration::from_micros(bytes as u64 / BYTES_PER_US)).map_err(Refusal::Request)?;
         }
         Ok(())
     }
 }
 
-/// A write amplification of this size is not counted. A small read can have such a response, too.
-const FREE_BYTES: usize = 32 << 10;
 /// The rate, 8 MB a second. Guess: a small part of what a link carries.
 const BYTES_PER_US: u64 = 8;
 /// The bucket holds the bytes of this time.
@@ -50,6 +49,6 @@ mod tests {
         let mut limit = WriteAmplification::default();
         let mut passes = |ms: u64, of, bytes| limit.add(Instant(1_000 * ms), Some(Tenant::of(of)), bytes).is_ok();
         assert!(passes(0, 1, 4 << 20) && !passes(100, 1, 64 << 10));
-        assert!(passes(100, 1, FREE_BYTES) && passes(100, 2, 4 << 20) && passes(1_000, 1, 4 << 20));
+        assert!(passes(100, 1, MEDIUM_BYTES as usize) && passes(100, 2, 4 << 20) && passes(1_000, 1, 4 << 20));
     }
 }

@@ -6,8 +6,6 @@
 //! Source: docs/design/admission.md#writes. Units: the *cost* of a write is its bytes in the WAL plus its flush debt.
 //! Invariant: while writes wait, the reserve is renewed only after they were given as much.
 
-use std::time::Duration;
-
 use shoal_protocol::conditional::VoteRequest;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Tenant;
@@ -16,9 +14,9 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_storage::invariants::{Violation, ensure};
 use shoal_storage::{PRESSURE_CEILING, PRESSURE_FULL, RowKey, Store};
 
-use super::wal_window::{WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WalWindow};
+use super::wal_window::{WINDOW_BYTES_MIN, WalWindow};
 use crate::admission::{FairQueue, Meter, Shares, Used};
-use crate::replica::scheduler::{QUEUE_BYTES_MAX, REQUEST_BYTES, memory_of};
+use crate::replica::scheduler::{EXPIRY_PERIOD, QUEUE_BYTES_MAX, REQUEST_BYTES, memory_of};
 use crate::replica::{IncomingRequest, Replica, ReplicaEffect, refuse};
 
 #[derive(Debug)]
@@ -214,6 +212,4 @@ fn has_memory(store: &Store) -> bool {
 const OVERLOADED: Refusal = Refusal::Request(RequestError::overloaded(Resource::Writes));
 /// A credential may take this part of the reserve, and one of its subjects half of that.
 const RESERVE_SHARES: usize = 4;
-/// Time between two searches for writes that have waited too long.
-const EXPIRY_PERIOD: Duration = Duration::from_millis(100);
-const _: () = assert!(REQUEST_BYTES < WINDOW_BYTES_MIN && WINDOW_BYTES_MAX <= QUEUE_BYTES_MAX);
+const _: () = assert!(REQUEST_BYTES < WINDOW_BYTES_MIN);

@@ -10,6 +10,8 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::time::Instant;
 use shoal_storage::Store;
 
+use crate::replica::scheduler::QUEUE_BYTES_MAX;
+
 #[derive(Debug)]
 pub(crate) struct WalWindow {
     bytes: usize,
@@ -21,7 +23,7 @@ pub(crate) struct WalWindow {
 
 impl Default for WalWindow {
     fn default() -> Self {
-        Self { bytes: WINDOW_BYTES_MAX / 8, latency: Duration::ZERO, timed: None }
+        Self { bytes: QUEUE_BYTES_MAX / 8, latency: Duration::ZERO, timed: None }
     }
 }
 
@@ -53,7 +55,7 @@ impl WalWindow {
         // A small sync tells nothing about the rate, and a quick one only that it is at least so high.
         let target = DELAY_MIN.max(self.latency * 4);
         let fitting =
-            (bytes as u128 * target.as_micros() / delay.as_micros().max(1)).min(WINDOW_BYTES_MAX as u128) as usize;
+            (bytes as u128 * target.as_micros() / delay.as_micros().max(1)).min(QUEUE_BYTES_MAX as u128) as usize;
         if bytes >= WINDOW_BYTES_MIN && (fitting > self.bytes || delay > target) {
             self.bytes = fitting.max(WINDOW_BYTES_MIN);
         }
@@ -64,8 +66,6 @@ impl WalWindow {
 const DELAY_MIN: Duration = Duration::from_millis(25);
 /// A sync of this size takes little longer than an empty one.
 pub(super) const WINDOW_BYTES_MIN: usize = 64 << 10;
-/// With the least delay, this allows 1.3 GB a second.
-pub(super) const WINDOW_BYTES_MAX: usize = 32 << 20;
 
 #[cfg(test)]
 mod tests {
