@@ -20,6 +20,7 @@ mod key;
 mod keyspace;
 mod lock;
 mod operate;
+mod policy;
 mod proposing;
 mod queues;
 mod scan;

@@ -35,7 +35,7 @@ mod quic;
 #[cfg(feature = "quic")]
 mod transport;
 
-pub use shoal_protocol::access::{Credential, Grant, LimitsChange, TenantLimits};
+pub use shoal_protocol::access::{CallerInfo, Credential, Grant, LimitsChange, TenantLimits};
 pub use shoal_protocol::address::{Address, KeyspaceName};
 pub use shoal_protocol::causality::EncodedContext;
 pub use shoal_protocol::client::{
@@ -51,6 +51,7 @@ pub use shoal_protocol::member::Liveness;
 pub use shoal_protocol::object::{
     Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View,
 };
+pub use shoal_protocol::policy::{Policy, PolicyFile};
 pub use shoal_protocol::query::{FieldPath, Term};
 pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
 

@@ -6,6 +6,7 @@ pub(crate) mod keyspace;
 pub(crate) mod layout;
 pub(crate) mod locate;
 pub(crate) mod members;
+pub(crate) mod policy;
 pub(crate) mod quota;
 mod rate;
 pub(crate) mod repair;

@@ -121,6 +121,12 @@ impl Connect {
         self.open_at(&self.url()?).await
     }
 
+    /// Connects with this token in place of the configured one.
+    pub(crate) async fn open_with_token(&self, token: &str) -> Result<Client, Failure> {
+        let url = self.url()?;
+        self.reach(self.builder(&url)?.access_token(token), &url).await
+    }
+
     /// Connects a client whose writes can exceed the limits of objects.
     pub(crate) async fn open_restoring(&self) -> Result<Client, Failure> {
         let url = self.url()?;

@@ -132,6 +132,9 @@ enum Command {
     /// Show anti-entropy, hinted handoff and read repair, which all run automatically.
     #[command(subcommand)]
     Repair(cluster::repair::Command),
+    /// Apply, show or check the policy for users of identity providers and anonymous callers.
+    #[command(subcommand)]
+    Policy(cluster::policy::Command),
     /// Create, list or revoke access tokens.
     #[command(subcommand)]
     Token(cluster::token::TokenCommand),
@@ -235,6 +238,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Locate(args) => cluster::locate::locate(args, &connect, out).await,
         Command::Explain(args) => cluster::explain::run(args, &connect, out).await,
         Command::Repair(command) => cluster::repair::run(command, &connect, out).await,
+        Command::Policy(command) => cluster::policy::run(command, &connect, out).await,
         Command::Token(command) => cluster::token::token(command, &connect, out).await,
         Command::SigningKey(command) => cluster::token::signing_key(command, &connect, out).await,
         Command::ConnectInfo(args) => cluster::status::connect_info(args, &connect, out).await,

@@ -7,18 +7,21 @@
 //! Source: docs/design/security.md#access.
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
+mod rights;
+
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
+pub use self::rights::{Action, CallerInfo, Rights, Standing, Verdict};
+use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::error::RequestError;
 use crate::id::{CredentialId, Tenant};
+use crate::policy::{ANONYMOUS_TENANT, ISSUER_TENANT_PREFIX};
 use crate::time::WallTime;
 
 /// What a client may do. Each right includes the ones before it.
@@ -47,17 +50,23 @@ impl Right {
 /// Written as `RIGHT:KEYSPACE` or `RIGHT:KEYSPACE/COLLECTION`. The collection is percent-encoded as in
 /// addresses; the keyspace `*` means all keyspaces. A grant for a collection includes other collections with
 /// the same first segments: `user:ada` includes `user:ada:lists` and `user:ada/lists`, but not `user:adam`.
+///
+/// A `write` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and still reads all.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
-    right: Right,
-    keyspace: Option<KeyspaceName>,
-    collection: Option<Bytes>,
+    pub(crate) right: Right,
+    pub(crate) keyspace: Option<KeyspaceName>,
+    pub(crate) collection: Option<Bytes>,
+    pub(crate) keys: Option<Bytes>,
 }
 
 /// The text is not a valid grant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid grant `{text}`: expected read, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION")]
+#[error(
+    "invalid grant `{text}`: expected read, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
+     ` keys=PREFIX` can follow a write to a keyspace or a collection"
+)]
 pub struct GrantError {
     text: String,
 }
@@ -66,7 +75,7 @@ impl Grant {
     /// Returns a right to everything.
     #[must_use]
     pub const fn everywhere(right: Right) -> Self {
-        Self { right, keyspace: None, collection: None }
+        Self { right, keyspace: None, collection: None, keys: None }
     }
 
     /// Returns the keyspace; `None` stands for all keyspaces.
@@ -78,15 +87,23 @@ impl Grant {
     /// Returns whether this grant allows everything that `other` allows.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        self.allows(other.right, other.keyspace.as_ref(), other.collection.as_deref())
+        let Some(keyspace) = &other.keyspace else { return self.keyspace.is_none() && other.right <= self.right };
+        self.allows(Action { right: other.right, keyspace, collection: other.collection.as_deref(), key: other.keys() })
     }
 
-    /// Returns whether this grant allows `right` in a collection; `None` stands for all collections or all
-    /// keyspaces.
-    fn allows(&self, right: Right, keyspace: Option<&KeyspaceName>, collection: Option<&[u8]>) -> bool {
+    /// Returns the prefix of the keys that may be written; `None` stands for all keys.
+    #[must_use]
+    pub fn keys(&self) -> Option<&[u8]> {
+        self.keys.as_deref()
+    }
+
+    /// Returns whether this grant allows an action.
+    #[must_use]
+    pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
         right <= self.right
-            && (self.keyspace.is_none() || self.keyspace.as_ref() == keyspace)
+            && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
             && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| is_within(whole, part)))
+            && self.keys().is_none_or(|prefix| right == Right::Read || key.is_some_and(|key| key.starts_with(prefix)))
     }
 }
 
@@ -103,15 +120,20 @@ impl FromStr for Grant {
         let (right, part) = text.split_once(':').ok_or_else(wrong)?;
         let rights = [Right::Read, Right::Write, Right::Admin];
         let right = rights.into_iter().find(|known| known.name() == right).ok_or_else(wrong)?;
+        let (part, keys) = part.split_once(KEYS_MARK).map_or((part, None), |(part, keys)| (part, Some(keys)));
+        let keys = keys.map(|encoded| Bytes::from(decode_part(encoded)));
+        if keys.as_ref().is_some_and(|prefix| right != Right::Write || !(1..=KEY_BYTES_MAX).contains(&prefix.len())) {
+            return Err(wrong());
+        }
         let (keyspace, collection) = part.split_once('/').map_or((part, None), |(name, rest)| (name, Some(rest)));
         let collection = collection.map(|encoded| Bytes::from(decode_part(encoded)));
-        if keyspace == "*" && collection.is_none() {
+        if keyspace == "*" && collection.is_none() && keys.is_none() {
             return Ok(Self::everywhere(right));
         }
         if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len())) {
             return Err(wrong());
         }
-        Ok(Self { right, keyspace: Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?), collection })
+        Ok(Self { right, keyspace: Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?), collection, keys })
     }
 }
 
@@ -133,70 +155,8 @@ impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.right.name(), self.keyspace.as_ref().map_or("*", KeyspaceName::as_str))?;
         // `/` separates the parts of an address, but not of a grant, so it does not need to be encoded.
-        self.collection.as_ref().map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))
-    }
-}
-
-/// The rights of one client. Clones share them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rights(Option<Arc<[Grant]>>);
-
-impl Rights {
-    /// All rights: access control is off, or an operator asks.
-    pub const ALL: Self = Self(None);
-
-    /// Returns the rights that these grants give.
-    #[must_use]
-    pub fn of(grants: &[Grant]) -> Self {
-        Self(Some(grants.into()))
-    }
-
-    /// Checks a right to a collection; `None` stands for the whole keyspace.
-    ///
-    /// # Errors
-    /// `forbidden`, with the missing grant.
-    pub fn check(&self, right: Right, keyspace: &KeyspaceName, collection: Option<&[u8]>) -> Result<(), RequestError> {
-        let Self(Some(grants)) = self else { return Ok(()) };
-        if grants.iter().any(|grant| grant.allows(right, Some(keyspace), collection)) {
-            return Ok(());
-        }
-        let collection = collection.filter(|name| !name.is_empty()).map(Bytes::copy_from_slice);
-        let grant = Grant { right, keyspace: Some(keyspace.clone()), collection };
-        Err(RequestError::Forbidden { grant: grant.to_string() })
-    }
-
-    /// Checks a right to all data and to the cluster itself.
-    ///
-    /// # Errors
-    /// `forbidden`, with the missing grant.
-    pub fn check_everywhere(&self, right: Right) -> Result<(), RequestError> {
-        let Self(Some(grants)) = self else { return Ok(()) };
-        let needed = Grant::everywhere(right);
-        if grants.iter().any(|grant| grant.covers(&needed)) {
-            Ok(())
-        } else {
-            Err(RequestError::Forbidden { grant: needed.to_string() })
-        }
-    }
-
-    /// Returns whether any grant concerns this keyspace. Then the client may look up its id and settings.
-    #[must_use]
-    pub fn reach(&self, keyspace: &KeyspaceName) -> bool {
-        let is_there = |grant: &Grant| grant.keyspace.as_ref().is_none_or(|name| name == keyspace);
-        self.0.as_ref().is_none_or(|grants| grants.iter().any(is_there))
-    }
-
-    /// Returns the number of grants; 0 for `ALL`.
-    #[must_use]
-    pub fn grants_count(&self) -> usize {
-        self.0.as_ref().map_or(0, |grants| grants.len())
-    }
-
-    /// Returns whether the rights include all of these grants.
-    #[must_use]
-    pub fn cover(&self, others: &[Grant]) -> bool {
-        let is_covered = |grants: &[Grant], other: &Grant| grants.iter().any(|grant| grant.covers(other));
-        self.0.as_ref().is_none_or(|grants| others.iter().all(|other| is_covered(grants, other)))
+        self.collection.as_ref().map_or(Ok(()), |name| write!(f, "/{}", encode_part(name).replace("%2F", "/")))?;
+        self.keys().map_or(Ok(()), |prefix| write!(f, "{KEYS_MARK}{}", encode_part(prefix)))
     }
 }
 
@@ -305,7 +265,8 @@ impl Credential {
                 reason: "the name of a credential must not contain control characters".into(),
             });
         }
-        if BUILT_IN_TENANTS.iter().any(|(_, name)| *name == self.name) {
+        let is_of_policy = self.name == ANONYMOUS_TENANT || self.name.starts_with(ISSUER_TENANT_PREFIX);
+        if is_of_policy || BUILT_IN_TENANTS.iter().any(|(_, name)| *name == self.name) {
             return Err(RequestError::BadRequest { reason: format!("the name `{}` is reserved", self.name) });
         }
         if self.name.len() > NAME_BYTES_MAX {
@@ -355,6 +316,8 @@ pub fn token_hash(token: &str) -> [u8; 32] {
 /// The tenants that have no credential, with their names in metrics.
 pub const BUILT_IN_TENANTS: [(Tenant, &str); 2] =
     [(Tenant::OPERATOR, "(operator)"), (Tenant::BACKGROUND, "(background)")];
+/// Precedes the prefix of keys in the text of a grant.
+pub(crate) const KEYS_MARK: &str = " keys=";
 /// Prefix of all tokens, so that people and secret scanners recognize them.
 pub const TOKEN_PREFIX: &str = "shoal_";
 /// Longest name of a credential in bytes.
@@ -384,6 +347,11 @@ mod tests {
             ("write:app/user:ada", "write:app/user:ada/lists", true),
             ("write:app/user:ada", "write:app/user:adam", false),
             ("write:app/user:ada", "write:app/user", false),
+            ("write:app/c", "write:app/c keys=ada:", true),
+            ("write:app/c keys=ada:", "read:app/c", true),
+            ("write:app/c keys=ada:", "write:app/c:d keys=ada:1", true),
+            ("write:app/c keys=ada:", "write:app/c keys=ada", false),
+            ("write:app/c keys=ada:", "write:app/c", false),
         ];
         for (one, other, expected) in cases {
             assert_eq!(grant(one).covers(&grant(other)), expected, "{one} over {other}");
@@ -393,8 +361,11 @@ mod tests {
 
     #[test]
     fn a_grant_can_be_written_and_read() {
-        for text in ["admin:*", "read:app", "write:app/user:ada/lists", "write:app/%FF%20"] {
+        for text in ["admin:*", "read:app", "write:app/user:ada/lists", "write:app/%FF%20", "write:app keys=a%20:"] {
             assert_eq!(grant(text).to_string(), text);
+        }
+        for text in ["read:app keys=a", "admin:app keys=a", "write:* keys=a", "write:app/c keys="] {
+            assert!(text.parse::<Grant>().is_err(), "{text}");
         }
         for text in ["", "read", "read:", "own:app", "read:App", "read:*/a", "read:app/", " read:app"] {
             assert_eq!(text.parse::<Grant>(), Err(GrantError { text: text.into() }));

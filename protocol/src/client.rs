@@ -198,6 +198,12 @@ pub enum ClientResponse {
     /// The weights and quotas of all valid credentials, by name.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Limits(std::collections::BTreeMap<String, crate::access::TenantLimits>),
+    /// The access policy, for `Policy::from_json`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Policy(String),
+    /// The user and the grants of the caller.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Caller(Box<crate::access::CallerInfo>),
     /// The outcome of a conditional write.
     Decided(Outcome),
     /// The rate limit of repair that the cluster has now.

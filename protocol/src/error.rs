@@ -284,6 +284,12 @@ impl From<ValidationError> for RequestError {
 }
 
 impl RequestError {
+    /// Returns `unauthenticated` for a caller that has presented no token.
+    #[must_use]
+    pub fn token_needed() -> Self {
+        Self::Unauthenticated { reason: "a token is needed".into() }
+    }
+
     /// Returns `Overloaded` with the usual delay of the resource.
     #[must_use]
     pub const fn overloaded(resource: Resource) -> Self {

@@ -29,6 +29,7 @@ pub mod member;
 mod msgpack;
 pub mod object;
 pub mod peer;
+pub mod policy;
 pub mod query;
 pub mod quota;
 pub mod repair;

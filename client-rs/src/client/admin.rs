@@ -371,7 +371,11 @@ impl Engine {
     }
 
     /// Sends a request that does not concern a key.
-    async fn cluster_request(&self, request: ClientRequest, repeat: Repeat) -> Result<ClientResponse, Error> {
+    pub(super) async fn cluster_request(
+        &self,
+        request: ClientRequest,
+        repeat: Repeat,
+    ) -> Result<ClientResponse, Error> {
         let deadline = self.deadline(None);
         let session = self.session(deadline).await?;
         let call = Call { request, repeat, partition: None, deadline, again: false };

@@ -30,6 +30,7 @@ mod lookups;
 mod membership;
 mod metadata;
 mod peers;
+mod policy;
 mod quotas;
 mod rebalancing;
 mod refilling;

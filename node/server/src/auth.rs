@@ -27,10 +27,11 @@ use shoal_protocol::access::{Credential, Proof, Rights, TOKEN_PREFIX, token, tok
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::CredentialId;
+use shoal_protocol::policy::Policy;
 use shoal_protocol::time::WallTime;
 
 use self::secret::{ClusterSecret, ClusterSecrets};
-use crate::limits::connection_limit::{ClientKey, ConnectionPermit};
+use crate::limits::connection_limit::{ClientKey, ConnectionPermit, network};
 
 /// Whether clients need an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,6 +177,17 @@ impl Authenticator {
         Self { operators, audience: access.token_audience.clone() }
     }
 
+    /// Recognizes a caller without any token as anonymous, if the policy admits such callers.
+    pub(crate) fn admit_anonymous(&self, credentials: &PresentedCredentials, policy: &Arc<Policy>) {
+        let PresentedToken { token: None, address, verdict, .. } = &*credentials.shown else { return };
+        if self.operators.is_some()
+            && verdict.get().is_none()
+            && let Some(principal) = Principal::anonymous(policy, address.map(network))
+        {
+            let _ = verdict.set(Ok(Arc::new(Principal { address: *address, ..principal })));
+        }
+    }
+
     /// Finds the principal of some credentials, given the registered tokens and keys. The first result is
     /// kept. The node checks later whether the token was revoked since (`Node::check_proof`).
     pub(crate) fn recognize<'a>(
@@ -198,7 +210,7 @@ impl Authenticator {
         let Some(operators) = &self.operators else { return Ok(Principal::operator()) };
 
         let refused = |reason: &str| RequestError::Unauthenticated { reason: reason.into() };
-        let token = shown.token.as_ref().ok_or_else(|| refused("a token is needed"))?;
+        let token = shown.token.as_ref().ok_or_else(RequestError::token_needed)?;
         if !shown.is_private {
             return Err(refused(
                 "without encryption, tokens are taken only from loopback and `trusted_proxies`; use https",

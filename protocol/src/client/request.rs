@@ -186,6 +186,15 @@ pub enum AccessRequest {
         /// The credential's id.
         id: CredentialId,
     },
+    /// Return the access policy. Response: `Policy`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Policy,
+    /// Replace the access policy by this result of `Policy::to_json`. Response: `Policy`, once a majority has stored it.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    SetPolicy(String),
+    /// Describe the caller to itself. Response: `Caller`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Caller,
     /// List the weights and quotas. Response: `Limits`.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Limits,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, Scan, ScanScope};
-use crate::access::Right;
-use crate::address::Place;
+use crate::access::{Action, Right};
+use crate::address::{KeyspaceName, Place};
 use crate::causality::{Context, EncodedContext};
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
@@ -19,6 +19,16 @@ pub struct Subject<'a> {
     pub keyspace: KeyspaceId,
     /// The collection (empty in a keyspace with layout `key`); `None` for all collections.
     pub collection: Option<&'a [u8]>,
+    /// The key; `None` for all keys.
+    pub key: Option<&'a [u8]>,
+}
+
+impl<'a> Subject<'a> {
+    /// Returns the action that rights must allow, given the name of the keyspace.
+    #[must_use]
+    pub const fn action(self, keyspace: &'a KeyspaceName) -> Action<'a> {
+        Action { right: self.right, keyspace, collection: self.collection, key: self.key }
+    }
 }
 
 impl ClientRequest {
@@ -102,7 +112,9 @@ impl DataRequest {
             Self::Propose(proposal) if proposal.write.is_some() => at(Right::Write, &proposal.place),
             Self::Propose(proposal) => at(Right::Read, &proposal.place),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
-            Self::Backup(request) => Subject { right: Right::Read, keyspace: request.keyspace(), collection: None },
+            Self::Backup(request) => {
+                Subject { right: Right::Read, keyspace: request.keyspace(), collection: None, key: None }
+            }
             Self::Scan(scan) => scope_of(scan),
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::Find(find) => scope_of(&find.scan),
@@ -113,6 +125,12 @@ impl DataRequest {
 }
 
 impl BatchItem {
+    /// Returns the data that the item concerns.
+    #[must_use]
+    pub fn subject(&self) -> Subject<'_> {
+        at(if matches!(self, Self::Get(_)) { Right::Read } else { Right::Write }, self.place())
+    }
+
     /// Returns the object.
     #[must_use]
     pub const fn place(&self) -> &Place {
@@ -194,7 +212,7 @@ pub fn check_batch(items: &[BatchItem]) -> Result<(), RequestError> {
 }
 
 fn at(right: Right, place: &Place) -> Subject<'_> {
-    Subject { right, keyspace: place.keyspace, collection: Some(&place.collection) }
+    Subject { right, keyspace: place.keyspace, collection: Some(&place.collection), key: Some(&place.key) }
 }
 
 fn scope_of(scan: &Scan) -> Subject<'_> {
@@ -202,5 +220,5 @@ fn scope_of(scan: &Scan) -> Subject<'_> {
         ScanScope::Collection(collection) => Some(&collection[..]),
         ScanScope::Partition(_) | ScanScope::Keyspace => None,
     };
-    Subject { right: Right::Read, keyspace: scan.keyspace, collection }
+    Subject { right: Right::Read, keyspace: scan.keyspace, collection, key: None }
 }

@@ -27,6 +27,7 @@ mod keyspaces;
 mod layouts;
 mod losses;
 mod peers;
+mod policy;
 mod quotas;
 #[cfg(test)]
 mod simulation;

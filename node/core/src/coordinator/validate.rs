@@ -37,7 +37,7 @@ pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataReq
     if matches!(request, DataRequest::Write(write) if write.is_restore) {
         rights.check_everywhere(Right::Admin)?;
     }
-    rights.check(subject.right, &keyspace(around, subject.keyspace)?.name, subject.collection)
+    rights.permit(subject.action(&keyspace(around, subject.keyspace)?.name))
 }
 
 /// Checks the lengths of a collection's name and of a key or key prefix.

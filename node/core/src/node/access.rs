@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use shoal_protocol::access::{Credential, Right, Rights};
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest};
+use shoal_protocol::client::{
+    AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, CredentialId, NodeId, Tenant};
@@ -66,6 +68,13 @@ impl Principal {
     pub fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
         let rights = &self.rights;
         match request {
+            // Anybody can be a user or anonymous. These requests describe the nodes, and most make all of them work.
+            ClientRequest::Cluster(ClusterRequest::Status | ClusterRequest::Explain { .. })
+            | ClientRequest::Keyspace(KeyspaceRequest::Indexes { request: IndexRequest::List, .. })
+                if rights.policy().is_some() =>
+            {
+                rights.check_everywhere(Right::Read)
+            }
             ClientRequest::Keyspace(request) => match request {
                 KeyspaceRequest::Indexes { name, request: IndexRequest::Create { .. } | IndexRequest::Drop { .. } }
                 | KeyspaceRequest::Set { name, .. }
@@ -73,6 +82,9 @@ impl Principal {
                 KeyspaceRequest::Show { name } | KeyspaceRequest::Indexes { name, request: IndexRequest::List } => {
                     if rights.reach(name) {
                         Ok(())
+                    } else if rights.is_anonymous() {
+                        // The lookup may precede a write.
+                        Err(RequestError::token_needed())
                     } else {
                         rights.check(Right::Read, name, None)
                     }
@@ -94,6 +106,9 @@ impl Principal {
                 // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
                 ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
             },
+            ClientRequest::Access(AccessRequest::Caller) => Ok(()),
+            // A backup needs it, and it holds no secret.
+            ClientRequest::Access(AccessRequest::Policy) => rights.check_everywhere(Right::Read),
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
             ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
@@ -160,11 +175,19 @@ impl Node {
     /// Checks that a caller's credentials are still valid.
     ///
     /// # Errors
-    /// `unauthenticated`: the token has expired, or it or its signing key was revoked.
+    /// `unauthenticated`: the token has expired, or it or its signing key was revoked. `not_serving`: the rights are from
+    /// an earlier policy, and the same token may do on a new connection.
     pub fn check_proof(&self, now: Now, principal: &Principal) -> Result<(), RequestError> {
         let outdated = |reason: &str| Err(RequestError::Unauthenticated { reason: reason.into() });
         if principal.expires_at.is_some_and(|end| end <= now.wall) {
             return outdated("the token has expired");
+        }
+        if principal
+            .rights
+            .policy()
+            .is_some_and(|policy| !std::ptr::eq(policy, &**self.policy()) && *policy != **self.policy())
+        {
+            return Err(RequestError::NotServing { reason: "the policy has changed: connect again".into() });
         }
         if principal.credential.is_some_and(|id| self.credential(id).is_none()) {
             return outdated("the token was revoked");
@@ -203,8 +226,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::backup::BackupRequest;
     use shoal_protocol::client::{
-        AccessRequest, BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope,
-        Write,
+        BatchItem, DataRequest, Find, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
     };
     use shoal_protocol::cluster::LayoutChange;
     use shoal_protocol::conditional::{Change, ConditionalWrite, IdempotencyKey, Proposal, Stamp, Version};
@@ -338,7 +360,10 @@ mod tests {
                 let (proof, grants) = (Proof::Token([1; 32]), vec![Grant::everywhere(Right::Admin)]);
                 AccessRequest::Add(Credential { name: "x".into(), proof, grants, expires_at: None })
             }
-            AccessRequest::Add(_) => AccessRequest::Limits,
+            AccessRequest::Add(_) => AccessRequest::Policy,
+            AccessRequest::Policy => AccessRequest::SetPolicy("{}".into()),
+            AccessRequest::SetPolicy(_) => AccessRequest::Caller,
+            AccessRequest::Caller => AccessRequest::Limits,
             AccessRequest::Limits => AccessRequest::SetLimits { name: "x".into(), change: Default::default() },
             AccessRequest::SetLimits { .. } => return None,
         })
@@ -387,7 +412,10 @@ mod tests {
         let mut rig = Rig::start(1);
         let place = Place { keyspace: rig.keyspace(), collection: Bytes::new(), key: "k".into() };
         // Every client needs these to find its way.
-        assert_eq!(allowed(&mut rig, "admin:other", &place), ["Keyspace List", "Cluster Routes", "Cluster Status"]);
+        assert_eq!(
+            allowed(&mut rig, "admin:other", &place),
+            ["Keyspace List", "Cluster Routes", "Cluster Status", "Access Caller"]
+        );
         let principal = Principal { rights: Rights::of(&["admin:other".parse().unwrap()]), ..Principal::operator() };
         assert_eq!(
             rig.request_as(principal, ClientRequest::Keyspace(KeyspaceRequest::List)),
@@ -398,7 +426,7 @@ mod tests {
     #[test]
     fn an_admin_of_one_collection_is_refused_every_request_about_another() {
         // Clients need the keyspace's id, which they find by its name.
-        let open = ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status"];
+        let open = ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status", "Access Caller"];
         for grant in ["admin:app/user:ada", "admin:app/user:bo", "admin:app/user:bob:lists", "admin:app/user:bobby"] {
             let mut rig = Rig::start(1);
             let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };

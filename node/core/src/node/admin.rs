@@ -78,6 +78,7 @@ impl Node {
         let request = self.routing.calls.fresh(Owner::Metadata);
         let report: Report = match command {
             IntentCommand::SetLimits(..) => Self::limits_report,
+            IntentCommand::SetPolicy(_) => Self::policy_report,
             IntentCommand::Register(_) | IntentCommand::Revoke(_) => Self::credentials_report,
             IntentCommand::SetRepairRate(_) => {
                 |node| ClientResponse::RepairRate(node.cluster.metadata.state().repair_rate())

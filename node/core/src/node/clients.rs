@@ -71,7 +71,9 @@ impl Node {
     pub fn check_session(&self, now: Now, grant: SessionGrant, principal: &Principal) -> Result<(), RequestError> {
         let (key, today) = self.session_key(now)?;
         if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
-            return Err(RequestError::SessionExpired);
+            // A client that has only lost its token must keep its session, and the writes that it has bound.
+            let is_anonymous = principal.rights.is_anonymous();
+            return Err(if is_anonymous { RequestError::token_needed() } else { RequestError::SessionExpired });
         }
         // After its last day of minting, a session can still repeat the operations that it bound before.
         session_lives(grant.actor, today)
@@ -119,6 +121,13 @@ impl Node {
             ClientRequest::Access(AccessRequest::List) => respond(tag, Ok(self.credentials_report()), out),
             ClientRequest::Access(AccessRequest::Add(credential)) => {
                 self.intend(now, waiting, IntentCommand::Register(credential), out);
+            }
+            ClientRequest::Access(AccessRequest::Policy) => respond(tag, Ok(self.policy_report()), out),
+            ClientRequest::Access(AccessRequest::SetPolicy(json)) => {
+                self.intend(now, waiting, IntentCommand::SetPolicy(json), out);
+            }
+            ClientRequest::Access(AccessRequest::Caller) => {
+                respond(tag, Ok(ClientResponse::Caller(Box::new(client.rights.describe()))), out);
             }
             ClientRequest::Access(AccessRequest::Limits) => respond(tag, Ok(self.limits_report()), out),
             ClientRequest::Access(AccessRequest::SetLimits { name, change }) => {

@@ -3,10 +3,12 @@
 //! Shape: `metadata.rs` and `membership.rs` keep these values up to date. Modules get read-only views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_gossip::Gossip;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::policy::Policy;
 use shoal_protocol::time::{Calendar, Day, Instant, Now, WallTime};
 use shoal_storage::rules::Rule;
 
@@ -23,6 +25,8 @@ pub(super) struct ClusterState {
     pub(super) rings: Option<Rings>,
     /// The newest store generation of each holder that is catching up, from the durable cluster metadata.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
+    /// The access policy of the durable cluster metadata.
+    pub(super) policy: Arc<Policy>,
     pub(super) peers: Membership,
     pub(super) quotas: Quotas,
 }
@@ -58,7 +62,14 @@ impl ClusterState {
             failed_seeds: BTreeMap::new(),
             has_left: false,
         };
-        Self { metadata, rings: None, replaced: BTreeMap::new(), peers, quotas: Quotas::default() }
+        Self {
+            metadata,
+            rings: None,
+            replaced: BTreeMap::new(),
+            policy: Arc::default(),
+            peers,
+            quotas: Quotas::default(),
+        }
     }
 
     /// Returns what coordinator and proposer know; `None` until there is a layout.

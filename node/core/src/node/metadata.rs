@@ -155,7 +155,7 @@ impl Node {
     /// Updates everything that follows from the durable cluster metadata.
     pub(super) fn metadata_changed(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.cluster.replaced = self.cluster.metadata.state().replaced();
-        self.budget.set_limits(self.cluster.metadata.state().tenant_limits());
+        self.follow_policy();
         self.follow_clocks(now.instant);
         // No request may be served at a new horizon before the partitions that are behind it are known.
         self.run_gc(now, gc::Input::HorizonKnown, out);

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use shoal_core::node::Principal;
-use shoal_protocol::access::{Grant, token_hash};
-use shoal_protocol::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
+use shoal_protocol::access::token_hash;
+use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::time::WallTime;
 use shoal_storage::table::Table;
@@ -65,10 +65,10 @@ impl MetadataCache {
     pub(crate) fn keep_principal(&self, credentials: &PresentedCredentials) {
         let shown = &*credentials.shown;
         let (Some(_), Some(Ok(principal))) = (&shown.permit, shown.verdict.get()) else { return };
-        // Hash tables can be half empty. The collections of a user's grants are shorter than its token.
+        // Hash tables can be half empty. The description of a user is shorter than its token.
         let bytes = 2 * size_of::<(TokenKey, Principal)>()
             + principal.name.len()
-            + principal.rights.grants_count() * (size_of::<Grant>() + KEYSPACE_BYTES_MAX)
+            + principal.rights.bytes_count()
             + shown.token.as_ref().map_or(0, String::len);
 
         let (key, mut entries) = (TokenKey::of(shown), self.write());

@@ -19,6 +19,7 @@ mod documents;
 mod indexes;
 mod keyspaces;
 mod listing;
+mod me;
 mod operation;
 mod parameters;
 mod queries;
@@ -143,6 +144,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/quotas", get(quotas::list)),
         ("patch", "/v1/quotas", patch(quotas::change)),
         ("get", "/v1/status", get(cluster::status)),
+        ("get", "/v1/me", get(me::show)),
         ("get", "/v1/members", get(cluster::members)),
         ("get", "/v1/layouts", get(cluster::layouts)),
         ("get", "/v1/history", get(super::history::show)),

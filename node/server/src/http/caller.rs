@@ -14,7 +14,8 @@ use shoal_core::admission::Account;
 use shoal_protocol::access::Right;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{
-    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest, SessionGrant,
+    AccessRequest, ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest,
+    SessionGrant,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::index::IndexRequest;
@@ -104,6 +105,7 @@ impl HttpCaller {
         let is_report = matches!(
             request,
             ClientRequest::Cluster(_)
+                | ClientRequest::Access(AccessRequest::Caller)
                 | ClientRequest::Keyspace(KeyspaceRequest::List | KeyspaceRequest::Indexes { .. })
         ) && !may_write(&request);
         let no_response = if may_write(&request) {
@@ -119,6 +121,12 @@ impl HttpCaller {
         self.held.add(held);
         if is_report && result.is_ok() {
             self.held.add_report(&self.authorize(None).await?);
+        }
+        // HTTP has 401 for what a token might allow. Besides, the refused read may be the first step of a write.
+        if matches!(result, Err(RequestError::Forbidden { .. }))
+            && self.credentials.principal().is_some_and(|principal| principal.rights.is_anonymous())
+        {
+            return Ok(Err(RequestError::token_needed()));
         }
         Ok(result)
     }
@@ -167,13 +175,16 @@ fn may_write(request: &ClientRequest) -> bool {
                     | ClusterRequest::Quotas(QuotaRequest::Set { .. })
             )
         }
+        ClientRequest::Access(AccessRequest::Caller) => false,
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,
     }
 }
 
+/// Returns the token of a request. A header of another form is an invalid token, so its caller is not anonymous.
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
-    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+    let parts = headers.get(AUTHORIZATION)?.to_str().unwrap_or_default().split_once(' ');
+    let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    Some(bearer.map_or("", |(_, token)| token.trim()).to_owned())
 }
 
 /// Deadline of requests that do not set one, in ms.

@@ -3,6 +3,7 @@
 //! Invariant: ids are texts of hex digits; durations are in seconds (`_s`), times in milliseconds since 1970
 //! (`_at`), sizes in bytes.
 
+mod caller;
 mod explain;
 mod gc;
 mod gone;
@@ -14,6 +15,7 @@ mod repair;
 mod value;
 mod versioning;
 
+pub use caller::caller;
 pub use explain::{ExplainedKey, role};
 pub use gc::{date, purged};
 pub use gone::{Gone, Range};

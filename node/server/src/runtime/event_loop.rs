@@ -156,8 +156,8 @@ impl EventLoop<'_> {
                 self.handle(Input::Resume { worker: self.node.id() });
             }
             self.end_abandoned_requests();
-            self.token_checks.run_if_due(began, |principal| self.node.read().check_proof(self.node.now(), principal));
             self.perform();
+            self.check_tokens(began);
             if !self.awaiting.is_empty() || self.stage != StopStage::Serving {
                 self.tell_if_serving();
                 self.continue_stop();

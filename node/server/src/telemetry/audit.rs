@@ -237,7 +237,10 @@ fn change(request: &ClientRequest) -> Option<String> {
             }
             AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
             AccessRequest::SetLimits { name, change } => Some(format!("set limits of {name:.255}: {change:?}")),
-            AccessRequest::List | AccessRequest::Limits => None,
+            AccessRequest::SetPolicy(json) => {
+                Some(format!("apply policy {:?}", &json[..json.floor_char_boundary(POLICY_BYTES_MAX)]))
+            }
+            AccessRequest::List | AccessRequest::Limits | AccessRequest::Policy | AccessRequest::Caller => None,
         },
         ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
         ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
@@ -252,6 +255,8 @@ fn change(request: &ClientRequest) -> Option<String> {
 
 /// Most principals whose omitted lines are counted.
 const UNTOLD_COUNT_MAX: usize = 1_024;
+/// Most bytes of a policy in a line; guess: enough for a usual one.
+const POLICY_BYTES_MAX: usize = 4 << 10;
 /// Most bytes of a refusal in a line; enough for every text without a long name.
 const ERROR_BYTES_MAX: usize = 200;
 /// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.

@@ -65,6 +65,7 @@ struct WireState {
     limits: BTreeMap<String, (u64, TenantLimits)>,
     revoked: Vec<CredentialId>,
     repair_rate: (u64, RateOverride),
+    policy: (u64, String),
     #[serde(default, skip_serializing_if = "Stability::is_empty")]
     stability: Stability,
 }
@@ -115,6 +116,7 @@ pub(super) fn encode(state: &MetadataState) -> Vec<u8> {
         limits: state.credentials.limits.clone(),
         revoked: state.credentials.revoked.read().into_iter().collect(),
         repair_rate: state.repair_rate,
+        policy: state.policy.clone(),
         stability: state.stability.clone(),
     };
 
@@ -163,6 +165,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetadataState, StateError> {
             revoked: set(wire.revoked),
         },
         repair_rate: wire.repair_rate,
+        policy: wire.policy,
         stability: wire.stability,
     };
     state.prune();

@@ -48,6 +48,8 @@ pub enum IntentCommand {
     AcceptLoss(Vec<Actor>),
     Register(Credential),
     SetLimits(String, LimitsChange),
+    /// Replace the access policy by this JSON text.
+    SetPolicy(String),
     Revoke(CredentialId),
     SetRepairRate(RateOverride),
     Index(IndexCommand),
@@ -68,6 +70,7 @@ impl IntentCommand {
             Self::Set { .. }
                 | Self::Commit
                 | Self::SetLimits(..)
+                | Self::SetPolicy(_)
                 | Self::SetRepairRate(_)
                 | Self::Index(_)
                 | Self::SetQuota { .. }
@@ -163,6 +166,8 @@ enum Sought {
     Accepted(Vec<Actor>),
     /// The rate of repair, at this revision or a later one.
     RepairRate(u64),
+    /// The policy, at this revision or a later one.
+    Policy(u64),
     Index(IndexChange),
     Quota(KeyspaceId, QuotaStamp),
 }
@@ -184,6 +189,7 @@ impl Sought {
             Self::Quota(keyspace, stamp) => return state.has_quota_change(*keyspace, *stamp),
             Self::Index(change) => return change.is_in(&state.keyspaces),
             Self::RepairRate(revision) => return state.repair_rate.0 >= *revision,
+            Self::Policy(revision) => return state.policy.0 >= *revision,
             Self::Credential(id) => {
                 return state.credentials().contains_key(id) || state.credentials.revoked.contains(id);
             }
@@ -296,6 +302,7 @@ fn apply(command: IntentCommand, state: &mut MetadataState, peers: &MetadataPeer
         IntentCommand::SetLimits(name, change) => {
             state.credentials.set_limits(&name, change).map(|revision| Sought::Limits(name, revision))
         }
+        IntentCommand::SetPolicy(json) => state.set_policy(&json).map(Sought::Policy),
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
         IntentCommand::Index(command) => command.apply(&mut state.keyspaces).map(Sought::Index),
         IntentCommand::SetQuota { scope, bytes, store } => {

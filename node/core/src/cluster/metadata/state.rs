@@ -1,7 +1,7 @@
 //! The replicated state itself: one value with a join.
 //!
 //! What: proposals of first layouts with their votes, later layouts with the evidence for retiring them, the
-//! newest store of each member, keyspaces, credentials, the rate of repair, and what may be purged.
+//! newest store of each member, keyspaces, credentials, the policy, the rate of repair, and what may be purged.
 //! Join is commutative, associative and idempotent; equal states have equal bytes (`encoding`).
 //! The newest store of a member is a register with a count as its marker. A store that finds another one
 //! under its node's name writes its own above it, so no clock decides which is newer.
@@ -54,6 +54,8 @@ pub struct MetadataState {
     pub(super) credentials: Credentials,
     /// The number of changes of the rate, and its last value. The greater pair wins a join.
     pub(super) repair_rate: (u64, RateOverride),
+    /// The same for the access policy.
+    pub(super) policy: (u64, String),
     pub(super) stability: Stability,
 }
 
@@ -83,6 +85,9 @@ impl MetadataState {
         self.keyspaces.join(&other.keyspaces);
         self.credentials.join(&other.credentials);
         self.repair_rate = self.repair_rate.max(other.repair_rate);
+        if other.policy > self.policy {
+            self.policy.clone_from(&other.policy);
+        }
         self.stability.join(&other.stability);
 
         self.prune();

@@ -74,6 +74,8 @@ pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Layouts(_)
         | ClientResponse::Repair(_)
         | ClientResponse::Explained(_)
+        | ClientResponse::Policy(_)
+        | ClientResponse::Caller(_)
         | ClientResponse::Limits(_)
         | ClientResponse::Credentials(_)
         | ClientResponse::RepairRate(_)

@@ -14,7 +14,7 @@ export function tenantsPage(page) {
     const seconds = earlier && (performance.now() - earlier.at) / 1000;
     const rows = tenants.map((one) => useRow(one, earlier?.tenants.get(one.credential), seconds));
     earlier = { at: performance.now(), tenants: new Map(tenants.map((one) => [one.credential, one])) };
-    const advice = ['All users of a signing key count as one credential. Change its limits with ', make('code', {}, 'shoal token set'), '.'];
+    const advice = ['All users of a signing key or issuer count as one credential. Change its limits with ', make('code', {}, 'shoal token set'), ' or in the policy.'];
     return [table(HEADS, rows), remark('CPU is in percent of one processor. Refusals are counted since the node started. ', advice)];
   };
   const refresh = async (element, path, show) => update(element, await fetchJson(path).then(show, problem));

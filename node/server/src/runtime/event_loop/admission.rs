@@ -75,6 +75,7 @@ impl EventLoop<'_> {
         credentials: &PresentedCredentials,
     ) -> Result<Arc<Principal>, RequestError> {
         let is_new = credentials.principal().is_none();
+        self.common.authenticator.admit_anonymous(credentials, self.node.read().policy());
         let mut is_unknown = false;
         let found = self.common.authenticator.recognize(
             credentials,
@@ -97,6 +98,12 @@ impl EventLoop<'_> {
         let counted = credentials.belongs_to(|| self.node.read().budget().account(found.tenant));
         counted.inspect_err(|error| self.audit.throttled_client(now.instant, &found, error))?;
         Ok(found)
+    }
+
+    /// Ends the connections whose principals are no longer valid. Their refusals must have been queued before.
+    pub(super) fn check_tokens(&mut self, began: Instant) {
+        let node = self.node.read();
+        self.token_checks.run_if_due(began, node.policy(), |principal| node.check_proof(self.node.now(), principal));
     }
 
     /// Counts an action that is no request, such as a hello, for the rate of a credential.

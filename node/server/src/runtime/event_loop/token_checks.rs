@@ -1,9 +1,10 @@
-//! Ends the connections of clients whose token has expired or was revoked.
+//! Ends the connections of clients whose token has expired or was revoked, or whose rights are from an earlier policy.
 //!
 //! Why: the requests of such a client are refused, but its connection could still hold a permit and memory. They would count
 //! against a new token with the same name.
 //! Shape: the first failed check leaves the connection open, so that the client can finish its requests and move to a new
 //! token. The second one sends a goodbye. The third one closes a connection that has not read the goodbye.
+//! After a change of the policy the goodbye comes at once, because the client has no reason of its own to connect again.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use shoal_core::node::{ConnectionId, Principal};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::policy::Policy;
 use shoal_protocol::time::Instant;
 
 use crate::connection::outbox::Outbox;
@@ -21,6 +23,8 @@ use crate::connection::outbox::Outbox;
 pub(crate) struct TokenChecks {
     clients: BTreeMap<ConnectionId, CheckedClient>,
     due: Instant,
+    /// The policy of the last check.
+    policy: Arc<Policy>,
 }
 
 struct CheckedClient {
@@ -31,7 +35,7 @@ struct CheckedClient {
 
 impl TokenChecks {
     pub(super) fn add(&mut self, connection: ConnectionId, principal: &Arc<Principal>, outbox: &Rc<Outbox>) {
-        if principal.credential.is_some() || principal.expires_at.is_some() {
+        if principal.credential.is_some() || principal.expires_at.is_some() || principal.rights.policy().is_some() {
             let (principal, outbox) = (Arc::clone(principal), Rc::clone(outbox));
             self.clients.insert(connection, CheckedClient { principal, outbox, failed_count: 0 });
         }
@@ -45,18 +49,24 @@ impl TokenChecks {
         (!self.clients.is_empty()).then_some(self.due)
     }
 
-    /// Checks all tokens with `check`, if that is due.
-    pub(super) fn run_if_due(&mut self, now: Instant, check: impl Fn(&Principal) -> Result<(), RequestError>) {
-        if self.next_deadline().is_none_or(|due| now < due) {
+    /// Checks all tokens with `check`, if that is due or the policy has changed.
+    pub(super) fn run_if_due(
+        &mut self,
+        now: Instant,
+        policy: &Arc<Policy>,
+        check: impl Fn(&Principal) -> Result<(), RequestError>,
+    ) {
+        if self.next_deadline().is_none_or(|due| now < due && Arc::ptr_eq(policy, &self.policy)) {
             return;
         }
-        self.due = now + CHECK_EVERY;
+        (self.due, self.policy) = (now + CHECK_EVERY, Arc::clone(policy));
         for client in self.clients.values_mut() {
             let Err(error) = check(&client.principal) else {
                 client.failed_count = 0;
                 continue;
             };
-            client.failed_count = client.failed_count.saturating_add(1);
+            let least = if matches!(error, RequestError::NotServing { .. }) { 2 } else { 1 };
+            client.failed_count = client.failed_count.saturating_add(1).max(least);
             match client.failed_count {
                 1 => {}
                 2 => client.outbox.end_with(&error),

@@ -1,0 +1,63 @@
+//! The access policy of the cluster, and the identity of this client under it (docs/login.md).
+
+use shoal_protocol::access::CallerInfo;
+use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::id::ReplicationClass;
+use shoal_protocol::object::Conflict;
+use shoal_protocol::policy::{ACCESS_KEYSPACE, Policy};
+
+use super::Client;
+use super::operate::not_a;
+use crate::error::Error;
+use crate::retry::Repeat;
+
+impl Client {
+    /// Replaces the policy. Returns once a majority and every reachable node have stored it. If the policy has groups, the
+    /// keyspace `access` is created first, unless it exists.
+    ///
+    /// # Errors
+    /// `forbidden` without `admin:*`. `bad_request`: `access` is not a consistent keyspace with layout `key`. After
+    /// `unavailable` the old policy holds; after `unknown`, call `policy`.
+    pub async fn apply_policy(&self, policy: &Policy) -> Result<(), Error> {
+        if !policy.file().group.is_empty() {
+            match self.show_keyspace(ACCESS_KEYSPACE).await {
+                Err(error) if error.code() == "unknown_keyspace" => {
+                    self.create_keyspace(ACCESS_KEYSPACE, ACCESS).await?
+                }
+                shown => shown?,
+            };
+        }
+        let request = ClientRequest::Access(AccessRequest::SetPolicy(policy.to_json().into()));
+        self.engine.cluster_request(request, Repeat::CountsAgain).await.map(drop)
+    }
+
+    /// Returns the policy as one node knows it; the default one if none was applied.
+    ///
+    /// # Errors
+    /// `forbidden` without `read:*`, or `config` if the policy has settings of a newer version.
+    pub async fn policy(&self) -> Result<Policy, Error> {
+        let response = self.engine.cluster_request(ClientRequest::Access(AccessRequest::Policy), Repeat::Reads).await?;
+        let ClientResponse::Policy(json) = response else { return Err(not_a("policy")) };
+        Policy::from_json(&json).map_err(|error| Error::Config { reason: error.to_string() })
+    }
+
+    /// Returns the user and the grants of this client's token.
+    ///
+    /// # Errors
+    /// `unauthenticated`, or no node responded.
+    pub async fn caller(&self) -> Result<CallerInfo, Error> {
+        let response = self.engine.cluster_request(ClientRequest::Access(AccessRequest::Caller), Repeat::Reads).await?;
+        if let ClientResponse::Caller(caller) = response { Ok(*caller) } else { Err(not_a("caller")) }
+    }
+}
+
+/// A dictionary would keep the addresses of withdrawn invitations.
+const ACCESS: KeyspaceSpec = KeyspaceSpec {
+    class: ReplicationClass { n: 3, r: 0, w: 0 },
+    layout: KeyspaceLayout::Key,
+    conflict: Conflict::Refuse,
+    quorum: QuorumMode::Strict,
+    ttl_s: None,
+    ttl_max_s: None,
+    no_dictionary: true,
+};

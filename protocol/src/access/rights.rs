@@ -1,0 +1,238 @@
+//! The rights of one caller, and the decision whether they allow an action.
+//!
+//! Shape: every caller has grants. A user of an issuer and an anonymous caller also have the policy, whose roles can allow
+//! more. The decision reads nothing: where it depends on a group, it names the group.
+//! Source: docs/design/login.md#rights.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Grant, Right};
+use crate::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
+use crate::error::RequestError;
+use crate::policy::{Bindings, Claims, GroupId, Policy, User};
+
+/// The rights of one client. Clones share them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rights(Option<Arc<LimitedRights>>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LimitedRights {
+    grants: Vec<Grant>,
+    user: Option<User>,
+    policy: Option<Arc<Policy>>,
+}
+
+/// A caller, as a node has recognized it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallerInfo {
+    /// The user, if the token is from an issuer of the policy.
+    pub user: Option<User>,
+    /// The grants that depend on no group.
+    pub grants: Vec<Grant>,
+}
+
+/// What a caller wants to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Action<'a> {
+    /// The right that it needs.
+    pub right: Right,
+    /// The keyspace.
+    pub keyspace: &'a KeyspaceName,
+    /// The collection (empty in a keyspace with layout `key`); `None` for all collections.
+    pub collection: Option<&'a [u8]>,
+    /// The key; `None` for all keys.
+    pub key: Option<&'a [u8]>,
+}
+
+/// Whether rights allow an action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict<'a> {
+    /// A grant of the caller allows it.
+    Allowed,
+    /// Neither a grant nor any role allows it.
+    Forbidden,
+    /// Some role in this group would allow it.
+    DependsOn {
+        /// The kind that the group must have.
+        kind: &'a str,
+        /// The group that the collection names. It need not exist.
+        group: GroupId,
+    },
+}
+
+/// What a group says about a caller. The default gives no rights.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing<'a> {
+    /// The role of a member. One that the policy does not have gives nothing.
+    pub role: Option<&'a str>,
+    /// Whether the group is published.
+    pub is_public: bool,
+}
+
+impl Rights {
+    /// All rights: access control is off, or an operator asks.
+    pub const ALL: Self = Self(None);
+
+    /// Returns the rights that these grants give.
+    #[must_use]
+    pub fn of(grants: &[Grant]) -> Self {
+        Self(Some(Arc::new(LimitedRights { grants: grants.into(), user: None, policy: None })))
+    }
+
+    /// Returns the rights of a user, or else of an anonymous caller, under a policy.
+    #[must_use]
+    pub fn under(policy: &Arc<Policy>, CallerInfo { user, grants }: CallerInfo) -> Self {
+        Self(Some(Arc::new(LimitedRights { grants, user, policy: Some(Arc::clone(policy)) })))
+    }
+
+    /// Returns the rights of a token that the issuer with this name has signed. The caller has verified the token.
+    ///
+    /// # Errors
+    /// The reason for refusing the token: its `sub` is invalid, it does not meet `require`, or it gives more than 256 grants.
+    pub fn of_claims(policy: &Arc<Policy>, issuer: &str, claims: &Claims) -> Result<Self, String> {
+        let (user, grants) = policy.identify(issuer, claims)?;
+        Ok(Self::under(policy, CallerInfo { user: Some(user), grants }))
+    }
+
+    /// Returns the rights of a caller without a token.
+    #[must_use]
+    pub fn anonymous(policy: &Arc<Policy>) -> Self {
+        Self::under(policy, CallerInfo { user: None, grants: policy.anonymous_grants().collect() })
+    }
+
+    /// Returns the user, if the token is from an issuer of the policy.
+    #[must_use]
+    pub fn user(&self) -> Option<&User> {
+        self.0.as_ref()?.user.as_ref()
+    }
+
+    /// Returns the policy that gave these rights, if the caller is a user of an issuer or anonymous.
+    #[must_use]
+    #[inline]
+    pub fn policy(&self) -> Option<&Policy> {
+        self.0.as_ref()?.policy.as_deref()
+    }
+
+    /// Returns whether the caller has no token, and has its rights from the policy.
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        self.policy().is_some() && self.user().is_none()
+    }
+
+    /// Describes the caller to itself.
+    #[must_use]
+    pub fn describe(&self) -> CallerInfo {
+        let grants = self.0.as_ref().map_or_else(|| vec![Grant::everywhere(Right::Admin)], |own| own.grants.clone());
+        CallerInfo { user: self.user().cloned(), grants }
+    }
+
+    /// Decides an action as far as that is possible without a group.
+    #[must_use]
+    pub fn decide(&self, action: Action<'_>) -> Verdict<'_> {
+        if self.any(|grant| grant.allows(action)) {
+            return Verdict::Allowed;
+        }
+        let user = self.user().map(|user| user.id);
+        let mut templates = self.policy().into_iter().flat_map(|policy| policy.group_templates(user.is_some()));
+        let found = templates.find_map(|template| template.group_allowing(action, user));
+        found.map_or(Verdict::Forbidden, |(kind, group)| Verdict::DependsOn { kind, group })
+    }
+
+    /// Decides an action, given the caller's standing in the group on which it depends.
+    #[must_use]
+    pub fn allows_with(&self, action: Action<'_>, standing: Standing<'_>) -> bool {
+        match self.decide(action) {
+            Verdict::Allowed => true,
+            Verdict::Forbidden => false,
+            Verdict::DependsOn { kind, .. } => self.policy().is_some_and(|policy| {
+                let user = self.user().map(|user| user.id);
+                policy.templates_of(kind, standing).any(|template| template.group_allowing(action, user).is_some())
+            }),
+        }
+    }
+
+    /// Returns these rights with the grants that the caller has in some groups, each given with its kind.
+    #[must_use]
+    pub fn with_groups<'a>(&self, groups: impl IntoIterator<Item = (&'a str, GroupId, Standing<'a>)>) -> Self {
+        let (Some(mut wider), Some(policy)) = (self.0.as_deref().cloned(), self.policy()) else { return self.clone() };
+        for (kind, group, standing) in groups {
+            let bindings = Bindings { user: self.user().map(|user| user.id), group: Some(group), claim: None };
+            wider.grants.extend(policy.templates_of(kind, standing).filter_map(|template| template.grant(bindings)));
+        }
+        Self(Some(Arc::new(wider)))
+    }
+
+    /// Checks that a grant allows an action.
+    ///
+    /// # Errors
+    /// The `refusal`.
+    pub fn permit(&self, action: Action<'_>) -> Result<(), RequestError> {
+        if self.any(|grant| grant.allows(action)) { Ok(()) } else { Err(self.refusal(action)) }
+    }
+
+    /// Returns `forbidden`, with the missing grant. The write of an anonymous caller gets `unauthenticated`, so that
+    /// a client keeps it until it has a token.
+    #[must_use]
+    pub fn refusal(&self, Action { right, keyspace, collection, .. }: Action<'_>) -> RequestError {
+        if right != Right::Read && self.is_anonymous() {
+            return RequestError::token_needed();
+        }
+        let collection = collection.filter(|name| !name.is_empty()).map(Bytes::copy_from_slice);
+        let grant = Grant { right, keyspace: Some(keyspace.clone()), collection, keys: None };
+        RequestError::Forbidden { grant: grant.to_string() }
+    }
+
+    /// Checks a right to all keys of a collection; `None` stands for the whole keyspace.
+    ///
+    /// # Errors
+    /// The `refusal`.
+    pub fn check(&self, right: Right, keyspace: &KeyspaceName, collection: Option<&[u8]>) -> Result<(), RequestError> {
+        self.permit(Action { right, keyspace, collection, key: None })
+    }
+
+    /// Checks a right to all data and to the cluster itself.
+    ///
+    /// # Errors
+    /// `forbidden`, with the missing grant; `unauthenticated` for an anonymous caller.
+    pub fn check_everywhere(&self, right: Right) -> Result<(), RequestError> {
+        let needed = Grant::everywhere(right);
+        if self.any(|grant| grant.covers(&needed)) {
+            Ok(())
+        } else if self.is_anonymous() {
+            Err(RequestError::token_needed())
+        } else {
+            Err(RequestError::Forbidden { grant: needed.to_string() })
+        }
+    }
+
+    /// Returns whether any grant or possible role concerns this keyspace. Then the client may look up its id and settings.
+    #[must_use]
+    pub fn reach(&self, keyspace: &KeyspaceName) -> bool {
+        let has_role =
+            |policy: &Policy| policy.group_templates(self.user().is_some()).any(|one| one.keyspace == *keyspace);
+        self.any(|grant| grant.keyspace.as_ref().is_none_or(|name| name == keyspace))
+            || self.policy().is_some_and(has_role)
+    }
+
+    /// Returns the most memory that the grants take.
+    #[must_use]
+    pub fn bytes_count(&self) -> usize {
+        let names_bytes = |grant: &Grant| grant.collection.iter().chain(&grant.keys).map(Bytes::len).sum::<usize>();
+        let grants = self.0.iter().flat_map(|own| &own.grants);
+        grants.map(|grant| size_of::<Grant>() + KEYSPACE_BYTES_MAX + names_bytes(grant)).sum()
+    }
+
+    /// Returns whether the rights include all of these grants.
+    #[must_use]
+    pub fn cover(&self, others: &[Grant]) -> bool {
+        others.iter().all(|other| self.any(|grant| grant.covers(other)))
+    }
+
+    /// Returns whether some grant passes a test. `ALL` passes every one.
+    fn any(&self, test: impl FnMut(&Grant) -> bool) -> bool {
+        self.0.as_ref().is_none_or(|own| own.grants.iter().any(test))
+    }
+}

@@ -1,0 +1,177 @@
+//! The access policy: which identity providers the cluster trusts, and what their users, the members of groups and
+//! anonymous callers may do.
+//!
+//! Shape: `PolicyFile` is what an operator writes, and `Policy` its validated form, in which grants are templates and
+//! included roles are resolved. `access::Rights` applies it to one caller. Messages and the cluster metadata carry the
+//! file as JSON text, so decoding them validates nothing.
+//! Source: docs/design/login.md.
+//! Invariants: rights depend on addresses, never on values. A collection belongs to at most one group.
+
+mod file;
+mod identity;
+mod template;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
+pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
+pub(crate) use self::template::{Bindings, Template};
+use crate::access::{Grant, Standing, TenantLimits};
+use crate::address::KeyspaceName;
+
+/// A valid policy. The default one admits nobody.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    file: PolicyFile,
+    json: String,
+    revoke_within: Duration,
+    anonymous: Vec<Template>,
+    issuers: BTreeMap<String, Vec<Template>>,
+    /// By kind and role, with the grants of included roles.
+    roles: BTreeMap<String, BTreeMap<String, Vec<Template>>>,
+    keyspaces: BTreeSet<KeyspaceName>,
+    limits: BTreeMap<String, TenantLimits>,
+}
+
+/// Why a policy is invalid. Nothing was applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{setting}: {reason}")]
+pub struct PolicyError {
+    /// The path of the setting, such as `group.project.editor`.
+    pub setting: String,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
+impl PolicyError {
+    fn new(setting: &str, reason: impl ToString) -> Self {
+        Self { setting: setting.into(), reason: reason.to_string() }
+    }
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self::new(PolicyFile::default()).expect("an empty file breaks no rule")
+    }
+}
+
+impl Policy {
+    /// Validates a file.
+    ///
+    /// # Errors
+    /// The first setting that breaks a rule of docs/login.md.
+    pub fn new(file: PolicyFile) -> Result<Self, PolicyError> {
+        validation::validate(file)
+    }
+
+    /// Validates a file that is written as JSON.
+    ///
+    /// # Errors
+    /// As for `new`, or the text does not have the shape of a `PolicyFile`.
+    pub fn from_json(text: &str) -> Result<Self, PolicyError> {
+        Self::new(serde_json::from_str(text).map_err(|error| PolicyError::new("policy", error))?)
+    }
+
+    /// Returns the file as JSON, at most 64 KiB. Equal policies have equal texts.
+    #[must_use]
+    pub fn to_json(&self) -> &str {
+        &self.json
+    }
+
+    /// Returns the file from which the policy was made.
+    #[must_use]
+    pub const fn file(&self) -> &PolicyFile {
+        &self.file
+    }
+
+    /// Returns how long a copy of a group may allow requests.
+    #[must_use]
+    pub const fn revoke_within(&self) -> Duration {
+        self.revoke_within
+    }
+
+    /// Returns the issuer whose `url` is exactly this, with its name.
+    #[must_use]
+    pub fn issuer_of(&self, url: &str) -> Option<(&str, &Issuer)> {
+        self.file.issuer.iter().find(|(_, issuer)| issuer.url == url).map(|(name, issuer)| (name.as_str(), issuer))
+    }
+
+    /// Returns whether the policy has this kind of group.
+    #[must_use]
+    pub fn has_kind(&self, kind: &str) -> bool {
+        self.roles.contains_key(kind)
+    }
+
+    /// Returns whether a member of such a group can have this role. No member has `public`.
+    #[must_use]
+    pub fn has_role(&self, kind: &str, role: &str) -> bool {
+        role != PUBLIC_ROLE && self.roles.get(kind).is_some_and(|roles| roles.contains_key(role))
+    }
+
+    /// Returns how many groups of a kind a user may ever create.
+    #[must_use]
+    pub fn groups_max(&self, user: &User, kind: &str) -> u32 {
+        self.file.issuer.get(&user.issuer).and_then(|issuer| issuer.create.get(kind)).copied().unwrap_or(0)
+    }
+
+    /// Returns the keyspaces that the grants name.
+    #[must_use]
+    pub const fn keyspaces(&self) -> &BTreeSet<KeyspaceName> {
+        &self.keyspaces
+    }
+
+    /// Returns whether a caller without a token can be allowed anything.
+    #[must_use]
+    pub fn admits_anonymous(&self) -> bool {
+        !self.anonymous.is_empty() || self.group_templates(false).next().is_some()
+    }
+
+    /// Returns the weights and quotas of the issuers and of anonymous callers, by the names of their tenants.
+    #[must_use]
+    pub const fn tenant_limits(&self) -> &BTreeMap<String, TenantLimits> {
+        &self.limits
+    }
+
+    /// Returns the collections that, with those below them, hold the data of a group.
+    #[must_use]
+    pub fn prefixes(&self, kind: &str, group: GroupId) -> Vec<(KeyspaceName, String)> {
+        let templates = self.roles.get(kind).into_iter().flat_map(BTreeMap::values).flatten();
+        let distinct: BTreeSet<_> = templates.map(|one| (one.keyspace.clone(), one.prefix(group))).collect();
+        distinct.into_iter().collect()
+    }
+
+    pub(crate) fn anonymous_grants(&self) -> impl Iterator<Item = Grant> {
+        self.anonymous.iter().filter_map(|template| template.grant(Bindings::default()))
+    }
+
+    /// Returns the templates of all roles that a user, or else an anonymous caller, can have.
+    pub(crate) fn group_templates(&self, is_user: bool) -> impl Iterator<Item = &Template> {
+        self.roles.values().flatten().filter(move |(role, _)| is_user || *role == PUBLIC_ROLE).flat_map(|(_, all)| all)
+    }
+
+    /// Returns the templates that apply to a caller in a group of this kind.
+    pub(crate) fn templates_of(&self, kind: &str, standing: Standing<'_>) -> impl Iterator<Item = &Template> {
+        let roles = [standing.role.filter(|role| *role != PUBLIC_ROLE), standing.is_public.then_some(PUBLIC_ROLE)];
+        roles.map(|role| self.roles.get(kind)?.get(role?)).into_iter().flatten().flatten()
+    }
+}
+
+/// Returns the name of an issuer among the credentials of tenants and metrics.
+#[must_use]
+pub fn issuer_tenant(issuer: &str) -> String {
+    format!("{ISSUER_TENANT_PREFIX}{issuer}")
+}
+
+/// The consistent keyspace that holds the groups.
+pub const ACCESS_KEYSPACE: &str = "access";
+/// The role that administers a group. Every kind has it.
+pub const ADMIN_ROLE: &str = "admin";
+/// The role that all users and anonymous callers have in a published group.
+pub const PUBLIC_ROLE: &str = "public";
+/// The name of all anonymous callers among the credentials of tenants and metrics.
+pub const ANONYMOUS_TENANT: &str = "(anonymous)";
+pub(crate) const ISSUER_TENANT_PREFIX: &str = "issuer:";

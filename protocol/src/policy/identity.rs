@@ -1,0 +1,148 @@
+//! The ids of users and groups, and the user that the claims of a verified token describe.
+//!
+//! Source: docs/design/login.md#names. Invariant: an id has exactly one text, so it names exactly one collection.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use super::{Bindings, Policy};
+use crate::access::{Grant, NAME_BYTES_MAX, is_formatting};
+
+/// The claims of a JSON Web Token.
+pub type Claims = serde_json::Map<String, Json>;
+
+/// A user of an identity provider.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// The value of `{user}`.
+    pub id: UserId,
+    /// The provider's name in the policy.
+    pub issuer: String,
+    /// The e-mail address if the provider has verified it, with ASCII letters in lower case.
+    pub email: Option<String>,
+}
+
+/// The text is not the id of a user or a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an id has 32 hexadecimal digits in lower case")]
+pub struct InvalidId;
+
+macro_rules! hex_id {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $name(#[serde(with = "serde_bytes")] pub [u8; 16]);
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{:032x}", u128::from_be_bytes(self.0))
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(self, f)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = InvalidId;
+
+            fn from_str(text: &str) -> Result<Self, InvalidId> {
+                let Some((id, [])) = split_id(text.as_bytes()) else { return Err(InvalidId) };
+                Ok(Self(id))
+            }
+        }
+    };
+}
+
+hex_id! {
+    /// A hash of a provider's URL and a token's `sub`. Its text has 32 hexadecimal digits in lower case.
+    UserId
+}
+hex_id! {
+    /// The id of a group. Its text has 32 hexadecimal digits in lower case.
+    GroupId
+}
+
+impl UserId {
+    /// Returns the id of a provider's subject. Names of collections contain it, so the function can never change.
+    #[must_use]
+    pub fn of(issuer_url: &str, subject: &str) -> Self {
+        let length = (issuer_url.len() as u64).to_be_bytes();
+        let hash = blake3::derive_key("shoal user id", &[&length, issuer_url.as_bytes(), subject.as_bytes()].concat());
+        Self(*hash.first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+impl Policy {
+    /// Returns the user of a verified token with the grants that need no group, or the reason for refusing the token.
+    pub(crate) fn identify(&self, name: &str, claims: &Claims) -> Result<(User, Vec<Grant>), String> {
+        let (issuer, templates) =
+            self.file.issuer.get(name).zip(self.issuers.get(name)).ok_or("its issuer is not in the policy")?;
+        let subject = claims.get("sub").and_then(Json::as_str).filter(|text| is_plain(text));
+        let subject = subject.ok_or("its `sub` is not a text of 1 to 255 bytes without control characters")?;
+        for (claim, wanted) in &issuer.require {
+            if !values(claims, claim).contains(wanted) {
+                return Err(format!("its claim `{claim}` does not meet `issuer.{name}.require` of the policy"));
+            }
+        }
+
+        let id = UserId::of(issuer.former_url.as_ref().unwrap_or(&issuer.url), subject);
+        let email = values(claims, "email").first().and_then(Json::as_str).filter(|text| is_plain(text));
+        let user = User { id, issuer: name.into(), email: email.map(str::to_ascii_lowercase) };
+
+        let bindings = Bindings { user: Some(id), ..Bindings::default() };
+        let mut grants: BTreeSet<Grant> = self.anonymous_grants().collect();
+        for template in templates {
+            match template.claim() {
+                None => grants.extend(template.grant(bindings)),
+                Some(claim) => {
+                    let texts: BTreeSet<_> = values(claims, claim).iter().map(Json::as_str).collect();
+                    grants.extend(texts.into_iter().filter_map(|claim| template.grant(Bindings { claim, ..bindings })));
+                }
+            }
+            if grants.len() > USER_GRANTS_COUNT_MAX {
+                return Err(format!("its claims give more than {USER_GRANTS_COUNT_MAX} grants"));
+            }
+        }
+        Ok((user, grants.into_iter().collect()))
+    }
+}
+
+/// Returns the elements of a claim that is a list, or else its one value. Dots lead into nested objects, unless a claim has
+/// the whole name. An e-mail address that is not verified counts as missing, because users choose it freely.
+fn values<'a>(claims: &'a Claims, name: &str) -> &'a [Json] {
+    // Some providers write the boolean as a text.
+    if name == "email" && !claims.get("email_verified").is_some_and(|flag| *flag == true || *flag == "true") {
+        return &[];
+    }
+    let nested = || {
+        let (first, rest) = name.split_once('.')?;
+        rest.split('.').try_fold(claims.get(first)?, |value, field| value.get(field))
+    };
+    match claims.get(name).or_else(nested) {
+        Some(Json::Array(all)) => all,
+        Some(one) => std::slice::from_ref(one),
+        None => &[],
+    }
+}
+
+fn is_plain(text: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(is_formatting)
+}
+
+/// Reads the id with which a text begins, and returns it with the rest.
+pub(super) fn split_id(text: &[u8]) -> Option<([u8; 16], &[u8])> {
+    let (digits, rest) = text.split_at_checked(32)?;
+    let value = |digit: &u8| char::from(*digit).to_digit(16).filter(|_| !digit.is_ascii_uppercase());
+    let id = digits.iter().try_fold(0_u128, |id, digit| Some((id << 4) | u128::from(value(digit)?)))?;
+    Some((id.to_be_bytes(), rest))
+}
+
+/// Most grants of one user. Each request is compared with all of them.
+pub(super) const USER_GRANTS_COUNT_MAX: usize = 256;

@@ -1,0 +1,272 @@
+//! Grants with placeholders, such as `write:app/project:{group}:comments keys={user}:`.
+//!
+//! Shape: the collection is a list of segments, divided by `:`. A placeholder is a whole segment, and never the first.
+//! Source: docs/design/login.md#names.
+//! Invariant: the value of a placeholder contains neither `:` nor `/`, and is never parsed as a part of a grant.
+
+use bytes::Bytes;
+
+use super::identity::split_id;
+use super::{ACCESS_KEYSPACE, GroupId, UserId};
+use crate::access::{Action, Grant, KEYS_MARK, Right, is_within};
+use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Template {
+    right: Right,
+    pub(crate) keyspace: KeyspaceName,
+    /// Empty for the whole keyspace.
+    segments: Vec<TemplateSegment>,
+    /// The texts before and after `{user}` in `keys=`.
+    keys: Option<(String, String)>,
+}
+
+/// Equal placeholders draw their values from the same source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum TemplateSegment {
+    Literal(String),
+    User,
+    Group { kind: String },
+    Claim { issuer: String, name: String },
+}
+
+/// The part of the policy in which a template stands, with the name of its issuer or kind.
+#[derive(Clone, Copy)]
+pub(super) enum PolicySection<'a> {
+    Anonymous,
+    Issuer(&'a str),
+    Group(&'a str),
+}
+
+/// The values of placeholders.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Bindings<'a> {
+    pub(crate) user: Option<UserId>,
+    pub(crate) group: Option<GroupId>,
+    pub(crate) claim: Option<&'a str>,
+}
+
+impl Template {
+    pub(super) fn parse(text: &str, section: PolicySection<'_>) -> Result<Self, String> {
+        let (text, keys) = text.split_once(KEYS_MARK).map_or((text, None), |(text, keys)| (text, Some(keys)));
+        let (right, scope) = match text.split_once(':') {
+            Some(("read", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
+            Some(("read", scope)) => (Right::Read, scope),
+            Some(("write", scope)) => (Right::Write, scope),
+            Some(("admin", _)) => return Err("a policy cannot grant `admin`; create a token for that".into()),
+            _ => return Err("a grant begins with `read:` or `write:`".into()),
+        };
+        let (keyspace, collection) = scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
+        if keyspace == "*" {
+            return Err("a policy cannot grant `*`; name each keyspace".into());
+        }
+        let keyspace = KeyspaceName::new(keyspace).map_err(|error| error.to_string())?;
+        if keyspace.as_str() == ACCESS_KEYSPACE || keyspace.is_reserved() {
+            return Err(format!("the keyspace `{keyspace}` is reserved"));
+        }
+
+        let segments =
+            collection.into_iter().flat_map(split_segments).map(|text| TemplateSegment::parse(text, section));
+        let segments = segments.collect::<Result<_, _>>()?;
+        let template = Self { right, keyspace, segments, keys: keys.map(parse_keys).transpose()? };
+        template.check_placeholders(section)?;
+        Ok(template)
+    }
+
+    fn check_placeholders(&self, section: PolicySection<'_>) -> Result<(), &'static str> {
+        let count = |is_it: fn(&TemplateSegment) -> bool| self.segments.iter().filter(|one| is_it(one)).count();
+        let first = self.segments.iter().position(|one| !matches!(one, TemplateSegment::Literal(_)));
+        if first == Some(0) {
+            return Err("a placeholder cannot be the first segment; write for example `user:{user}`");
+        }
+        if count(|one| matches!(one, TemplateSegment::Claim { .. })) > 1 {
+            return Err("a grant has at most one `{claim.NAME}`");
+        }
+        let is_group = |one: &TemplateSegment| matches!(one, TemplateSegment::Group { .. });
+        if matches!(section, PolicySection::Group(_))
+            && (count(is_group) != 1 || self.segments.iter().position(is_group) != first)
+        {
+            return Err("a grant of a role has `{group}` once, as its first placeholder");
+        }
+        let shortest = Bindings { user: Some(UserId([0; 16])), group: Some(GroupId([0; 16])), claim: Some("a") };
+        self.grant(shortest).map(drop).ok_or("a collection or a key has at most 512 bytes")
+    }
+
+    /// Returns whether callers without a token may have this grant.
+    pub(super) fn suits_anonymous(&self) -> bool {
+        self.right == Right::Read && !self.segments.contains(&TemplateSegment::User)
+    }
+
+    /// Returns the name in `{claim.NAME}`.
+    pub(super) fn claim(&self) -> Option<&str> {
+        self.segments
+            .iter()
+            .find_map(|one| if let TemplateSegment::Claim { name, .. } = one { Some(&name[..]) } else { None })
+    }
+
+    /// Fills the placeholders. Returns `None` if a value is missing, empty or too long.
+    pub(crate) fn grant(&self, bindings: Bindings<'_>) -> Option<Grant> {
+        let collection = self.segments.iter().map(|one| one.text(bindings)).collect::<Option<Vec<_>>>()?.join(":");
+        let keys = match &self.keys {
+            Some((before, after)) => format!("{before}{}{after}", bindings.user?),
+            None => String::new(),
+        };
+        let present = |text: String| (!text.is_empty()).then(|| Bytes::from(text));
+        (collection.len() <= COLLECTION_BYTES_MAX && keys.len() <= KEY_BYTES_MAX).then(|| Grant {
+            right: self.right,
+            keyspace: Some(self.keyspace.clone()),
+            collection: present(collection),
+            keys: present(keys),
+        })
+    }
+
+    /// Returns the collection of a role's template up to `{group}`.
+    pub(super) fn prefix(&self, group: GroupId) -> String {
+        let literals = self.segments.iter().map_while(|one| one.text(Bindings::default()));
+        literals.chain([group.to_string()]).collect::<Vec<_>>().join(":")
+    }
+
+    /// Returns the kind and the id of the group in which this template allows a user's action. It allocates nothing.
+    pub(crate) fn group_allowing(&self, action: Action<'_>, user: Option<UserId>) -> Option<(&str, GroupId)> {
+        if action.right > self.right || *action.keyspace != self.keyspace {
+            return None;
+        }
+        if let Some((before, after)) = self.keys.as_ref().filter(|_| action.right != Right::Read) {
+            strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?.strip_prefix(after.as_bytes())?;
+        }
+
+        let (mut rest, mut found) = (action.collection?, None);
+        for (index, segment) in self.segments.iter().enumerate() {
+            if index > 0 {
+                rest = rest.strip_prefix(b":")?;
+            }
+            rest = match segment {
+                TemplateSegment::Literal(text) => rest.strip_prefix(text.as_bytes())?,
+                TemplateSegment::User => strip_user(rest, user)?,
+                TemplateSegment::Group { kind } => {
+                    let (id, rest) = split_id(rest)?;
+                    found = Some((kind.as_str(), GroupId(id)));
+                    rest
+                }
+                TemplateSegment::Claim { .. } => return None,
+            };
+        }
+        found.filter(|_| is_within(b"", rest))
+    }
+
+    /// Returns whether some collection fits both templates, while one of its segments has two meanings.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        // All that is below the id of a group belongs to it, whatever follows.
+        let mut is_ambiguous = false;
+        for (one, two) in self.segments.iter().zip(&other.segments).filter(|(one, two)| one != two) {
+            if !one.can_equal(two) || !two.can_equal(one) {
+                return false;
+            }
+            is_ambiguous = true;
+            if [one, two].iter().any(|segment| matches!(segment, TemplateSegment::Group { .. })) {
+                break;
+            }
+        }
+        is_ambiguous && self.keyspace == other.keyspace
+    }
+
+    /// Returns whether this template lets a user write keys that `owned` reserves for other users.
+    pub(super) fn bypasses_keys_of(&self, owned: &Self) -> bool {
+        let Some((theirs, _)) = &owned.keys else { return false };
+        let is_wider = owned.segments.starts_with(&self.segments);
+        let can_forge = match &self.keys {
+            None => is_wider,
+            Some((mine, _)) => {
+                // A longer text before the id matters only if it can pass for the beginning of an id.
+                let is_confusable = |long: &str, short: &str| {
+                    let rest = long.strip_prefix(short).unwrap_or_default();
+                    !rest.is_empty() && rest.bytes().take(32).all(|byte| byte.is_ascii_hexdigit())
+                };
+                is_wider && (is_confusable(mine, theirs) || is_confusable(theirs, mine))
+            }
+        };
+        can_forge && self.right == Right::Write && self.keyspace == owned.keyspace
+    }
+}
+
+impl TemplateSegment {
+    fn parse(text: &str, section: PolicySection<'_>) -> Result<Self, String> {
+        let placeholder = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        let Some(name) = placeholder.filter(|name| !name.contains(['{', '}'])) else {
+            return if !text.is_empty() && text.chars().all(is_literal) {
+                Ok(Self::Literal(text.into()))
+            } else {
+                Err(format!("the segment `{text}` is neither one placeholder nor a name of {LITERALS}"))
+            };
+        };
+        match (name, name.strip_prefix("claim.").filter(|name| !name.is_empty()), section) {
+            ("user", ..) => Ok(Self::User),
+            ("group", _, PolicySection::Group(kind)) => Ok(Self::Group { kind: kind.into() }),
+            ("group", ..) => Err("only the grants of roles have `{group}`".into()),
+            (_, Some(name), PolicySection::Issuer(issuer)) => {
+                Ok(Self::Claim { issuer: issuer.into(), name: name.into() })
+            }
+            (_, Some(_), _) => Err("only the grants of an issuer have `{claim.NAME}`".into()),
+            (_, None, _) => Err(format!("`{text}` is not `{{user}}`, `{{group}}` or `{{claim.NAME}}`")),
+        }
+    }
+
+    fn text(&self, bindings: Bindings<'_>) -> Option<String> {
+        match self {
+            Self::Literal(text) => Some(text.clone()),
+            Self::User => bindings.user.map(|id| id.to_string()),
+            Self::Group { .. } => bindings.group.map(|id| id.to_string()),
+            Self::Claim { .. } => bindings.claim.filter(|text| !text.is_empty()).map(escape),
+        }
+    }
+
+    /// Returns false if `other` is a literal that is no value of this segment.
+    fn can_equal(&self, other: &Self) -> bool {
+        let Self::Literal(text) = other else { return true };
+        match self {
+            Self::Literal(own) => own == text,
+            Self::User | Self::Group { .. } => text.parse::<UserId>().is_ok(),
+            Self::Claim { .. } => true,
+        }
+    }
+}
+
+/// Splits at each `:` outside of braces. The name of a claim can be a URL.
+fn split_segments(collection: &str) -> impl Iterator<Item = &str> {
+    let mut is_inside = false;
+    collection.split(move |c: char| {
+        is_inside = c == '{' || (is_inside && c != '}');
+        c == ':' && !is_inside
+    })
+}
+
+fn parse_keys(text: &str) -> Result<(String, String), String> {
+    let is_valid = |part: &str| part.chars().all(|c| c == ':' || is_literal(c));
+    match text.split_once("{user}") {
+        Some((before, after)) if is_valid(before) && is_valid(after) => Ok((before.into(), after.into())),
+        _ => Err(format!("`keys=` has `{{user}}` once, and otherwise only : {LITERALS}")),
+    }
+}
+
+fn is_literal(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "_-.~@+".contains(c)
+}
+
+fn strip_user(text: &[u8], user: Option<UserId>) -> Option<&[u8]> {
+    split_id(text).filter(|(id, _)| Some(UserId(*id)) == user).map(|(_, rest)| rest)
+}
+
+/// Writes each byte outside of `A-Za-z0-9_-` as `~XX`. Percent-encoding would not do, because addresses decode it.
+fn escape(value: &str) -> String {
+    let mut text = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-') {
+            text.push(byte.into());
+        } else {
+            text += &format!("~{byte:02X}");
+        }
+    }
+    text
+}
+
+const LITERALS: &str = "A-Z a-z 0-9 _ - . ~ @ +";
