@@ -5,7 +5,7 @@ import { readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { rolldown } from 'rolldown';
 
-const ENTRIES = ['backend', 'index', 'inline', 'node', 'react', 'sandbox', 'testing', 'testing-node'];
+const ENTRIES = ['backend', 'consistent', 'index', 'inline', 'node', 'react', 'sandbox', 'testing', 'testing-node'];
 const ELSEWHERE = [/^node:/, 'react', 'ws', /engine_inline/];
 
 const IN_PAGES = /\/(?!sandbox|testing)[\w-]+\.js$/;

@@ -11,10 +11,10 @@
 use bytes::Bytes;
 use shoal_client::value::latest_expiry;
 use shoal_protocol::codec;
-use shoal_protocol::object::{Conflict, ContentType, Element, Object, Operation, Value, View};
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::object::{Conflict, ContentType, Element, Operation, Value, View};
+use shoal_protocol::time::WallTime;
 
-use crate::replica::{Reading, preview};
+use crate::replica::Reading;
 
 /// JSON text, and the bytes to which it refers by their index.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -56,64 +56,48 @@ pub fn reading(reading: &Reading, conflict: Conflict, wall: WallTime) -> Plain {
     out
 }
 
-/// Describes an operation to a person who must decide about it. Bytes that are not text are shown in hex.
-#[must_use]
-pub fn operation(operation: &Operation) -> String {
-    let of = |value: &Value| std::str::from_utf8(&value.bytes).map_or_else(|_| hex(&value.bytes), str::to_owned);
-    let one = |element: &Element| match element {
-        Element::Text(text) => text.clone(),
-        Element::Int(number) => number.to_string(),
-        Element::Bytes(bytes) => hex(bytes),
-    };
-
-    match operation {
-        Operation::Put { value } | Operation::Replace { value } | Operation::AddSibling { value } => {
-            format!("put {}", of(value))
-        }
-        Operation::Delete => "delete".into(),
-        Operation::Enable => "enable".into(),
-        Operation::Disable => "disable".into(),
-        Operation::SetAdd { element } => format!("add element {}", one(element)),
-        Operation::SetRemove { element } => format!("remove element {}", one(element)),
-        Operation::SetClear => "clear".into(),
-        Operation::CounterAdd { by } => format!("add {by}"),
-        Operation::CounterReset => "reset".into(),
-        Operation::MapUpdate { field, operation } => format!("{field}: {}", self::operation(operation)),
-        Operation::MapRemove { field } => format!("{field}: delete"),
-        Operation::Patch(patch) => {
-            let mut text = String::from(if patch.is_whole() { "put document" } else { "patch" });
-            for (path, part) in patch.parts() {
-                text.push_str("; ");
-                for field in path {
-                    text.push_str(field);
-                    text.push_str(": ");
-                }
-                text.push_str(&self::operation(part));
-            }
-            text
-        }
+/// Writes an operation as an array: its name, its argument, and the fields that lead to its place. The argument is a value or an
+/// element as in views, or `null`. That of `insert` and `update` is a list of such arrays.
+pub fn operation(mut operation: &Operation, mut path: Vec<String>, out: &mut Plain) {
+    while let Operation::MapUpdate { field, operation: inner } = operation {
+        path.push(field.clone());
+        operation = inner;
     }
+    out.push("[");
+    if let Operation::Patch(patch) = operation {
+        out.push(if patch.is_whole() { "\"insert\",[" } else { "\"update\",[" });
+        for (at, (path, part)) in patch.parts().enumerate() {
+            out.push(if at > 0 { "," } else { "" });
+            self::operation(part, path.clone(), out);
+        }
+        out.push("]");
+    } else {
+        text(operation.kind().browser_name().unwrap_or_default(), &mut out.text);
+        out.push(",");
+        argument(operation, out);
+    }
+    for field in &path {
+        out.push(",");
+        text(field, &mut out.text);
+    }
+    out.push("]");
 }
 
-/// Writes the argument of an operation: a value or an element as in views, the view of a patch alone, or `null`.
-pub fn argument(operation: &Operation, out: &mut Plain) {
+fn argument(operation: &Operation, out: &mut Plain) {
     match operation {
         Operation::Put { value: of } | Operation::Replace { value: of } | Operation::AddSibling { value: of } => {
             value(of, out);
         }
         Operation::SetAdd { element: of } | Operation::SetRemove { element: of } => element(of, out),
         Operation::CounterAdd { by } => element(&Element::Int(*by), out),
-        Operation::MapUpdate { operation, .. } => argument(operation, out),
-        Operation::Patch(_) => {
-            let alone = preview(operation, Hlc::default(), &Object::default()).unwrap_or_default();
-            view(&alone.view(Conflict::Siblings, WallTime(0)), out);
-        }
         Operation::Delete
         | Operation::Enable
         | Operation::Disable
         | Operation::SetClear
         | Operation::CounterReset
-        | Operation::MapRemove { .. } => out.push("null"),
+        | Operation::MapUpdate { .. }
+        | Operation::MapRemove { .. }
+        | Operation::Patch(_) => out.push("null"),
     }
 }
 
@@ -275,13 +259,13 @@ mod tests {
     fn the_argument_of_an_operation_is_written_with_its_type() {
         let field = |operation| Operation::MapUpdate { field: "f".into(), operation: Box::new(operation) };
         for (operation, expected) in [
-            (Operation::Put { value: Value::json("1") }, r#"{"json":"1"}"#),
-            (field(Operation::SetAdd { element: Element::Text("x".into()) }), "\"x\""),
-            (Operation::CounterAdd { by: -3 }, r#"{"int":"-3"}"#),
-            (Operation::Delete, "null"),
+            (Operation::Put { value: Value::json("1") }, r#"["put",{"json":"1"}]"#),
+            (field(Operation::SetAdd { element: Element::Text("x".into()) }), r#"["setAdd","x","f"]"#),
+            (Operation::CounterAdd { by: -3 }, r#"["add",{"int":"-3"}]"#),
+            (Operation::Delete, r#"["delete",null]"#),
         ] {
             let mut out = Plain::default();
-            argument(&operation, &mut out);
+            super::operation(&operation, Vec::new(), &mut out);
             assert_eq!(out.text, expected);
         }
     }

@@ -16,6 +16,7 @@ mod crowded;
 mod delivery;
 mod documents;
 mod dropped;
+mod entry;
 mod held;
 mod journal;
 mod minting;
@@ -45,7 +46,6 @@ pub use journal::{StoredRecord, Table};
 use minting::Minter;
 pub use minting::Witness;
 use outbox::Outbox;
-pub(crate) use outbox::preview;
 pub use outbox::{EntryId, Failure};
 pub use reading::{GivenUp, NotAvailableOffline, Reading};
 pub use store::StoreError;
@@ -86,6 +86,8 @@ pub enum Input {
     Release(Collection),
     /// Forget a write that was given up.
     Discard(EntryId),
+    /// Make a write that was given up again, on the current state, and forget it in the same commit. Response: `Effect::Resolved`.
+    Retry(EntryId, WriteId),
     /// The commit is durable.
     Committed,
     /// The commit failed and changed nothing. The replica tries again.
@@ -261,12 +263,13 @@ impl Replica {
 
         match input {
             Input::Time(_) => {}
-            Input::Write(write) => self.write(now, write, out),
+            Input::Write(write) => _ = self.write(now, write, out),
             Input::Keyspace(info) => self.know(info, out),
             Input::Dropped(id) => self.dropped(now.instant, id, out),
             Input::Hold(collection) => self.hold(collection, out),
             Input::Release(collection) => self.release(&collection, out),
             Input::Discard(id) => self.discard(id),
+            Input::Retry(id, write) => self.retry(now, id, write, out),
             Input::Committed => self.committed(out),
             Input::CommitFailed => self.journal.failed(now.instant),
             Input::NotKept => {
@@ -288,6 +291,7 @@ impl Replica {
         self.bind_waiting(now, out);
         self.commit(now.instant, out);
         self.send(out);
+        self.commit(now.instant, out);
         self.watch_again(now.instant, out);
     }
 

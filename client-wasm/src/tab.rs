@@ -30,6 +30,8 @@ pub struct Tab {
     replica: Replica,
     conversation: Option<Conversation>,
     is_welcome: bool,
+    /// Without a token, `Unauthenticated` refuses one request, and the connection goes on.
+    has_token: bool,
     /// The browser's clocks when the node told its time.
     welcomed_at: Now,
     subscriptions: Vec<Subscription>,
@@ -146,6 +148,7 @@ impl Tab {
             replica,
             conversation: None,
             is_welcome: false,
+            has_token: false,
             welcomed_at: Now::default(),
             subscriptions: Vec::new(),
             in_flight: Vec::new(),
@@ -176,6 +179,7 @@ impl Tab {
     /// Starts a conversation on a new connection.
     pub fn opened(&mut self, now: Now, access_token: Option<String>, out: &mut Vec<Action>) {
         self.closed(now, out);
+        self.has_token = access_token.is_some();
         self.conversation = Some(Conversation::default());
         out.push(Action::Send(Conversation::hello(self.replica.session(self.replica.time(now.wall)), access_token)));
     }
@@ -206,7 +210,9 @@ impl Tab {
                     self.handle(now, Input::Connected(welcome.session), out);
                 }
                 // The access token has expired. The next connection uses a new one and sends the request again.
-                Heard::Response { request, response: Err(error @ RequestError::Unauthenticated { .. }) } => {
+                Heard::Response { request, response: Err(error @ RequestError::Unauthenticated { .. }) }
+                    if self.has_token =>
+                {
                     self.handle(now, Input::Deferred(request), out);
                     return self.hang_up(now, Some(error), out);
                 }

@@ -187,6 +187,11 @@ impl Engine {
         Ok(self.act(|tab, now, out| tab.write(now, write, out)))
     }
 
+    /// Makes a write that was given up again, as the write `id`.
+    pub fn retry(&mut self, entry: u32, id: f64) -> Array {
+        self.act(|tab, now, out| tab.handle(now, Input::Retry(EntryId(entry.into()), WriteId(id as u64)), out))
+    }
+
     /// Forgets a write that was given up.
     pub fn discard(&mut self, entry: u32) -> Array {
         self.act(|tab, now, out| tab.handle(now, Input::Discard(EntryId(entry.into())), out))
@@ -228,8 +233,14 @@ impl Engine {
         self.tab.replica().pending_count()
     }
 
+    /// Returns the number of writes that were given up.
+    #[must_use]
+    pub fn failed(&self) -> usize {
+        self.tab.replica().given_up_count()
+    }
+
     /// Returns the writes that were given up: JSON with `id`, `keyspace`, `collection`, `key`, `code` and
-    /// `message`; `operation`, a description for users; and `value`, the argument as JSON in a string. After
+    /// `message`; and `operation` (`plain::operation`), as JSON in a string. After
     /// the JSON come the bytes that the values refer to.
     #[must_use]
     pub fn rejected(&self) -> Array {
@@ -237,17 +248,16 @@ impl Engine {
         let text = list(self.tab.replica().given_up().iter(), |given_up, out| {
             let (code, message) = failure(&given_up.failure);
             value.text.clear();
-            plain::argument(&given_up.operation, &mut value);
+            plain::operation(&given_up.operation, Vec::new(), &mut value);
             members(
                 &[
                     ("id", &given_up.entry.0.to_string()),
-                    ("keyspace", self.name(given_up.place.keyspace).unwrap_or_default()),
+                    ("keyspace", given_up.keyspace.as_str()),
                     ("collection", &utf8(&given_up.place.collection).unwrap_or_default()),
                     ("key", &utf8(&given_up.place.key).unwrap_or_default()),
                     ("code", code),
                     ("message", &message),
-                    ("operation", &plain::operation(&given_up.operation)),
-                    ("value", &value.text),
+                    ("operation", &value.text),
                 ],
                 out,
             );

@@ -2,7 +2,7 @@
 // the same time, the list shows two. The note is a register: if two people write it at the same time, both notes
 // stay until a person chooses one.
 
-import { connect } from '/shoal/index.js';
+import { open } from '/shoal/index.js';
 import './nodes.js';
 
 const find = (id) => document.getElementById(id);
@@ -13,19 +13,17 @@ find('login').addEventListener('submit', (event) => {
   sessionStorage.setItem('shoal-token', event.target.elements.token.value.trim());
   location.reload();
 });
-const shoal = await connect({ token: sessionStorage.getItem('shoal-token') ?? undefined });
-let groceries;
+const shoal = open({ token: sessionStorage.getItem('shoal-token') ?? undefined });
+const groceries = shoal.collection('app/groceries');
 shoal.subscribe(showStatus);
 showStatus();
 
-const app = await shoal.keyspace('app');
-groceries = app.collection('groceries');
 groceries.subscribe(showStatus);
 const items = groceries.live({ prefix: 'item/' });
 const note = groceries.register('note');
 items.subscribe(showItems);
 note.subscribe(showNote);
-await groceries.sync();
+await groceries.loaded();
 showItems();
 showNote();
 find('new').querySelector('button').disabled = false;
@@ -43,12 +41,12 @@ async function keepFiles() {
 
 function showStatus() {
   const { state, auth, storage, node, transport, pending } = shoal.status;
-  find('login').hidden = auth === 'ok' && groceries?.state !== 'forbidden';
+  find('login').hidden = auth === 'ok' && groceries.state !== 'forbidden';
   const trouble =
     (auth !== 'ok' && 'Not logged in') ||
     (storage !== 'ok' && 'This browser cannot store changes') ||
     (state !== 'online' && 'Offline: changes are kept in this browser') ||
-    (groceries?.error && `Not up to date: ${groceries.error.message}`);
+    (groceries.error && `Not up to date: ${groceries.error.message}`);
   const where = trouble || `Connected to ${node} by ${transport}`;
   const waiting = pending === 0 ? '' : ` · ${pending} waiting to be sent`;
   find('status').textContent = where + waiting;

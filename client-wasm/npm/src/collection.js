@@ -1,174 +1,153 @@
-// A collection: its typed handles, and its queries.
+// A collection: its state, its queries, its feed of changes, and its typed handles.
 
 import { ShoalError } from './errors.js';
-import { COUNTER, DOCUMENT, FLAG, Handle, MAP, REGISTER, SET } from './handles.js';
+import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.js';
 import { count, find } from './http.js';
+import { stringify } from './json.js';
+import { Live, countOf, select } from './live.js';
 import { Observable } from './observable.js';
 import { Query } from './query.js';
+import { rowOf } from './views.js';
 
-export class Collection extends Observable {
-  #parts;
-  #keyspace;
-  #rows;
+// Most rows in one call of a feed's listener, and the time after which the next call waits for another task.
+const FEED_ROWS = 200;
+const FEED_MS = 10;
 
-  constructor(parts, keyspace, name) {
+// What collections and documents share. `access` is the client's part for one path (`Shoal.#access`). `form` converts rows:
+// `local(key, reading)` and `remote(row)` to results, and `changed(key, reading)` for the feed. Each may leave a row out.
+export class Source extends Observable {
+  #access;
+  #form;
+  #lives = new Map();
+  #collected = new FinalizationRegistry((id) => this.#lives.get(id)?.deref() || this.#lives.delete(id));
+
+  constructor(access, form) {
     super();
-    this.name = name;
-    this.#parts = parts;
-    this.#keyspace = keyspace;
-    this.#rows = this.source = parts.mirror.collection(keyspace, name);
-    this.subscribe = this.#rows.subscribe;
+    this.#access = access;
+    this.#form = form;
+    this.path = access.path;
+    this.source = access.rows;
+    this.subscribe = this.source.subscribe;
   }
 
   get state() {
-    return this.#rows.state;
+    return this.source.state;
   }
 
   get error() {
-    return this.#rows.error;
+    return this.source.error;
   }
 
   getSnapshot = () => this.state;
 
-  // Keeps the collection in this browser from now on. Resolves when all of it has arrived.
-  async sync({ signal, onProgress = () => {} } = {}) {
-    if (this.name === '') throw new ShoalError('bad_request', 'a keyspace with layout `key` has no collections to hold');
-    await this.#parts.tabs.hold([this.#keyspace, this.name]);
-    const rows = this.#rows;
-    const stop = rows.subscribe(() => onProgress(rows.size));
-    rows.refusal = null;
-    this.#parts.tabs.say(this.#held(true));
-    try {
-      await rows.until(() => rows.isComplete || rows.refusal, signal);
-      if (!rows.isComplete) throw rows.refusal;
-    } finally {
-      stop();
-    }
+  async loaded({ signal, onProgress } = {}) {
+    const { rows, name, keep, until } = this.#access;
+    if (!name) throw new ShoalError('bad_request', 'the path names no collection');
+    const stop = rows.subscribe(() => onProgress?.(rows.size));
+    await keep(true);
+    await until(() => rows.isComplete || rows.refusal, signal).finally(stop);
+    if (!rows.isComplete) throw rows.refusal;
     return this;
   }
 
-  // Stops keeping the collection for this tab. The browser deletes its copy if no other tab keeps it. Writes that
-  // are still open are sent all the same.
   release() {
-    const forget = () => this.#parts.tabs.say(this.#held(false));
-    this.#parts.tabs.release([this.#keyspace, this.name], forget);
+    this.#access.keep(false);
   }
 
-  document(key) { return this.#handle(key, DOCUMENT); }
+  async find(query, options) {
+    const { rows, name, ask } = this.#access;
+    const checked = new Query(query, name);
+    if (await this.#mustAsk(options)) return find(ask, query, options?.signal, this.#form.remote);
+    const page = await select(name, rows, checked, this.#form.local);
+    return { ...page, complete: true, index: null, examined: rows.size, fromCache: this.state !== 'live' };
+  }
+
+  async count(query, options) {
+    const { rows, name, ask } = this.#access;
+    const checked = new Query(query, name);
+    return (await this.#mustAsk(options)) ? count(ask, query, options?.signal) : countOf(name, rows, checked);
+  }
+
+  live(query) {
+    const { rows, name } = this.#access;
+    const [checked, id] = [new Query(query, name), stringify(query)];
+    let live = this.#lives.get(id)?.deref();
+    if (!live) {
+      this.#lives.set(id, new WeakRef((live = new Live(name, rows, checked, this.#form.local))));
+      this.#collected.register(live, id);
+    }
+    return live;
+  }
+
+  onChanges(listener, options) {
+    return feed(this.source, this.#form.changed, listener, options?.prefix);
+  }
+
+  async #mustAsk({ signal, fromNodes } = {}) {
+    const { rows, until, isOffline } = this.#access;
+    await until(() => fromNodes || (rows.isTold && (rows.isComplete || !rows.isKept || rows.error || isOffline())), signal);
+    return fromNodes || !rows.isComplete;
+  }
+}
+
+export class Collection extends Source {
+  #access;
+
+  constructor(access) {
+    super(access, {
+      local: rowOf,
+      remote: ({ collection, context, ...row }) => ({ ...row, ...(!access.name && { collection }), pending: false }),
+      changed: (key, reading) => ({ key, pending: reading.pending, get value() { return rowOf(key, reading).value; } }),
+    });
+    this.#access = access;
+  }
+
   register(key) { return this.#handle(key, REGISTER); }
   counter(key) { return this.#handle(key, COUNTER); }
   set(key) { return this.#handle(key, SET); }
   flag(key) { return this.#handle(key, FLAG); }
   map(key) { return this.#handle(key, MAP); }
 
-  // Deletes the content of a key, whatever its type.
   delete(key) {
-    return this.#handle(key, REGISTER).delete();
-  }
-
-  async find(query, options) {
-    const checked = new Query(query, this.name);
-    if (await this.#mustAsk(options)) {
-      const page = await find(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
-      return { ...page, rows: page.rows.map(({ collection, ...row }) => row) };
-    }
-    const page = checked.page(checked.matches(this.name, this.#rows.entries()));
-    return { ...page, complete: true, index: null, examined: this.#rows.size, fromCache: this.state !== 'live' };
-  }
-
-  async count(query, options) {
-    const checked = new Query(query, this.name);
-    if (await this.#mustAsk(options)) return count(this.#parts.ask(this.#keyspace, this.name), query, options?.signal);
-    return checked.matches(this.name, this.#rows.entries()).length;
-  }
-
-  // Returns the rows of a query that this browser has, and keeps them up to date.
-  live(query) {
-    return new Live(this.name, this.#rows, new Query(query, this.name));
-  }
-
-  // Returns the current rows of such a query.
-  scan(query) {
-    if (!this.#rows.isComplete) throw this.error ?? new ShoalError('not_available_offline', `call sync() on ${this.name} first`);
-    return this.live(query).value;
-  }
-
-  async #mustAsk({ signal, fromNodes } = {}) {
-    await this.#rows.until(() => fromNodes || this.#rows.isTold, signal);
-    return fromNodes || !this.#rows.isComplete;
-  }
-
-  #held(isHeld) {
-    return { type: 'hold', keyspace: this.#keyspace, name: this.name, isHeld };
+    return this.register(key).delete();
   }
 
   #handle(key, type) {
-    if (typeof key !== 'string' || key === '') throw new ShoalError('bad_request', 'a key must be a non-empty string');
-    return new Handle(this.#parts, { keyspace: this.#keyspace, collection: this.name, key }, this.#rows, [], type);
+    return new Handle(this.#access, checkKey(key), [], type);
   }
 }
 
-class Live extends Observable {
-  #rows;
-  #name;
-  #query;
-  // All matches in order and by key, as of the first `#seenCount` of the changes `#seen`.
-  #matches;
-  #byKey;
-  #seen;
-  #seenCount;
-  #value = [];
+// Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns a function that ends this.
+export function feed(rows, convert, listener, prefix = '') {
+  const [due, shown] = [new Set(), new Map()];
+  let timer, wasComplete = false, isStopped;
+  const note = (key) => key.startsWith(prefix) && due.add(key);
 
-  constructor(name, rows, query) {
-    super();
-    this.#name = name;
-    this.#rows = this.source = rows;
-    this.#query = query;
-    const subscribe = this.subscribe;
-    // Subscribers of the query also listen to the rows of the collection.
-    this.subscribe = (listener) => {
-      const stops = [subscribe(listener), rows.subscribe(() => this.changed())];
-      return () => stops.forEach((stop) => stop());
-    };
-  }
+  const emit = () => {
+    clearTimeout(timer);
+    for (const end = performance.now() + FEED_MS; !isStopped && !rows.isOver; ) {
+      const changes = [];
+      let count = 0;
+      for (const key of due) {
+        due.delete(key);
+        const reading = rows.get(key);
+        const change = reading?.view.length > 0 && convert(key, reading);
+        if (change && shown.get(key) !== reading) changes.push(change), shown.set(key, reading);
+        if (!change && shown.delete(key)) changes.push({ key, value: undefined, pending: reading?.pending ?? false });
+        if (++count === FEED_ROWS) break;
+      }
 
-  get value() {
-    const { changes } = this.#rows;
-    if (changes !== this.#seen) {
-      this.#matches = this.#query.matches(this.#name, this.#rows.entries());
-      this.#byKey = null;
-    } else if (changes.length === this.#seenCount) {
-      return this.#value;
-    } else {
-      for (const key of new Set(changes.slice(this.#seenCount))) this.#update(key);
+      const isComplete = rows.isComplete && (wasComplete || due.size === 0);
+      // Before the call, so that a listener that throws still gets the other rows.
+      clearTimeout(timer);
+      if (due.size > 0) timer = setTimeout(emit);
+      if (changes.length > 0 || isComplete !== wasComplete) listener(changes, (wasComplete = isComplete));
+      if (due.size === 0 || performance.now() > end) return;
     }
-    [this.#seen, this.#seenCount] = [changes, changes.length];
+  };
 
-    // Return the same array as long as it has the same rows, so that React does not render again.
-    const { rows, cursor } = this.#query.page(this.#matches, Infinity);
-    const isSame = cursor === this.#value.cursor && rows.length === this.#value.length && rows.every((row, at) => row === this.#value[at]);
-    if (!isSame) this.#value = Object.defineProperty(rows, 'cursor', { value: cursor });
-    return this.#value;
-  }
-
-  getSnapshot = () => this.value;
-
-  #update(key) {
-    this.#byKey ??= new Map(this.#matches.map((match) => [match.key, match]));
-    const [before, after] = [this.#byKey.get(key), this.#query.match(this.#name, key, this.#rows.get(key))];
-    if (before) this.#matches.splice(this.#indexOf(before), 1);
-    if (after) this.#matches.splice(this.#indexOf(after), 0, after);
-    this.#byKey.set(key, after);
-  }
-
-  // Returns the number of matches before this one.
-  #indexOf(match) {
-    let [low, high] = [0, this.#matches.length];
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if (this.#query.compare(this.#matches[middle], match) < 0) low = middle + 1;
-      else high = middle;
-    }
-    return low;
-  }
+  for (const key of rows.keys()) note(key);
+  const stops = [rows.follow(note), rows.subscribe(emit), () => (isStopped = true)];
+  queueMicrotask(emit);
+  return () => stops.forEach((stop) => stop());
 }

@@ -36,6 +36,7 @@ export class Connection {
   #life = {};
   #trouble = { last: -Infinity };
   #presented;
+  #lacksToken = false;
   // The promise of a token that was asked for after the application's last request.
   #newest;
   // Functions that get the outcome of the current attempt.
@@ -87,7 +88,7 @@ export class Connection {
     this.#avoided = undefined;
     const left = Math.min(0.9 * (claims(this.#presented).exp * 1000 - now), TIMER_MAX_MS);
     if (!Number.isNaN(left)) this.#timer = setTimeout(() => this.present(), Math.max(left, RENEWAL_MIN_MS));
-    this.#owner.report({ state: 'online', auth: 'ok', node: this.link.node, transport: this.link.transport, problem: null });
+    this.#owner.report({ state: 'online', auth: this.#presented ? 'ok' : 'anonymous', node: this.link.node, transport: this.link.transport, problem: null });
     for (const done of this.#waiting.splice(0)) done();
   }
 
@@ -107,6 +108,7 @@ export class Connection {
   leave(code, message) {
     const problem = message ?? 'the node does not respond';
     const failed = { state: 'offline', problem, ...(AUTH[code] && { auth: AUTH[code] }) };
+    this.#lacksToken ||= AUTH[code] && !this.link;
     this.#avoided = this.link?.node ?? this.#avoided;
     // A token that ends during a connection needs no login, unless the next one is refused, too.
     const isPassing = this.#isWelcome || (this.link && !AUTH[code]);
@@ -137,6 +139,8 @@ export class Connection {
     try {
       const token = given ?? (await (this.#newest = this.#options.token()));
       if (attempt !== this.#attempt) return;
+      if (this.#lacksToken) this.#owner.report({ auth: 'unknown' });
+      this.#lacksToken = false;
       const link = await (this.#options.dial?.() ?? this.#dial());
       if (attempt !== this.#attempt) return link.close();
       this.link = link;
@@ -151,10 +155,13 @@ export class Connection {
   }
 
   // Connects to a node. Asks for the cluster's description each time, because certificates and addresses change,
-  // and asks all nodes that were known.
+  // and asks all nodes that were known. A page that has just opened accepts another cluster at the addresses that it names.
   async #dial() {
-    const { urls, onOtherCluster } = this.#options;
-    this.#cluster = await discover([...urls, ...addresses(this.#cluster)], this.#cluster.cluster, onOtherCluster);
+    const { urls, onCluster } = this.#options;
+    let mayChange;
+    const found = discover([...urls, ...addresses(this.#cluster)], this.#cluster.cluster, () => (mayChange = this.#cluster.isStored));
+    this.#cluster = await found.catch(() => (mayChange ? discover(urls) : found));
+    onCluster?.(this.#cluster);
     return dial(this.#cluster, this.#options, this.#avoided);
   }
 

@@ -1,7 +1,7 @@
 // The keys and locks of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
 //
 // Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
-// Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: index.d.ts.
+// Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
 import { ShoalError } from './errors.js';
 import { parse, stringify } from './json.js';
@@ -18,6 +18,17 @@ const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'no
 // The result of an attempt for which there was no token. An earlier attempt may have been stored all the same.
 const unsent = ({ code, message }) => ({ code: code ?? 'bad_request', detail: message, retry_after_ms: 1000 });
 
+const clients = new WeakMap();
+
+export function versioned(db, address) {
+  const { urls, token, check } = db.http;
+  if (urls.length === 0) throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
+  if (!clients.has(db)) clients.set(db, new Nodes(urls, token, check));
+  return new Versioned(clients.get(db), address);
+}
+
+export const lock = (db, address, options) => acquire(versioned(db, address), options, db.http.closed);
+
 export class Nodes {
   #urls;
   #token;
@@ -28,7 +39,7 @@ export class Nodes {
 
   // `check` throws if no call may begin now.
   constructor(urls, token, check) {
-    this.#urls = [...urls];
+    this.#urls = urls;
     this.#token = token;
     this.#check = check;
   }

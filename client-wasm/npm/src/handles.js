@@ -6,24 +6,20 @@
 import { ShoalError } from './errors.js';
 import { isObject, stringify } from './json.js';
 import { Observable } from './observable.js';
-import { NOTHING, Reading, at, pick, rowOf } from './views.js';
+import { at, pick } from './views.js';
 
 export class Handle extends Observable {
-  #parts;
-  #place;
-  #rows;
+  #access;
   #path;
   #type;
   #seen = {};
 
-  constructor(parts, place, rows, path, type) {
+  constructor(access, key, path, type) {
     super();
-    this.#parts = parts;
-    this.#place = place;
-    this.#rows = rows;
+    const { rows } = (this.#access = access);
     this.#path = path;
     this.#type = type;
-    this.key = place.key;
+    this.key = key;
     this.source = rows;
     const subscribe = this.subscribe;
     this.subscribe = (listener) => {
@@ -40,7 +36,7 @@ export class Handle extends Observable {
       this[name] = (...about) => this.#write(operate(...about));
     }
     if (type === MAP) {
-      const field = (type) => (name) => new Handle(parts, place, rows, [...path, name], type);
+      const field = (type) => (name) => new Handle(access, key, [...path, name], type);
       Object.assign(this, {
         register: field(REGISTER), counter: field(COUNTER), set: field(SET), flag: field(FLAG), map: field(MAP),
       });
@@ -57,11 +53,6 @@ export class Handle extends Observable {
     return this.#live() ?? NONE;
   }
 
-  // The values that concurrent writes have left in the fields of a document, by path.
-  get conflicts() {
-    return this.#type === DOCUMENT ? this.#live()?.conflicts : undefined;
-  }
-
   // When the last of the siblings expires, in milliseconds since 1970.
   get expiresAt() {
     return at(this.#reading()?.view ?? [], this.#path).find(({ type }) => type === 'register')?.expiresAt;
@@ -74,24 +65,14 @@ export class Handle extends Observable {
 
   // Whether the nodes may have newer content.
   get fromCache() {
-    return this.#rows.state !== 'live';
+    return this.source.state !== 'live';
   }
 
   getSnapshot = () => this.value;
 
   // Returns the value: from this browser if it keeps the whole collection, otherwise from a node.
   async get({ signal } = {}) {
-    await this.#rows.until(() => this.#rows.isTold, signal);
-    const value = this.#reading() ? this.value : await this.#fetch(signal);
-    // The caller may change a document, and put it back.
-    return this.#type === DOCUMENT ? structuredClone(value) : value;
-  }
-
-  async #fetch(signal) {
-    const { keyspace, collection, key } = this.#place;
-    const reading = new Reading(await this.#parts.request('fetch', [keyspace, collection, key], signal));
-    this.#rows.fetched.set(key, reading);
-    return this.#type.shown(this.#pick(reading));
+    return this.#type.shown(this.#pick(await this.#access.read(this.key, signal)));
   }
 
   // Removes the content, whatever its type.
@@ -104,15 +85,12 @@ export class Handle extends Observable {
     return this.#write(put(merge(this.siblings)), this.expiresAt);
   }
 
-  // Sends a write with the context of the reading that this tab shows. The leading tab may have newer content,
-  // which the write must not replace.
-  #write([what, form = '', text = ''], expiresAt) {
-    const { context } = this.#reading() ?? this.#rows.fetched.get(this.key) ?? {};
-    return this.#parts.write({ ...this.#place, path: this.#path, what, form, text, context, expiresAt });
+  #write([what, form, text], expiresAt) {
+    return this.#access.write({ key: this.key, path: this.#path, what, form, text, expiresAt });
   }
 
   #reading() {
-    return this.#rows.get(this.key) ?? (this.#rows.isComplete ? NOTHING : undefined);
+    return this.#access.reading(this.key);
   }
 
   // Returns the live content of this type, `null` if there is none. It is the same object as long as nothing
@@ -126,7 +104,6 @@ export class Handle extends Observable {
   }
 
   #pick(reading) {
-    if (this.#type === DOCUMENT) return reading.view.length > 0 ? rowOf(this.key, reading) : null;
     return pick(reading.view, this.#path, this.#type.name) ?? null;
   }
 }
@@ -159,14 +136,11 @@ export const SET = {
   },
 };
 export const MAP = { name: 'map', shown: shows(NO_FIELDS, plainMap), operations: {} };
-export const DOCUMENT = {
-  shown: shows(null, ({ value }) => value),
-  operations: {
-    put: (value) => ['patch', 'document', partsOf(value, [], true)],
-    patch: (patch) => ['patch', '', partsOf(patch, [], false)],
-    delete: () => ['delete', 'document'],
-  },
-};
+
+export function checkKey(key) {
+  if (typeof key !== 'string' || key === '') throw new ShoalError('bad_request', 'a key must be a non-empty string');
+  return key;
+}
 
 // Operations on a counter or a set, as a field of a patch.
 class Change {
@@ -177,7 +151,7 @@ class Change {
   and = (other) => new Change([...this.operations, ...other.operations]);
 
   toJSON() {
-    throw new ShoalError('bad_request', 'counters and sets can only be fields of a document()');
+    throw new ShoalError('bad_request', 'counters and sets can only be fields of a document');
   }
 }
 
@@ -186,7 +160,7 @@ export const addToSet = (...elements) => new Change(elements.map(SET.operations.
 export const removeFromSet = (...elements) => new Change(elements.map(SET.operations.remove));
 
 // Splits a document or a merge patch (RFC 7396) into operations, each followed by its path.
-function partsOf(value, path, isWhole) {
+export function partsOf(value, path, isWhole) {
   if (isObject(value) && !value.toJSON) {
     const parts = Object.entries(value).flatMap(([name, field]) => (field === undefined ? [] : partsOf(field, [...path, name], isWhole)));
     return parts.length === 0 && isWhole && path.length > 0 ? [[...put({}), path]] : parts;

@@ -22,12 +22,13 @@ export async function collections(options, keyspace, prefix, signal) {
 }
 
 // Returns one page of a query, joined from as many as the nodes need to fill it. `ask(body, signal)` gets one of those.
-export async function find(ask, query, signal) {
+// `convert` makes a result of a row, or leaves it out.
+export async function find(ask, query, signal, convert) {
   const limit = new Query(query).limit ?? PAGE_ROWS;
   const all = { rows: [], cursor: query?.cursor, complete: true, index: null, examined: 0, fromCache: false };
   do {
     const page = await ask({ ...query, cursor: all.cursor, limit: Math.min(limit - all.rows.length, PAGE_ROWS_MAX) }, signal);
-    for (const { context, ...row } of page.rows) all.rows.push({ ...row, pending: false });
+    all.rows.push(...page.rows.map(convert).filter(Boolean));
     all.cursor = page.cursor;
     all.complete &&= page.complete;
     all.index = page.index;
@@ -68,15 +69,16 @@ export async function request(options, path, signal, ...rest) {
 }
 
 // Asks one node after the other, until one responds or refuses for good. That one moves to the front of `urls`.
-async function askEach({ urls, token }, path, signal, method, content) {
+async function askEach({ urls, token }, path, signal, method, content, more) {
   const text = await token();
-  const headers = text ? { authorization: `Bearer ${text}` } : {};
+  const headers = { ...more, ...(text && { authorization: `Bearer ${text}` }) };
   let error = new ShoalError('offline', 'no node responds');
   for (const url of [...urls]) {
     const within = AbortSignal.any([AbortSignal.timeout(RESPONSE_TIMEOUT_MS), ...(signal ? [signal] : [])]);
     const response = await fetch(new URL(`/v1/${path}`, url), { method, headers, body: stringify(content), signal: within }).catch(() => {});
     const body = await response?.text().then(parse).catch(() => {});
     signal?.throwIfAborted();
+    if (response?.status === 204) return;
     if (body) urls.unshift(...urls.splice(urls.indexOf(url), 1));
     if (body && response.ok) return body;
     if (body?.code) error = new ShoalError(body.code, body.detail, body);

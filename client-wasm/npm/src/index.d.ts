@@ -2,11 +2,10 @@
  * Shoal in a browser: every tab is a replica that works offline.
  *
  * ```js
- * const shoal = await connect({ nodes: 'http://127.0.0.1:7400' });
- * const docs = await shoal.keyspace('docs');
- * const todos = await docs.collection('todos').sync();
- * await todos.document('7').put({ title: 'Milk', done: false });
- * const { rows } = await todos.find({ where: { done: false } });
+ * const db = open({ nodes: 'http://127.0.0.1:7400' });
+ * const todos = db.documents('docs/todos');
+ * todos.insert({ id: '7', title: 'Milk', done: false });
+ * for await (const rows of todos.live({ where: { done: false } })) console.log(rows);
  * ```
  */
 
@@ -27,15 +26,16 @@ export type Element = string | number | bigint | Uint8Array;
 export interface Options {
   /** URLs of some nodes; the client finds the others through them. Default: the server of the page. */
   nodes?: string | URL | (string | URL)[];
+  /** Names the stored data in this browser. Default: the origin of the first node. If that changes, set this to the old one. */
+  name?: string;
   /**
-   * The user to whom the data belongs. Each account has a store of its own in this browser. A signed token is used only
-   * if its subject (`sub`) is the account. Other tokens have no subject, so each of them is an account of its own; set
-   * the account if such a token can be replaced.
+   * The user to whom the data belongs: issuer and subject, as in the claims of an ID token. A text is the subject of tokens
+   * without an issuer, or any name for tokens that are no JWTs. Each account has a store of its own in this browser, and a token
+   * of another account is never used. With `null` the client is anonymous, and ignores `token`.
    *
-   * Default: the account of the first token. If there is none within 2 s, it is the last one of this browser; and if
-   * the first token then arrives for another user, the client closes with `other-user`.
+   * Required if `token` is a function. Pass it also while the login has expired. To change it, close the client and open another.
    */
-  account?: string;
+  account?: { readonly iss?: string; readonly sub: string } | string | null;
   /** With `memory`, nothing is kept when the page closes. */
   storage?: 'browser' | 'memory';
   /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
@@ -44,11 +44,10 @@ export interface Options {
    * An access token, or a function that fetches one. The function returns `null` if no user is logged in. If it throws,
    * takes more than 10 s or returns a text that is no token, it is called again after a pause.
    *
-   * It is called before each connection, before a JWT expires, for each request of `versioned`, `lock`, `keyspaces` and
-   * `collections`, for each page that a query asks of a node, and when another request is forbidden. That request
-   * is repeated if the new token has other grants.
+   * It is called before each connection, before a JWT expires, for each HTTP request (groups, queries of nodes, consistent keys),
+   * and when another request is forbidden. That request is repeated if the new token has other claims.
    */
-  token?: string | ((options: { signal: AbortSignal }) => Promise<string | null>);
+  token?: string | ((options: { signal: AbortSignal }) => Promise<string | null | undefined> | string | null | undefined);
   /** The class for WebSockets, if there is no global one. */
   webSocket?: typeof WebSocket;
   /** The address or the content of `engine_bg.wasm`. Default: the file next to this module. */
@@ -58,10 +57,10 @@ export interface Options {
 }
 
 /**
- * Opens the replica of this browser, and connects in the background. The first time, it needs the network, and fails with
- * `offline` or `no_token`. Later it waits for the network for at most 0.2 s, or 2 s with `token` but without `account`.
+ * Opens the replica of this browser. The client can be used at once; it loads and connects in the background. Writes are stored
+ * even if no node was ever reached. Throws `config`. If the module or the store cannot be opened, `status` says so.
  */
-export function connect(options?: Options): Promise<Shoal>;
+export function open(options?: Options): Shoal;
 
 /**
  * An object that changes. It fits `useSyncExternalStore`: the snapshot is the same object as long as nothing
@@ -81,10 +80,15 @@ export interface Observable<T> extends AsyncIterable<T> {
 export interface Status {
   readonly state: 'connecting' | 'online' | 'offline' | 'closed';
   /**
-   * `needs-login`: there is no token, or nodes refuse it. `other-user`: the token belongs to another account, for which the
-   * page must call `connect` again. In both cases nothing is sent, and writes wait for a token of their own account.
+   * - `unknown`: no node has judged the token yet, as after a start without a network.
+   * - `ok`: a node has accepted the token.
+   * - `anonymous`: a node has accepted the client without a token. If it may not write, its writes are rejected.
+   * - `needs-login`: there is no token, or nodes refuse it. Stored data shows, nothing is sent, and writes wait.
+   * - `other-user`: the same, because the token belongs to another account.
    */
-  readonly auth: 'ok' | 'needs-login' | 'other-user';
+  readonly auth: 'unknown' | 'ok' | 'anonymous' | 'needs-login' | 'other-user';
+  /** The `{user}` of the policy: 32 hex digits. It is stored. `null` before the account's first connection, and without an issuer. */
+  readonly user: string | null;
   /** `failing`: the browser stores nothing, usually for lack of space. New writes fail with `storage`, and stored ones wait. */
   readonly storage: 'ok' | 'failing';
   /** The node to which this browser is connected. */
@@ -105,14 +109,21 @@ export interface Status {
 export interface Shoal extends Observable<Status>, AsyncDisposable {
   readonly status: Status;
   readonly outbox: Outbox;
+  readonly groups: Groups;
   /**
-   * Returns a keyspace, by the name that `shoal keyspace list` shows. After the first time, this also works
-   * offline. A keyspace with layout `key` is itself a collection, which cannot be kept offline:
-   * `keyspace<Collection>('cache')`. If the keyspace is dropped, the object stands for the next one with its name.
-   * Fails with `store_newer` if a newer version of the page has changed the stored data, and no tab with that
-   * version is open. Likewise with `store_older`: the data is kept as it is, until `logout` deletes it.
+   * Returns the JSON documents at `keyspace/collection`, and keeps them in this browser. Equal arguments give the same object, so
+   * a component can call this while it renders. The schema must be synchronous, and gets each document with its `id`.
    */
-  keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
+  documents<In extends { id: string }, Out extends { id: string }>(
+    path: string,
+    options: CollectionOptions & { schema: StandardSchema<In, Out> },
+  ): Documents<Out, In>;
+  documents<T extends { id: string } = { id: string; [field: string]: Json }>(path: string, options?: CollectionOptions): Documents<T>;
+  /**
+   * The same for registers, counters, sets, flags and maps. A path that names only a keyspace is never kept. It stands for the keys
+   * of a keyspace with layout `key`; in other keyspaces, its `find` and `count` ask about all collections.
+   */
+  collection<T = unknown>(path: string, options?: CollectionOptions): Collection<T>;
   /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node responds. */
   keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
   /**
@@ -123,13 +134,6 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
     keyspace: string,
     options?: { prefix?: string; signal?: AbortSignal },
   ): Promise<{ collections: CollectionSize[]; complete: boolean }>;
-  /**
-   * Returns a key of a consistent keyspace: `'core/names/ada'`, or `['core', 'names', name]` if a part comes from a user.
-   * Its calls need a connection, and fail with `offline` without one. Nothing of it is kept in this browser.
-   */
-  versioned<T = unknown>(address: string | readonly string[]): Versioned<T>;
-  /** Acquires a lock in a consistent keyspace, and renews its lease in the background. It needs a connection. */
-  lock(address: string | readonly string[], options?: LockOptions): Promise<Lease>;
   /**
    * Fetches a token now, as after a login or a change of grants, and resolves when all tabs are connected with it. Fails with
    * `no_token`, `unauthenticated`, `other_user` or `offline`.
@@ -159,103 +163,81 @@ export interface CollectionSize {
   readonly bytes: number;
 }
 
-/**
- * A linearizable key with one JSON value. A write whose condition does not hold fails with `exists`, `changed`, `absent`,
- * `too_little`, `too_much`, `not_a_number` or `fenced`. A write is repeated for 10 seconds, and counts once. After `unknown`,
- * read the key to see whether it was made.
- */
-export interface Versioned<T = unknown> {
-  /** Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a lock that is held. */
-  read(): Promise<VersionedState<T>>;
-  /**
-   * Yields the state as `read` returns it, and then each one with a new version. It reads the key every `seconds` (by default 1),
-   * so it may skip states, but never the last one. It waits while the client is offline, and ends when `signal` is aborted or the
-   * client is closed. `onError` gets each error after which it tries again; other errors are thrown.
-   */
-  watch(options?: { seconds?: number; signal?: AbortSignal; onError?: (error: ShoalError) => void }): AsyncGenerator<VersionedState<T>, void>;
-  /** Writes the value if the key is absent, and returns its version. */
-  create(value: T): Promise<number>;
-  /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
-  replace(version: number | null, value: T): Promise<number>;
-  /** Writes the value without a condition, and returns its version. */
-  put(value: T): Promise<number>;
-  /**
-   * Applies a JSON merge patch (RFC 7396), and returns the new version. With `where`, fails with `unmatched` or `absent` unless
-   * the value meets the conditions. With `version`, the key must still have it. Without either, an absent key is created.
-   */
-  patch(patch: unknown extends T ? object : Patch<T, never>, conditions?: { where?: Where; version?: number | null }): Promise<number>;
-  /** Deletes the value; with a version, only if the key still has it. */
-  delete(version?: number): Promise<void>;
-  /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
-  update(change: (value: T | undefined) => T | Promise<T>): Promise<T>;
-  /** Adds to a whole number unless that leads beyond a bound, and returns the result. An absent key counts as 0. */
-  add(by: number, bounds?: { least?: number; most?: number }): Promise<number>;
-  /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
-  next(count?: number): Promise<number>;
-  /** Returns the key with writes that carry a fencing token. It refuses them once it was written with a greater one. */
-  fenced(fence: number): Versioned<T>;
-}
-
-export interface VersionedState<T> {
-  value: T | undefined;
-  version: number | null;
-  fence: number | null;
-}
-
-export interface LockOptions {
-  /** Length of the lease, from 0.1 to 86,400; by default 10. Browsers may run the timers of a hidden tab only once a minute. */
-  seconds?: number;
-  /** The JSON value that readers of the key see while the lock is held. */
-  holder?: unknown;
-  /** With `false`, a lock that is taken gives the error `held`. By default the call waits, also for a connection. */
-  wait?: boolean;
-  /** Ends the waiting at once. A lock that a request in flight still gets is released. It does not end a lease that was returned. */
-  signal?: AbortSignal;
-}
-
-/** A lock that is held. A tab can stand still at any time, so pass `fence` with everything that the lock protects. */
-export interface Lease extends AsyncDisposable {
-  /** The fencing token. It is greater than that of every earlier holder. */
-  readonly fence: number;
-  /** Whether this client can still be sure that it holds the lock. */
-  readonly isHeld: boolean;
-  /** Aborted when the lease is lost or released, or the client is closed. */
-  readonly signal: AbortSignal;
-  /** Releases the lock. Fails with `not_held` if the lease had ended. */
-  release(): Promise<void>;
-}
-
-export interface Outbox {
-  /** Operations that were given up. No value includes them. */
+/** The writes that were given up. All tabs share them, and they are stored until they are retried or discarded. */
+export interface Outbox extends Observable<readonly Rejected[]> {
+  /** Oldest first. No value includes them. */
   readonly rejected: readonly Rejected[];
-  /** Removes one of them from the list. */
+  /**
+   * Makes the write again, on the current content, and removes it from the list. If nodes refuse it again, it returns with another
+   * `id`. Fails with `not_found` if it is no longer listed. An `uncertain` addition may then count twice.
+   */
+  retry(id: string): Write;
   discard(id: string): void;
 }
 
 export interface Rejected {
   readonly id: string;
-  readonly keyspace: string;
-  readonly collection: string;
+  /** `keyspace/collection` */
+  readonly path: string;
+  /** The key, which is the `id` of a document. */
   readonly key: string;
+  /** The names that lead to the field of a map; otherwise empty. */
+  readonly fields: readonly string[];
   /**
-   * `uncertain`: it may have been stored, and is never sent again. `keyspace_gone`: the keyspace was dropped, or
-   * restored from a backup, before the operation arrived. Any other code is a node's reason to refuse it.
+   * `uncertain`: it may have been stored. `keyspace_gone`: the keyspace was dropped, or restored from a backup, before the write
+   * arrived. Any other code is the reason to refuse it, such as `forbidden`.
    */
   readonly code: string;
   readonly message: string;
-  /** The operation as text, to show to a person. */
-  readonly operation: string;
-  /** The value of the register, the element of the set, the amount for the counter, or the fields that a patch writes. */
-  readonly value: Value | Element | undefined;
+  readonly operation: 'insert' | 'update' | 'delete' | 'put' | 'add' | 'reset' | 'enable' | 'disable' | 'setAdd' | 'setRemove' | 'setClear';
+  /**
+   * The document without its `id`, the patch, the value, the amount or the element. In a patch, the change of a counter or set
+   * shows as `{ add: [1] }` or `{ setAdd: [...], setRemove: [...] }`.
+   */
+  readonly value: Value | undefined;
 }
 
-export interface Keyspace {
-  readonly name: string;
-  collection(name: string): Collection;
-  /** Asks the nodes for rows of all collections, as `Collection.find` does. The token must allow reading the whole keyspace. */
-  find<T = unknown>(query?: Query, options?: { signal?: AbortSignal }): Promise<Page<Row<T> & { readonly collection: string }>>;
-  /** Asks the nodes for the number of those rows. */
-  count(query?: Query, options?: { signal?: AbortSignal }): Promise<number>;
+/** The groups of the policy. All calls need a connection, and fail with `offline` without one. */
+export interface Groups {
+  /**
+   * The user's groups; `undefined` until a node has listed them once. The list is stored. It is fetched again on each connection,
+   * after a call in any tab, when a request is forbidden, and every minute.
+   */
+  readonly mine: Live<readonly Membership[] | undefined>;
+  /** Creates a group, whose admin is the user. */
+  create(kind: string): Promise<Membership>;
+  /** Returns an invitation for one person, valid for `expires_in` seconds (default and limit: 7 days). Put its `code` in the fragment of a link. */
+  invite(group: string, options: { role: string; email?: string; expires_in?: number }): Promise<{ readonly id: string; readonly code: string }>;
+  accept(code: string): Promise<Membership>;
+  show(group: string): Promise<Group>;
+  setRole(group: string, user: string, role: string): Promise<void>;
+  remove(group: string, user: string): Promise<void>;
+  leave(group: string): Promise<void>;
+  withdraw(group: string, invitation: string): Promise<void>;
+  /** Gives everyone the role `public`, or with `false` takes it back. */
+  publish(group: string, isPublic?: boolean): Promise<void>;
+  delete(group: string): Promise<void>;
+}
+
+export interface Membership {
+  readonly id: string;
+  readonly kind: string;
+  readonly role: string;
+  readonly public: boolean;
+}
+
+export interface Group extends Membership {
+  readonly members: readonly { readonly user: string; readonly role: string; readonly inviter: string | null }[];
+  /** Only admins see them. */
+  readonly invitations: readonly Invitation[];
+}
+
+export interface Invitation {
+  readonly id: string;
+  readonly role: string;
+  readonly inviter: string;
+  readonly expires_at_ms: number;
+  readonly email: string | null;
 }
 
 /** Keys and texts sort by their bytes in UTF-8. An invalid query gives `bad_query`, which names the place and the remedy. */
@@ -264,7 +246,7 @@ export interface Query {
   /** The path of the field to sort by; rows without it are left out. Default: the only field with a range, or else the key. */
   order?: string;
   reverse?: boolean;
-  /** Most rows, from 1. Default: 100 for `find`, all for `live` and `scan`. `count` ignores it. */
+  /** Most rows, from 1. Default: 100 for `find`, all for `live`. `count` ignores it. */
   limit?: number;
   /** Continues after an earlier page of this query, which any client or node may have returned. */
   cursor?: string | null;
@@ -319,7 +301,7 @@ export interface Page<R> {
 }
 
 /** Rows in order. `cursor` leads to those that `limit` has cut off. */
-export type Rows<T = unknown> = readonly Row<T>[] & { readonly cursor?: string };
+export type Rows<R> = readonly R[] & { readonly cursor?: string };
 
 /** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
 export type Conflicts = { readonly [path: string]: readonly Json[] };
@@ -330,6 +312,8 @@ export interface Row<T = unknown> {
   /** Plain JSON, which must not be changed: counters are numbers, sets are arrays, and bytes are `{ base64, content_type }`. */
   readonly value: T;
   readonly conflicts?: Conflicts;
+  /** If the query was about all collections. */
+  readonly collection?: string;
   /** In a consistent keyspace, if the row comes from a node. */
   readonly version?: number;
   /** Whether a write to the row has not reached enough nodes yet. */
@@ -337,16 +321,37 @@ export interface Row<T = unknown> {
 }
 
 /**
- * - `loading`: this browser does not have all of the collection, also before `sync()`.
+ * - `loading`: this browser does not have all of the collection, so an empty result means nothing.
  * - `cached`: it has a copy, but the nodes may have newer content.
  * - `live`: the copy has caught up, and changes arrive as they are made.
- * - `forbidden`: the newest token does not allow reading it. The copy was deleted, and is loaded again when a token does.
- * - `gone`: the keyspace was dropped. The copy was deleted, and follows the next keyspace with that name.
+ * - `forbidden`: the user may not read it, and the copy was deleted. The client asks again at once after a change of `groups`, and
+ *   otherwise at least once a minute.
+ * - `gone`: the keyspace does not exist. The copy was deleted, and follows the next keyspace with that name.
  */
 export type CollectionState = 'loading' | 'cached' | 'live' | 'forbidden' | 'gone';
 
-export interface Collection extends Observable<CollectionState> {
-  readonly name: string;
+export interface CollectionOptions {
+  /** With `false`, the collection is not downloaded: `get`, `find` and `count` ask the nodes. Writes still work offline. */
+  keep?: boolean;
+}
+
+/** A value that follows all changes. */
+export interface Live<T> extends Observable<T> {
+  readonly value: T;
+}
+
+export interface Changed<T> {
+  /** The key, which is the `id` of a document. */
+  readonly key: string;
+  /** `undefined` if a row that was reported before is now deleted, invalid, or no longer kept. */
+  readonly value: T | undefined;
+  /** Whether a write to the row has not reached enough nodes yet. */
+  readonly pending: boolean;
+}
+
+/** What `Documents` and `Collection` share. Queries return `R`, and the feed has values of type `V`. */
+export interface Source<R, V> extends Observable<CollectionState> {
+  readonly path: string;
   readonly state: CollectionState;
   /**
    * The error with which a node last refused to send changes; `null` once one sends them again. The client keeps trying, and
@@ -354,38 +359,88 @@ export interface Collection extends Observable<CollectionState> {
    */
   readonly error: ShoalError | null;
   /**
-   * Keeps the collection in this browser from now on. Resolves when all of it has arrived, now or earlier.
-   * Meanwhile, calls `onProgress` with the number of keys that have arrived. Fails with `forbidden` if the token
-   * does not allow reading it, and with `keyspace_gone`. It waits through errors that may pass, which `error` shows.
+   * Resolves when this browser has all of the collection, which it keeps from now on. Meanwhile, calls `onProgress` with the number
+   * of keys that have arrived. Fails if it is `forbidden` or `gone`. It waits through errors that may pass, which `error` shows.
    */
-  sync(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
+  loaded(options?: { signal?: AbortSignal; onProgress?: (keys: number) => void }): Promise<this>;
   /**
    * Stops keeping the collection for this tab. The browser deletes its copy, unless another open tab keeps it.
    * Writes that wait are still sent.
    */
   release(): void;
-  document<T extends object & Storable<T> = { [field: string]: Json }>(key: string): DocumentHandle<T>;
+  /** Deletes the content of a key, whatever its type. */
+  delete(key: string): Write;
+  /**
+   * Returns a page of rows. If this browser keeps the collection, they come from its copy once that is loaded, and include pending
+   * writes. Otherwise they come from the nodes, without pending writes. Can fail with `not_available_offline` or `needs_index`.
+   */
+  find(query?: Query, options?: FindOptions): Promise<Page<R>>;
+  /** Returns the number of rows on all pages, valid or not. Fails like `find`, and with `unavailable` if too few replicas respond. */
+  count(query?: Query, options?: FindOptions): Promise<number>;
+  /**
+   * Returns the rows of this browser's copy with pending writes, and keeps them up to date. A row is the same object until it
+   * changes or is acknowledged. Equal queries give the same object, so a component can call this while it renders.
+   */
+  live(query?: Query): Live<Rows<R>>;
+  /**
+   * Calls `listener` with the rows that this browser has, and from then on with those that change, in no particular order. Many
+   * rows come in several calls, and none before this one returns. `complete` says that the collection is loaded and the listener
+   * has caught up with it once; when that changes, `rows` may be empty. Returns a function that ends the calls.
+   */
+  onChanges(listener: (rows: readonly Changed<V>[], complete: boolean) => void, options?: { prefix?: string }): () => void;
+}
+
+/**
+ * JSON objects that merge by field. The `id` of a document is its key: it is not stored as a field, and hides a field of that name.
+ * Queries select it by `from`, `to` and `prefix`. Results are the output of the schema, and must not be changed; conditions apply
+ * to the stored fields.
+ *
+ * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers. It replaces what this tab shows.
+ * If the browser does not have the collection, or if another writer has changed the type of one of its fields, it replaces what the
+ * nodes have when it is delivered. A write that the schema refuses throws `invalid`, with `problem.issues`.
+ */
+export interface Documents<T, In = T> extends Source<T, T> {
+  /** Creates a document, or replaces all of it. The default `id` is random. */
+  insert(document: In | Omit<In, 'id'>): Write & { readonly id: string };
+  /**
+   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. The schema checks the
+   * result, if this browser has the document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails with
+   * `not_found` if the document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an absent document.
+   */
+  update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
+  /** Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail with `not_available_offline`. */
+  get(id: string, options?: { signal?: AbortSignal }): Promise<T | null>;
+  /** Follows one document: `undefined` while it is unknown, `null` if it is absent or invalid. */
+  live(id: string): Live<T | null | undefined>;
+  live(query?: Query): Live<Rows<T>>;
+  /** Whether a write to the document has not reached enough nodes yet. */
+  pending(id: string): boolean;
+  /** `undefined` if there are none. Writing a field resolves its conflict. */
+  conflicts(id: string): Conflicts | undefined;
+  /** The rows that results leave out: no objects, or refused by the schema. From the first use on, it fills in the background. */
+  readonly invalid: Live<readonly { readonly id: string; readonly value: unknown; readonly issues: readonly Issue[] }[]>;
+}
+
+/** Keys of any type. Rows have plain JSON; a handle has the typed value, such as the bytes of a register. */
+export interface Collection<V = unknown> extends Source<Row<V>, V> {
   register<T extends Value | Storable<T> = Value>(key: string): Register<T>;
   counter(key: string): Counter;
   set<T extends Element = Element>(key: string): SetHandle<T>;
   flag(key: string): Flag;
   map(key: string): MapHandle;
-  /** Deletes the content of a key, whatever its type. */
-  delete(key: string): Write;
-  /**
-   * Returns a page of rows. If this browser keeps the collection, they come from its copy, and include pending writes. Otherwise
-   * they come from the nodes, without pending writes, and the call can fail with `not_available_offline` or `needs_index`.
-   */
-  find<T = unknown>(query?: Query, options?: FindOptions): Promise<Page<Row<T>>>;
-  /** Returns the number of rows on all pages. Fails like `find`, and with `unavailable` if too few replicas respond. */
-  count(query?: Query, options?: FindOptions): Promise<number>;
-  /**
-   * Returns the rows of this browser's copy (`sync`) with pending writes, and keeps them up to date. A row is the same object as
-   * long as its content is the same.
-   */
-  live<T = unknown>(query?: Query): Observable<Rows<T>> & { readonly value: Rows<T> };
-  /** Returns the current rows once. Throws `error` or `not_available_offline` before `sync()` has resolved. */
-  scan<T = unknown>(query?: Query): Rows<T>;
+}
+
+/** A schema of Zod, Valibot, ArkType or another library that implements https://standardschema.dev. */
+export interface StandardSchema<In, Out> {
+  readonly '~standard': {
+    readonly validate: (value: unknown) => unknown;
+    readonly types?: { readonly input: In; readonly output: Out } | undefined;
+  };
+}
+
+export interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[];
 }
 
 /**
@@ -425,26 +480,6 @@ export interface Handle<T> extends Observable<T | undefined> {
   get(options?: { signal?: AbortSignal }): Promise<T>;
   /** Removes the content, whatever its type. */
   delete(): Write;
-}
-
-/**
- * A JSON object that merges by field; `null` if it is absent. Like every handle it is live: `value` follows all changes. `get`
- * returns a copy. Each write has up to 256 fields, and shows whole or not at all, here and for all other readers.
- *
- * A write replaces what this tab shows. If the browser does not keep the collection, or if another writer has changed the type
- * of one of its fields, it replaces what the nodes have when it is delivered.
- */
-export interface DocumentHandle<T> extends Handle<T | null> {
-  /** `undefined` if there are none. Writing a field resolves its conflict. */
-  readonly conflicts: Conflicts | undefined;
-  /** Creates the document, or replaces all of it. */
-  put(value: T): Write;
-  /**
-   * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. Fails with
-   * `wrong_type` if the key has a plain value. Under `delete_wins` it fails with `not_found` if the document is absent, and has no
-   * effect if the document is deleted concurrently. In other keyspaces it creates an absent document.
-   */
-  patch(patch: Patch<T>): Write;
 }
 
 export type Patch<T, C = Change> = { readonly [K in keyof T]?: FieldPatch<T[K], C> | null };
@@ -502,7 +537,7 @@ export class ShoalError extends Error {
   /**
    * A stable code for programs: one of those of the nodes, or `offline`, `not_available_offline`, `not_taken`,
    * `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `store_damaged`, `storage`, `no_token`, `other_user`,
-   * `config`.
+   * `config`, `invalid`.
    */
   readonly code: string;
   /** Whether the same call may succeed later. */
@@ -513,6 +548,6 @@ export class ShoalError extends Error {
    */
   readonly problem?: Readonly<{
     version?: number; value?: number; fence?: number; place?: string; command?: string; resource?: string; retry_after_ms?: number;
-    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number;
+    quota?: 'stored_bytes' | 'rate' | 'watches' | 'connections'; scope?: string; limit?: number; issues?: readonly Issue[];
   }>;
 }

@@ -35,3 +35,6 @@ export const binary = (bytes) => bytes.reduce((text, byte) => text + String.from
 
 // Returns the bytes of a text in that form. JavaScript's own order is that of UTF-16, which differs from that of nodes.
 export const utf8 = (text) => (/[^\0-\x7f]/.test(text) ? binary(new TextEncoder().encode(text)) : text);
+
+// Returns 128 random bits. Pages without https have no `randomUUID`.
+export const randomHex = () => crypto.getRandomValues(new Uint8Array(16)).reduce((text, byte) => text + (256 + byte).toString(16).slice(1), '');

@@ -6,6 +6,7 @@
 // leader reports all changes at once.
 
 import { Connection, TIMER_MAX_MS } from './connection.js';
+import { Parking } from './parking.js';
 
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
@@ -15,7 +16,7 @@ const ENDS = /^{"ends":(\d+)/;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 3;
+export const TAB_PROTOCOL = 4;
 
 export class Leader {
   #engine;
@@ -45,15 +46,29 @@ export class Leader {
   #early = [];
   // The latest outcomes by write, for tabs that have missed them.
   #outcomes = new Map();
-  #rejected = ['[]'];
+  // The number of the engine's rejected writes in the last report.
+  #failedCount = 0;
+  #parking;
+  // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass them.
+  #detoured = new Set();
+  // The key and the write of the inbox that the engine takes now, if its tab may not hear of a refusal.
+  #taking;
   #changed = unchanged();
-  status = { state: 'connecting', auth: 'ok', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
+  status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
 
-  // `term` has its `number`, `tell(message)`, which reaches all tabs, and `resign()`. `options`: urls, transport, token.
+  // `term` has its `number`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
     this.#store = store;
     this.#term = term;
+    this.#parking = new Parking(JSON.parse(engine.keyspaces()), {
+      store,
+      lookUp: (requestId, name) => this.#ask(requestId, 'lookUp', [name]),
+      hold: (keyspace, name) => this.#hold({ keyspace, name, isHeld: true }),
+      take: (key, write) => this.#take(key, { write }, true),
+      resolved: (...about) => (this.#report(), this.resolved(...about)),
+      subscription: (...about) => this.subscription(...about),
+    });
     this.#connection = new Connection(cluster, options, {
       opened: (token) => this.#perform(engine.opened(token)),
       received: (bytes) => this.#perform(engine.received(bytes)),
@@ -75,6 +90,7 @@ export class Leader {
     this.#isStopped = true;
     for (const timer of [this.#timer, ...this.#ends.values()]) clearTimeout(timer);
     this.#connection.stop();
+    this.#parking.stop();
     const later = [...this.#unstored.splice(0), ...(this.#early?.splice(0) ?? [])];
     // Another commit would include the later writes, which would then count twice.
     this.#isDraining = mayDrain && later.length === 0;
@@ -87,28 +103,37 @@ export class Leader {
     if (type === 'join') return this.#welcome(message);
     if (type === 'inbox') return this.#takeInbox();
     if (type === 'write') return this.#early ? this.#early.push(write) : this.#writeOwn(write);
-    if (type === 'hold') return this.#hold(message);
-    if (type === 'discard') return this.#perform(this.#engine.discard(message.entry));
+    if (type === 'hold') return this.#connection.requested(), this.#hold(message);
+    if (type === 'discard') return this.#discard(message.entry);
     if (type === 'request') this.#request(message);
   }
 
   #hold({ keyspace, name, isHeld }) {
-    this.#connection.requested();
+    const isParked = this.#parking.lacks(keyspace);
+    this.#parking.wait(keyspace, name, isHeld && isParked);
     if (!isHeld) {
       this.subscription(keyspace, name, 'behind');
       this.#subscriptions.delete(JSON.stringify([keyspace, name]));
     }
-    try {
-      this.#perform(this.#engine.hold([keyspace, name], isHeld));
-    } catch ([code, text]) {
-      this.#term.tell({ type: 'refused', keyspace, name, code, text });
-    }
+    this.#perform(isParked ? [] : this.#engine.hold([keyspace, name], isHeld));
+  }
+
+  #discard(id) {
+    const [key] = this.#parking.find(id);
+    if (key) this.#parking.set(key);
+    this.#failedCount = -1;
+    this.#perform(this.#engine.discard(Number(id)));
   }
 
   #request({ requestId, what, about }) {
     if (what === 'settle') return this.#settling.push(requestId), this.#takeInbox();
+    if (what === 'regroup') return this.#parking.again(), this.#term.tell({ type: 'regrouped' }), this.responded(requestId);
     this.#connection.requested();
     if (what === 'present') return this.#connection.present(about[0], (code, text) => this.responded(requestId, code, text));
+    this.#ask(requestId, what, about);
+  }
+
+  #ask(requestId, what, about) {
     try {
       this.#perform(this.#engine[what](requestId, about));
     } catch ([code, text]) {
@@ -117,17 +142,47 @@ export class Leader {
   }
 
   #writeOwn(write) {
+    if (this.#detoured.size > 0 || this.#parking.lacks(write.keyspace)) {
+      this.#detoured.add(write.id);
+      return this.#term.post(write).then((hasFailed) => hasFailed && this.#detoured.delete(write.id));
+    }
     this.#unstored.push(write);
     this.#write(write);
   }
 
   #write({ id, keyspace, collection, key, path, what, form, text, context, expiresAt }) {
     this.#connection.requested();
+    if (what === 'retry') return this.#retry(id, text);
     try {
       this.#perform(this.#engine.write(id, [keyspace, collection, key], path, [what, form, text, context, expiresAt]));
     } catch ([code, message]) {
       this.resolved(id, 'failed', code, message);
     }
+  }
+
+  #retry(id, rejected) {
+    const [key, record] = this.#parking.find(rejected);
+    this.#failedCount = -1;
+    if (!key) return this.#perform(this.#engine.retry(Number(rejected), id));
+    const write = { ...record.write, id, context: undefined };
+    this.#parking.set(key, { write });
+    this.#parking.set(key, null, true);
+    this.#take(key, { write }, true);
+    this.#report();
+  }
+
+  // Gives a write of the inbox to the engine, or parks it. `isLate`: its promise has resolved, or its tab is gone.
+  #take(key, record, isLate) {
+    const { write, failure } = record;
+    this.#detoured.delete(write.id);
+    if (failure || this.#parking.lacks(write.keyspace)) {
+      this.#parking.set(key, record, true);
+      return this.resolved(write.id, failure ? 'failed' : 'parked', failure?.code, failure?.message);
+    }
+    this.#inbox.taken.push(key);
+    this.#taking = isLate && write.what !== 'retry' && { key, write };
+    this.#write(write);
+    this.#taking = null;
   }
 
   // Takes over the writes of other tabs.
@@ -141,11 +196,10 @@ export class Leader {
       this.#inbox.timer = setTimeout(() => this.#isStopped || this.#takeInbox(), INBOX_PAUSE_MS);
       return [];
     });
-    for (const [key, { write }] of posted) {
+    for (const [key, record] of posted) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
-      this.#inbox.taken.push(key);
-      this.#write(write);
+      this.#take(key, record, this.#early);
     }
     const isAgain = this.#inbox.isReading === 'again';
     this.#inbox.isReading = false;
@@ -182,17 +236,15 @@ export class Leader {
   // Reports everything that has changed since the last report.
   #report(status = {}) {
     const { rows, collections, subscriptions } = this.#changed;
-    const pending = this.#engine.pending();
+    const pending = this.#engine.pending() + this.#parking.pending;
     if (pending < this.status.pending) this.#problems.write = null;
     const { storage, slow, inbox, connection, write } = this.#problems;
     const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? inbox ?? connection ?? write ?? null };
-    const rejected = this.#engine.rejected();
-    const isNew = rejected[0] !== this.#rejected[0] || Object.keys(now).some((name) => now[name] !== this.status[name]);
+    const isNew = this.#isOutboxNew() || Object.keys(now).some((name) => now[name] !== this.status[name]);
     if (!isNew && rows.size + collections.size + subscriptions.length === 0) return;
     // Send waiting data first. Then the node can work while this tab reports thousands of rows.
     this.#connection.link?.flush();
     this.status = now;
-    this.#rejected = rejected;
     this.#changed = unchanged();
     this.#tellOf({ type: 'changes', subscriptions, rows: [...rows.values()].map((place) => [...place, this.#read(place)]) }, [...collections.values()]);
   }
@@ -203,7 +255,7 @@ export class Leader {
       const keys = this.#engine.keys([keyspace, name]);
       return { keyspace, name, rows: keys?.map((key) => [key, this.#read([keyspace, name, key])]) };
     };
-    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), rejected: this.#rejected, status: this.status });
+    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), outbox: this.#outbox(message.type === 'state'), status: this.status });
   }
 
   // Returns the reading of a place. When a value there expires, the place is reported again.
@@ -227,6 +279,19 @@ export class Leader {
     for (const id of writes) if (this.#outcomes.has(id)) this.#term.tell(this.#outcomes.get(id));
     const subscriptions = collections.map((one) => this.#subscriptions.get(JSON.stringify(one))).filter(Boolean);
     this.#tellOf({ type: 'state', tab, subscriptions, keyspaces: JSON.parse(this.#engine.keyspaces()), rows: [] }, collections);
+  }
+
+  #isOutboxNew() {
+    return this.#parking.isNew || this.#failedCount !== this.#engine.failed();
+  }
+
+  // Returns the rejected and the parked writes: for one tab that joins, or for all if they have changed.
+  #outbox(isForOne) {
+    if (!isForOne) {
+      if (!this.#isOutboxNew()) return;
+      [this.#parking.isNew, this.#failedCount] = [false, this.#engine.failed()];
+    }
+    return [this.#engine.rejected(), [...this.#parking.records.values()]];
   }
 
   // The actions that the engine returns, each by its name.
@@ -284,6 +349,7 @@ export class Leader {
 
   welcomed() {
     this.#connection.welcomed(this.#engine.time());
+    queueMicrotask(() => this.#isStopped || this.#parking.again());
   }
 
   checkToken(number) {
@@ -308,6 +374,7 @@ export class Leader {
     const id = JSON.stringify([keyspace, name]);
     if (this.#subscriptions.get(id)?.[2] !== code) this.#changed.subscriptions.push(state);
     this.#subscriptions.set(id, state);
+    if (code === 'forbidden') this.#parking.wait(keyspace, name, true);
     // The message quotes the stable name of the limit (`RequestError::Limit`).
     const isFull = code === 'overloaded' || (code === 'limit' && text.includes('`watches`'));
     if (isFull || CUT_OFF.includes(code)) return this.#connection.troubled();
@@ -319,12 +386,18 @@ export class Leader {
 
   resolved(id, outcome, code, message) {
     if (this.#unstored.at(-1)?.id === id) this.#unstored.pop();
+    if (outcome === 'failed' && this.#taking?.write?.id === id) {
+      this.#inbox.taken.pop();
+      this.#parking.set(this.#taking.key, { write: this.#taking.write, failure: { code, message } });
+    }
     const resolved = { type: 'resolved', id, outcome, code, message };
     if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX) this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));
     this.#term.tell(resolved);
   }
 
   responded(requestId, code, text) {
+    // Not at once, because the other actions of this call come first.
+    if (this.#parking.isOwn(requestId)) queueMicrotask(() => this.#isStopped || this.#parking.responded(requestId, code, text));
     // The tab may have asked for a keyspace, so the response includes all keyspaces.
     const keyspaces = code ? [] : JSON.parse(this.#engine.keyspaces());
     this.#term.tell({ type: 'responded', requestId, code, text, keyspaces });

@@ -87,7 +87,9 @@ class Rows extends Observable {
   isTold = false;
   // Whether the whole collection has arrived once. Then a key without a row does not exist.
   isComplete = false;
-  // The error with which nodes have refused the collection since the last call of `sync`.
+  // Whether this tab keeps the collection. Then its writes show before the collection has arrived.
+  isKept = false;
+  // The error with which nodes have refused the collection since the last call of `loaded`.
   refusal;
   // Why no changes arrive, until they do again.
   error = null;
@@ -144,7 +146,7 @@ class Rows extends Observable {
     const last = own.findLastIndex((write) => this.included.has(write) || told?.writes.includes(write.id));
     for (let at = last; at >= 0 && !this.included.has(own[at]); at--) this.included.add(own[at]);
     const later = own.slice(last + 1);
-    const shown = later.length > 0 && (told || this.isComplete) ? previewed(told, later) : told;
+    const shown = later.length > 0 && (told || this.isComplete || this.isKept) ? previewed(told, later) : told;
     if (shown === this.#rows.get(key)) return;
     shown ? this.#rows.set(key, shown) : this.#rows.delete(key);
     for (const onKey of this.#followers) onKey(key);

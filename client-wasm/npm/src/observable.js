@@ -94,3 +94,28 @@ export class Observable {
     return this.watch();
   }
 }
+
+// A value that is computed from `source`. `compute` must return the same object as long as nothing changes.
+export class Derived extends Observable {
+  constructor(source, compute) {
+    super();
+    this.source = source;
+    this.getSnapshot = compute;
+    this.subscribe = (listener) => {
+      let seen = compute();
+      return source.subscribe(() => (seen !== (seen = compute()) || source.isOver) && listener());
+    };
+  }
+
+  get value() {
+    return this.getSnapshot();
+  }
+}
+
+// A value that its owner sets, and that ends with `source`.
+export class Variable extends Derived {
+  constructor(source, value) {
+    super(source, () => value);
+    this.set = (next) => ((value = next), source.changed());
+  }
+}

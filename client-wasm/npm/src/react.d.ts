@@ -1,6 +1,6 @@
 import type { Observable } from './index.js';
 
-/** Returns the value of a handle, live query, collection or client, and renders again when it changes. */
+/** Returns the snapshot of any observable of the client, and renders again when it changes. */
 export function useShoal<T>(source: Observable<T>): T;
 /**
  * Returns another part of it: `useShoal(note, () => note.siblings)`. `select` must return the same object as long

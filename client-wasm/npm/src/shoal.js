@@ -1,27 +1,36 @@
-// The client that `connect` returns: this tab's access to the replica.
+// The client that `open` returns: this tab's access to the replica.
 //
 // Shape: `Shoal` has this tab's copy of the data (`mirror.js`), and speaks to the leading tab (`tabs.js`), whose
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
-import { collections, count, find, keyspaces, pathOf, request } from './http.js';
+import { collections, keyspaces, pathOf, request } from './http.js';
 import { Engine } from './engine.js';
 import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
-import { Nodes, Versioned, acquire } from './consistent.js';
+import { Documents } from './documents.js';
+import { groupsOf } from './groups.js';
 import { Leader, TAB_PROTOCOL } from './leader.js';
 import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, notifyNow } from './observable.js';
+import { Outbox } from './outbox.js';
+import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
-import { argument } from './views.js';
+import { NOTHING, Reading } from './views.js';
 
 const OFFER_MS = 10_000;
 const LOGOUT_MS = 30_000;
 
 export class Shoal extends Observable {
+  // Set when the store is open. Messages before that are dropped, because a new leading tab gets them all again.
   #tabs;
-  #mirror = new Mirror((collections) => this.#tabs.say({ type: 'join', collections, writes: this.#isTold ? [] : [...this.#writes.keys()] }));
+  #started;
+  // The writes from before that.
+  #unposted = [];
+  // By path: its `access`, and its objects by schema.
+  #paths = new Map();
+  #mirror = new Mirror((collections) => this.#tabs?.say({ type: 'join', collections, writes: this.#isTold ? [] : [...this.#writes.keys()] }));
   #keyspaces = new Map();
   #requests = new Map();
   #writes = new Map();
@@ -35,52 +44,76 @@ export class Shoal extends Observable {
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
   #store;
-  #status = { state: 'connecting', auth: 'ok', storage: 'ok', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
-  #cluster;
+  #status = { state: 'connecting', auth: 'unknown', user: null, storage: 'ok', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
+  // What is stored beside the replica: `cluster`, `user` and `groups`.
+  #saved = { cluster: { nodes: [] } };
   #name;
   #options;
-  // The reason why this tab must not lead or read the store: another version of the page has written it, or it
-  // is damaged.
-  #outdated;
-  // The error of all requests while a tab leads that would not understand them.
-  #mismatch;
-  #nodes;
-  #http;
+  // The error of all requests while this tab cannot load the store, or a tab leads that would not understand them.
+  #failure;
+  #canLead = true;
+  #groups;
   #offeredAt = -Infinity;
   #closed = new AbortController();
-  outbox;
 
-  constructor(name, options, cluster) {
+  // `store` may be a promise.
+  constructor(name, options, store) {
     super();
     this.#name = name;
-    this.#options = options;
-    this.#cluster = cluster;
-    const urls = [...options.urls, ...addresses(cluster)].map((url) => String(url).split('/', 3).join('/'));
-    this.#http = { urls: [...new Set(urls)], token: options.token };
-    this.#nodes = new Nodes(this.#http.urls, options.token, () => {
+    this.#options = { ...options, onCluster: (cluster) => this.#save({ cluster }) };
+    const check = () => {
       if (this.isOver) throw closed();
-      if (this.#status.state === 'offline' && this.#status.auth === 'ok') throw new ShoalError('offline', 'consistent keys and locks need a connection');
+      if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', 'no node responds');
+    };
+    // Also for `consistent.js`.
+    this.http = { urls: [], token: options.token, check, closed: this.#closed.signal };
+    this.outbox = new Outbox(this, (text) => this.#write({ what: 'retry', text }), (entry) => this.#tabs?.say({ type: 'discard', entry }));
+    this.#groups = groupsOf({
+      shoal: this,
+      hasUser: options.hasUser,
+      call: async (path, ...about) => (check(), request(this.http, path, undefined, ...about)),
+      save: (values) => this.#save(values),
+      announce: () => void this.#request('regroup').catch(() => {}),
     });
-    this.outbox = { rejected: [], discard: (id) => this.#tabs.say({ type: 'discard', entry: Number(id) }) };
+    this.groups = this.#groups.groups;
+    this.#save();
+    this.#saved.cluster.isStored = true;
+    this.#groups.mine.set(this.#saved.groups);
+    this.#started = this.#start(store).catch(({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }));
   }
 
-  async open(store) {
-    this.#store = store;
+  async #start(opening) {
+    const store = (this.#store = await opening);
     store.onlost = () => this.abandon({ storage: 'failing', problem: 'the browser has deleted the stored data: reload' });
     const lead = async (term) => {
       try {
-        return new Leader(await load(store), store, this.#cluster, this.#options, term);
+        await this.#options.loading;
+        return new Leader(await load(store), store, this.#saved.cluster, this.#options, term);
       } catch (error) {
         // Writes of this tab go to the inbox, where a tab that can load the store finds them.
-        this.#outdated = error;
+        this.#canLead = false;
         this.#tell({ degraded: error.message });
+        this.#fail(error);
         return null;
       }
     };
     this.#tabs = new Tabs(this.#name, store, lead, (message) => this.#heard(message));
+    for (const write of this.#unposted.splice(0)) this.#tabs.write(write);
+    if (this.isOver) return this.#tabs.close();
+    this.#tell({ degraded: degraded(store) });
+    globalThis.navigator?.storage?.persisted?.().then((persisted) => this.#tell({ persisted }), () => {});
     await this.#tabs.start();
-    const persisted = (await globalThis.navigator?.storage?.persisted?.()) ?? false;
-    this.#tell({ persisted, degraded: this.#status.degraded ?? degraded(store) });
+  }
+
+  // Takes over what other tabs have saved, and adds `values`.
+  #save(values) {
+    if (this.isOver) return;
+    const place = `${this.#name}/saved`;
+    const { cluster, user = null } = Object.assign(this.#saved, JSON.parse(recall(place) ?? null), values);
+    if (values && this.#store?.isLasting) remember(place, JSON.stringify(this.#saved));
+    const urls = [...this.#options.urls, ...addresses(cluster)].map((url) => new URL(url).origin);
+    this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
+    this.#tell({ user });
   }
 
   get status() {
@@ -98,35 +131,70 @@ export class Shoal extends Observable {
     return persisted;
   }
 
-  // Returns a keyspace. After the first time, this also works without a connection.
-  async keyspace(name, { signal } = {}) {
-    if (!this.#keyspaces.has(name)) {
-      if (this.#outdated && !(await this.#tabs.isLed())) throw this.#outdated;
-      // The leading tab may know the keyspace already, and report it soon.
-      const isKnown = this.until(() => this.#keyspaces.has(name), signal);
-      await Promise.race([this.#request('lookUp', [name], signal), isKnown]);
-    }
-    const { layout } = this.#keyspaces.get(name);
-    const parts = { mirror: this.#mirror, tabs: this.#tabs, write: this.#write, request: this.#request, ask: this.#ask };
-    const collection = (within) => new Collection(parts, name, within);
-    const atNodes = (verb) => (query, { signal } = {}) => verb(this.#ask(name), query, signal);
-    return layout === 'key' ? collection('') : { name, collection, find: atNodes(find), count: atNodes(count) };
+  documents(path, options) {
+    return this.#source(Documents, path, options);
+  }
+
+  collection(path, options) {
+    return this.#source(Collection, path, options);
+  }
+
+  #source(Kind, path, { schema, keep = true } = {}) {
+    if (!this.#paths.has(path)) this.#paths.set(path, [this.#access(path), new WeakMap()]);
+    const [access, sources] = this.#paths.get(path);
+    if (!sources.has(schema ?? Kind)) sources.set(schema ?? Kind, new Kind(access, schema));
+    if (keep && access.name && !access.rows.isKept) access.keep(true);
+    return sources.get(schema ?? Kind);
+  }
+
+  // Returns what the collections, documents and handles of one path need of the client.
+  #access(path) {
+    const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(path);
+    const rows = this.#mirror.collection(keyspace, name);
+    const reading = (key) => rows.get(key) ?? (rows.isComplete ? NOTHING : undefined);
+    const hold = () => this.#tabs.say({ type: 'hold', keyspace, name, isHeld: rows.isKept });
+    const until = async (isSo, signal) => {
+      await rows.until(() => isSo() || this.#failure, signal);
+      if (!isSo() && this.#failure) throw this.#failure;
+    };
+    return {
+      path, name, rows, reading, hold, until,
+      ask: this.#ask(keyspace, name),
+      isOffline: () => this.#status.state === 'offline',
+      keep: async (isKept) => {
+        rows.isKept = isKept;
+        await this.#started;
+        if (this.isOver) return;
+        if (!isKept) return this.#tabs.release([keyspace, name], hold);
+        await this.#tabs.hold([keyspace, name]);
+        rows.refusal = null;
+        if (rows.isKept) hold();
+      },
+      read: async (key, signal) => {
+        await until(() => rows.isTold, signal);
+        if (rows.isComplete || reading(key)?.pending === false) return reading(key);
+        if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
+        const fetched = new Reading(await this.#request('fetch', [keyspace, name, key], signal));
+        rows.fetched.set(key, fetched);
+        return fetched;
+      },
+      // The context is that of the reading that this tab shows. The leading tab may have newer content, which the write must
+      // not replace.
+      write: (change, check) => {
+        const { context } = reading(change.key) ?? rows.fetched.get(change.key) ?? {};
+        const write = { keyspace, collection: name, path: [], context, conflict: this.#keyspaces.get(keyspace)?.conflict, ...change };
+        check?.(write);
+        return this.#write(write);
+      },
+    };
   }
 
   keyspaces({ signal } = {}) {
-    return keyspaces(this.#http, signal);
+    return keyspaces(this.http, signal);
   }
 
   collections(keyspace, { prefix = '', signal } = {}) {
-    return collections(this.#http, keyspace, prefix, signal);
-  }
-
-  versioned(address) {
-    return new Versioned(this.#nodes, address);
-  }
-
-  lock(address, options) {
-    return acquire(this.versioned(address), options, this.#closed.signal);
+    return collections(this.http, keyspace, prefix, signal);
   }
 
   // Fetches a token in this tab, and lets the leading tab connect with it.
@@ -135,7 +203,7 @@ export class Shoal extends Observable {
       await this.#request('present', [await this.#options.token()]);
     } catch (error) {
       // The user has left, so the connection must not go on with the old token.
-      if (['unauthenticated', 'other_user'].includes(error.code) && this.#status.auth === 'ok') await this.#request('present', []).catch(() => {});
+      if (['unauthenticated', 'other_user'].includes(error.code) && !this.#needsToken()) await this.#request('present', []).catch(() => {});
       throw error;
     }
   }
@@ -147,26 +215,28 @@ export class Shoal extends Observable {
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
   async logout({ force = false } = {}) {
+    await this.#started;
+    if (!this.#tabs) throw closed();
     const waiting = force ? 0 : await this.#waiting();
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.close();
-    this.#options.onLogout?.();
+    remember(`${this.#name}/saved`);
     await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
   }
 
   // Returns the number of writes that would be lost: from the leading tab, or from the store if no tab leads.
   async #waiting() {
-    const isLed = await this.#tabs.isLed();
-    if (isLed) await this.until(() => this.#isTold || this.#mismatch);
-    if (isLed && this.#mismatch) throw this.#mismatch;
+    const isLed = (this.#canLead || this.#isTold) && (await this.#tabs.isLed());
+    if (isLed) await this.until(() => this.#isTold || this.#failure);
+    if (isLed && this.#failure) throw this.#failure;
     const posted = await this.#store.waiting(!isLed);
-    return isLed ? posted + this.#pending + this.outbox.rejected.length : posted;
+    return isLed ? Math.max(posted, this.#pendingCount()) + this.outbox.rejected.length : posted;
   }
 
   // Closes the client. Everything that waits for it fails with `closed`.
   close() {
-    this.#tabs.close();
+    this.#tabs?.close();
     this.#closed.abort();
     this.#tell({ state: 'closed' });
     this.end();
@@ -191,19 +261,18 @@ export class Shoal extends Observable {
 
   // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
   #ask = (keyspace, collection) => async (query, signal) => {
-    const offline = new ShoalError('not_available_offline', 'no node responds; only collections after sync() can be queried offline');
-    if (this.isOver) throw closed();
-    if (this.#status.state === 'offline' && this.#status.auth === 'ok') throw offline;
+    const offline = new ShoalError('not_available_offline', 'no node responds; this browser does not have the collection');
     try {
+      this.http.check();
       const path = pathOf('query', keyspace, ...(collection ? [collection] : []));
-      return await (this.#options.query?.(keyspace, collection, query) ?? request(this.#http, path, signal, 'POST', query));
+      return await (this.#options.query?.(keyspace, collection, query) ?? request(this.http, path, signal, 'POST', query));
     } catch (error) {
       throw error?.code === 'offline' ? offline : error;
     }
   };
 
   #write = (write) => {
-    write = { ...write, id: ++this.#numbers, conflict: this.#keyspaces.get(write.keyspace)?.conflict };
+    write = { ...write, id: ++this.#numbers };
     const written = new Write();
     const fail = (error) => written.become('failed', error);
     if (this.isOver) {
@@ -211,26 +280,45 @@ export class Shoal extends Observable {
     } else if (this.#status.storage === 'failing') {
       fail({ code: 'storage', message: this.#status.problem });
     } else {
-      written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write);
-      this.#writes.set(write.id, written);
-      this.#tabs.write(write);
-      if (!this.#tabs.leads) this.#untaken.add(write.id);
-      this.#recount();
+      this.#show(write, written);
+      if (!this.#tabs?.leads || !this.#keyspaces.has(write.keyspace)) this.#untaken.add(write.id);
+      this.#tabs ? this.#tabs.write(write) : this.#unposted.push(write);
+      this.#tell();
       notifyNow();
     }
     return written.promise;
   };
 
+  // Shows a write until the engine has stored or refused it.
+  #show(write, written) {
+    this.#writes.set(write.id, written);
+    if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write);
+  }
+
+  #showOutbox(rejected, records) {
+    this.outbox.show(rejected, records.filter(({ failure }) => failure));
+    for (const { write, failure } of records) {
+      if (failure || this.#writes.has(write.id)) continue;
+      const written = new Write();
+      written.ignore();
+      this.#show(write, written);
+    }
+  }
+
+  #needsToken() {
+    return ['needs-login', 'other-user'].includes(this.#status.auth);
+  }
+
   #request = (what, about, signal) =>
     new Promise((resolve, reject) => {
       if (this.isOver) throw closed();
-      if (this.#mismatch) throw this.#mismatch;
+      if (this.#failure) throw this.#failure;
       signal?.throwIfAborted();
       const requestId = ++this.#numbers;
       const message = { type: 'request', requestId, what, about };
       this.#requests.set(requestId, { message, resolve, reject });
       signal?.addEventListener('abort', () => (this.#requests.delete(requestId), reject(signal.reason)));
-      this.#tabs.say(message);
+      this.#tabs?.say(message);
     });
 
   // Not the sum, because the leading tab counts a write before it has stored it.
@@ -238,12 +326,21 @@ export class Shoal extends Observable {
     return Math.max(this.#pending, this.#untaken.size);
   }
 
-  #recount() {
-    if (this.#status.pending !== this.#pendingCount()) this.#tell();
+  #tell(status) {
+    const before = this.#status;
+    const now = { ...before, leads: this.#tabs?.leads ?? false, ...status, pending: this.#pendingCount() };
+    if (Object.keys(now).every((name) => now[name] === before[name])) return;
+    this.#status = now;
+    this.changed();
+    if (now.state === before.state) return;
+    this.#groups.refresh();
+    if (now.state === 'online' && !now.leads) this.#save();
+    this.#wake();
   }
 
-  #tell(status) {
-    this.#status = { ...this.#status, leads: this.#tabs.leads, ...status, pending: this.#pendingCount() };
+  // Lets the calls that wait for a collection look at the state of the client.
+  #wake() {
+    for (const [{ rows }] of this.#paths.values()) rows.changed();
     this.changed();
   }
 
@@ -252,9 +349,10 @@ export class Shoal extends Observable {
     if (this.isOver) return;
     const isAll = type === 'state' && tab === this.#tabs.tab;
     if (type === 'led' || type === 'unled') this.#doubted = null;
+    if (type === 'regrouped' || message.code === 'forbidden') this.#groups.refresh();
     if (type === 'led') {
       this.#isTold = false;
-      this.#mismatch = undefined;
+      if (this.#canLead) this.#failure = undefined;
       this.#mirror.unsubscribed();
       this.#mirror.requestAgain();
     } else if (type === 'unled') {
@@ -262,14 +360,14 @@ export class Shoal extends Observable {
       this.#tell({ state: 'connecting', problem: message.problem ?? this.#status.problem });
     } else if (type === 'changes' || isAll) {
       if (message.protocol !== TAB_PROTOCOL) return this.#refuseLeader(message.protocol);
+      this.#failure = undefined;
       this.#know(message.keyspaces);
       this.#mirror.change(message);
-      const [rejected, ...bytes] = message.rejected;
-      this.outbox.rejected = JSON.parse(rejected).map((one) => ({ ...one, value: argument(JSON.parse(one.value), bytes) }));
+      if (message.outbox) this.#showOutbox(...message.outbox);
       if (message.status.auth === 'ok') this.#offeredAt = -Infinity;
       this.#pending = message.status.pending;
       this.#tell(message.status);
-      if (isAll && !this.#isTold) this.#repeatRequests(message.keyspaces);
+      if (isAll && !this.#isTold) this.#repeatRequests();
     } else if (type === 'pong') {
       this.#offerToken();
     } else if (type === 'dismissed') {
@@ -281,30 +379,27 @@ export class Shoal extends Observable {
     } else if (type === 'resolved') {
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
-      if (outcome !== 'posted') this.#untaken.delete(id);
-      this.#recount();
+      if (outcome !== 'posted' && outcome !== 'parked') this.#untaken.delete(id);
+      this.#tell();
       if (this.#writes.size === 0) this.changed();
     }
   }
 
   // If the leading tab has no valid token, this one may: a login can be known to one tab only.
   #offerToken() {
-    if (this.#status.auth === 'ok' || performance.now() - this.#offeredAt < OFFER_MS) return;
+    if (!this.#needsToken() || performance.now() - this.#offeredAt < OFFER_MS) return;
     this.#offeredAt = performance.now();
     this.#options.token().then((token) => token && this.#request('present', [token])).catch(() => {});
   }
 
-  // Tells a new leading tab of the requests in flight, and of what the last one may not have stored. `known`: its keyspaces.
-  #repeatRequests(known) {
+  // Tells a new leading tab of the requests in flight, and of what the last one may not have stored.
+  #repeatRequests() {
     this.#isTold = true;
+    this.changed();
+    if (this.#untaken.size > 0) this.#tabs.say({ type: 'inbox' });
     if (this.#writes.size > 0) this.#failMissed().catch(() => {});
     for (const { message } of [...this.#requests.values()]) this.#tabs.say(message);
-    for (const keyspace of this.#keyspaces.keys()) {
-      const hold = () => {
-        for (const [of, name] of this.#tabs.held) if (of === keyspace) this.#tabs.say({ type: 'hold', keyspace, name, isHeld: true });
-      };
-      known.some(({ name }) => name === keyspace) ? hold() : this.#request('lookUp', [keyspace]).then(hold, () => {});
-    }
+    for (const [{ rows, hold }] of this.#paths.values()) if (rows.isKept) hold();
   }
 
   // Fails the writes that have left the store, if no tab remembers how.
@@ -318,19 +413,23 @@ export class Shoal extends Observable {
 
   #refuseLeader(protocol) {
     const code = protocol > TAB_PROTOCOL ? 'store_newer' : 'store_older';
-    this.#mismatch = new ShoalError(code, 'another version of this page is open: close its tabs and reload');
-    for (const { reject } of this.#requests.values()) reject(this.#mismatch);
+    this.#fail(new ShoalError(code, 'another version of this page is open: close its tabs and reload'));
+  }
+
+  #fail(error) {
+    this.#failure = error;
+    for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
-    this.changed();
+    this.#tell({ problem: error.message });
+    this.#wake();
   }
 
   #responded({ requestId, code, text, keyspaces }) {
+    this.#know(keyspaces);
     const inFlight = this.#requests.get(requestId);
     if (!inFlight) return;
-    this.#know(keyspaces);
-    // Without a connection, a request waits for the next one. But all except look-ups fail as soon as it is
-    // certain that no node can be reached.
-    const isInVain = () => inFlight.message.what !== 'lookUp' && this.#status.state === 'offline';
+    // Without a connection, a request waits for the next one, until it is certain that no node can be reached.
+    const isInVain = () => this.#status.state === 'offline';
     if (code === 'offline' && !isInVain()) {
       const isSure = this.until(() => this.#status.state === 'online' || isInVain());
       return void isSure.then(() => this.#requests.has(requestId) && this.#tabs.say(inFlight.message), () => {});
@@ -341,7 +440,7 @@ export class Shoal extends Observable {
       const { what, about } = inFlight.message;
       return void this.#request('lookUp', [about[0]]).then(() => this.#request(what, about)).then(inFlight.resolve, inFlight.reject);
     }
-    const isUnfetched = code === 'offline' && inFlight.message.what === 'fetch';
+    const isUnfetched = code === 'offline' && inFlight.message.what !== 'present';
     code ? inFlight.reject(new ShoalError(isUnfetched ? 'not_available_offline' : code, text)) : inFlight.resolve(text);
   }
 
@@ -367,7 +466,7 @@ function degraded(store) {
 
 // The result of a write. The caller gets the promise `durable`, with `acked` as its property. If a write fails and
 // the caller uses neither, that is an unhandled rejection, because the failure shows nowhere else. A write can also
-// fail after it was durable, if no tab led at that time.
+// fail after it was durable, if no tab has responded in time.
 class Write {
   #durable = settled();
   #acked = settled();
@@ -387,7 +486,7 @@ class Write {
   }
 
   become(outcome, { code, message } = {}) {
-    if (outcome !== 'posted') this.hide();
+    if (outcome !== 'posted' && outcome !== 'parked') this.hide();
     if (outcome === 'failed') {
       const error = new ShoalError(code, message);
       this.#durable.reject(error);
@@ -395,7 +494,7 @@ class Write {
     }
     this.#durable.resolve();
     if (outcome === 'posted') this.#durable = settled();
-    if (this.#isIgnored) this.ignore();
+    if (this.#isIgnored || outcome !== 'posted') this.ignore();
     if (outcome === 'acked') this.#acked.resolve({ atLeastOnce: code === 'at_least_once' });
   }
 }

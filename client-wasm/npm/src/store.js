@@ -88,8 +88,9 @@ class BrowserStore {
     return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).put(0, fence(term))]);
   }
 
-  post(write) {
-    return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).add(write)]);
+  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it.
+  post(record, key) {
+    return this.#transact([INBOX], 'readwrite', (table) => [record ? table(INBOX).put(record, key) : table(INBOX).delete(key)]);
   }
 
   // Returns the writes in the inbox after a key, with their keys.
@@ -146,8 +147,10 @@ export class MemoryStore {
   isLasting = false;
   async records() { return []; }
   async commit() {}
-  async post() {}
-  async posted() { return []; }
+  #inbox = [];
+  #last = 0;
+  async post(record, key) { if (!key) this.#inbox.push([++this.#last, record]); }
+  async posted() { return this.#inbox.splice(0); }
   witness() { return undefined; }
   keep() { return true; }
   async waiting() { return 0; }

@@ -53,18 +53,13 @@ export class Tabs {
     return this.#leader !== null;
   }
 
-  // The collections that this tab keeps, each as [keyspace, name].
-  get held() {
-    return [...this.#held.keys()].map((lock) => JSON.parse(lock).slice(1));
-  }
-
   get #lock() {
     return this.#term === 0 ? this.#name : `${this.#term}:${this.#name}`;
   }
 
   // Whether any tab leads.
   async isLed() {
-    if (this.#leader) return true;
+    if (this.#leader || !this.#channel) return this.leads;
     const { held } = await globalThis.navigator.locks.query();
     return held.some(({ name }) => name === this.#lock);
   }
@@ -74,6 +69,7 @@ export class Tabs {
     const { signal } = this.#candidacy;
     if (!this.#store.isLasting) return this.#take(signal);
     this.#term = await this.#store.term();
+    if (signal.aborted) return;
     this.#channel = new BroadcastChannel(this.#name);
     this.#channel.onmessage = ({ data }) => this.#heard(data);
     const on = (event, handle) => globalThis.document?.addEventListener(event, handle, { signal: this.#end.signal });
@@ -107,11 +103,12 @@ export class Tabs {
     await this.#store.waiting();
   }
 
+  // Resolves to true if the write has failed.
   async #toInbox(write) {
     try {
       await this.#store.post({ write });
     } catch ({ message }) {
-      return this.#fail(write, message);
+      return this.#fail(write, message), true;
     }
     this.say({ type: 'inbox' });
     // The leading tab usually reports the write soon. If no tab leads now, this ends the wait.
@@ -190,7 +187,7 @@ export class Tabs {
     const number = this.#term;
     const tell = (message) => (this.#post({ ...message, term: number }), this.#hear(message));
     await this.#handover?.done;
-    const leader = signal.aborted || (await this.#lead({ number, tell, resign: () => this.#standAgain() }));
+    const leader = signal.aborted || (await this.#lead({ number, tell, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
     if (signal.aborted) return;
     this.#leader = leader;
     // This tab must not lead, so it releases the lock for good. Otherwise no other tab could lead.

@@ -19,7 +19,7 @@ export interface SandboxOptions {
 
 /**
  * Creates replicas for the tests of an application. They are connected to a node in memory, and no port is opened.
- * That node answers every query without an index.
+ * That node answers every query without an index, and has no users, groups or consistent keyspaces.
  *
  * ```js
  * const { replicas: [ada, ben], close } = await sandbox();

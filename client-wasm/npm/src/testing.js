@@ -37,10 +37,7 @@ async function replica(node, name) {
     if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
     return node.query(...about);
   };
-  const shoal = new Shoal(name, { dial, query, urls: [], token: async () => {} }, { nodes: [], certificate_hashes: [] });
-  shoal.versioned = () => {
-    throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
-  };
+  const shoal = new Shoal(name, { dial, query, urls: [], token: async () => {} }, new MemoryStore());
   shoal.offline = async () => {
     line.isCut = true;
     line.link?.cut();
@@ -50,7 +47,6 @@ async function replica(node, name) {
     line.isCut = false;
     await shoal.until(() => shoal.status.state === 'online');
   };
-  await shoal.open(new MemoryStore());
   await shoal.online();
   return { shoal };
 }

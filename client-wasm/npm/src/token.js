@@ -6,19 +6,18 @@ import { ShoalError, within } from './errors.js';
 
 const FETCH_MS = 10_000;
 
-// Returns a function that fetches a token of `account`. `isNamed`: the application has named the account, and so
-// vouches for tokens without a subject. `onOwner` gets the account of each token.
-export const tokensOf = (account, isNamed, source, onOwner) => async () => {
+// Returns a function that fetches a token of `account`. The application vouches for tokens without a subject.
+export const tokensOf = (account, source) => async () => {
+  if (!source) return;
   const token = await fetchToken(source);
-  if (!token && source && account) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
-  const owner = isNamed ? (claims(token).sub ?? account) : accountOf(token);
-  onOwner?.(owner);
-  if (owner !== account) throw new ShoalError('other_user', `the token is for \`${owner}\`, but this client is for \`${account}\``);
+  if (!token) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
+  const [owner, own] = [claims(token), account].map(({ iss, sub }) => sub && JSON.stringify({ iss, sub }));
+  if (owner && owner !== own) throw new ShoalError('other_user', `the token is for ${owner}, but this client is for ${own}`);
   return token;
 };
 
 // Returns the token that the option `token` gives; nothing if no user is logged in. Fails with `no_token`.
-export async function fetchToken(source) {
+async function fetchToken(source) {
   if (typeof source !== 'function') return source;
   try {
     const token = (await within(FETCH_MS, 'no response', (signal) => source({ signal })))?.trim();
@@ -29,11 +28,11 @@ export async function fetchToken(source) {
   }
 }
 
-// Returns the subject of a token, or its last 8 characters if it has none.
-export const accountOf = (token) => claims(token).sub ?? token?.slice(-8) ?? '';
-
-// Returns a text that is equal for tokens with equal rights.
-export const grantsOf = (token) => JSON.stringify(claims(token).grants ?? token);
+// Returns a text that is equal for tokens with equal rights. A policy can derive rights from any claim.
+export function grantsOf(token) {
+  const { exp, iat, nbf, jti, ...rest } = claims(token);
+  return exp ? JSON.stringify(rest) : token;
+}
 
 // Returns the claims of a signed token (JWT); none for other tokens.
 export function claims(token) {

@@ -70,13 +70,12 @@ const VALUES = {
   map: (fields, bytes) => Object.fromEntries(Object.entries(fields).map(([field, view]) => [field, decoded(view, bytes)])),
 };
 
-// Returns the value of a register, the element of a set, the amount of an addition, or the fields of a patch;
+// Returns the value of a register, the element of a set, or the amount of an addition;
 // `undefined` if there is none.
 export function argument(about, bytes) {
   if (about === null) return undefined;
   if (typeof about === 'string') return about;
   if (about.int !== undefined) return number(about.int);
-  if (about.map) return plain(decoded(about, bytes), [], []);
   if (about.json === undefined) return typed(bytes[about.bytes], about.type);
   try {
     return parse(about.json);

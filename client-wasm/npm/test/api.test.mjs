@@ -9,7 +9,7 @@ import { sandbox } from 'shoal-client/testing';
 
 const { replicas: [ada, ben], close } = await sandbox();
 after(close);
-const [here, there] = await Promise.all([ada, ben].map(async (shoal) => (await shoal.keyspace('app')).collection('api').sync()));
+const [here, there] = await Promise.all([ada, ben].map(async (shoal) => shoal.collection('app/api').loaded()));
 
 // Waits until a handle shows the expected value.
 async function shows(handle, expected) {
@@ -65,13 +65,13 @@ test('bytes and large numbers arrive unchanged', async () => {
 
 test('a live query has the range, the order and the number of rows that were asked for', async () => {
   for (const key of ['a', 'item/1', 'item/2', 'item/3', 'z']) await here.register(key).put(key);
-  const keys = (query) => here.scan(query).map(({ key }) => key);
+  const keys = (query) => here.live(query).value.map(({ key }) => key);
   assert.deepEqual(keys({ prefix: 'item/' }), ['item/1', 'item/2', 'item/3']);
   assert.deepEqual(keys({ prefix: 'item/', from: 'item/2' }), ['item/2', 'item/3']);
   assert.deepEqual(keys({ prefix: 'item/', to: 'item/3', reverse: true }), ['item/2', 'item/1']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 2 }), ['item/1', 'item/2']);
   assert.deepEqual(keys({ prefix: 'item/', limit: 1, reverse: true }), ['item/3']);
-  assert.deepEqual(keys({ prefix: 'item/', cursor: here.scan({ prefix: 'item/', limit: 2 }).cursor }), ['item/3']);
+  assert.deepEqual(keys({ prefix: 'item/', cursor: here.live({ prefix: 'item/', limit: 2 }).value.cursor }), ['item/3']);
   const live = here.live({ prefix: 'item/', limit: 1 });
   const before = live.getSnapshot();
   assert.equal(live.getSnapshot(), before);
@@ -93,9 +93,9 @@ test('rows that did not change stay the same objects, so that pages do not draw 
 test('a refused write whose promises are not used ends in the outbox, not in an unhandled rejection', async () => {
   await ada.offline();
   // Ada's replica does not keep this collection, so it does not know that the key has a counter.
-  const other = (await ben.keyspace('app')).collection('unseen');
+  const other = ben.collection('app/unseen', { keep: false });
   await other.counter('key').add(1).acked;
-  (await ada.keyspace('app')).collection('unseen').set('key').add('x');
+  ada.collection('app/unseen', { keep: false }).set('key').add('x');
   await ada.online();
   await ada.until(() => ada.outbox.rejected.length > 0);
   assert.deepEqual(ada.outbox.rejected.map(({ code, value }) => [code, value]), [['wrong_type', 'x']]);

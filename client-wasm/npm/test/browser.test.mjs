@@ -45,7 +45,7 @@ test('two devices that change every type at the same time, offline, become equal
 test('a write over a storage quota is kept and explained, lets a delete pass, and arrives when there is room', async () => {
   const page = await tab(await device(), cluster.url(0));
   await page.evaluate(async () => {
-    globalThis.limited = await app.collection('limited').sync();
+    globalThis.limited = await shoal.collection('app/limited').loaded();
     await limited.register('old').put('old').acked;
   });
   await cluster.run(['quota', 'set', 'app/limited', '--bytes', '0']);
@@ -93,7 +93,7 @@ test('a write that does not fit into the storage fails, and rows that do not fit
   assert.equal(await put('small'), 'acked');
 
   await cluster.run(['import', 'app'], JSON.stringify({ collection: 'room', key: 'large', value: { json: JSON.stringify(large) } }));
-  await page.evaluate(() => void app.collection('room').sync());
+  await page.evaluate(() => void shoal.collection('app/room').loaded());
   await until(page, () => [shoal.status.storage, /Quota/.test(shoal.status.problem)], ['failing', true]);
   assert.equal(await put('small'), 'storage');
   await setQuota();
@@ -117,9 +117,9 @@ test('everything that a tab waits for ends when it is cancelled or the client cl
   NODES.forEach(pull);
   await until(page, () => shoal.status.state === 'online', false);
   const ends = await page.evaluate(async () => {
-    const calledOff = await shoal.keyspace('other', { signal: AbortSignal.timeout(10) }).catch(({ name }) => name);
+    const calledOff = await shoal.collection('other/list').loaded({ signal: AbortSignal.timeout(10) }).catch(({ name }) => name);
     const waits = [
-      shoal.keyspace('other'), shoal.synced(), app.collection('new').sync(), list.counter('late').add(1).acked,
+      shoal.collection('other/list').flag('on').get(), shoal.synced(), shoal.collection('app/new').loaded(), list.counter('late').add(1).acked,
       list.counter('late').until(() => false),
     ];
     const loops = [list.counter('late'), list.live(), shoal].map(async (source) => {
@@ -127,7 +127,7 @@ test('everything that a tab waits for ends when it is cancelled or the client cl
       return 'over';
     });
     shoal.close();
-    const late = [shoal.keyspace('other'), list.counter('late').add(1), app.collection('newer').sync()];
+    const late = [shoal.collection('other/list').flag('on').get(), list.counter('late').add(1), shoal.collection('app/newer').loaded()];
     const codes = [...waits, ...late].map((wait) => wait.then(() => 'done', ({ code }) => code));
     return [calledOff, ...(await Promise.all([...codes, ...loops]))];
   });
@@ -141,9 +141,9 @@ test('the client with its module inside needs no other file', async () => {
   const page = await context.newPage();
   await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
   const state = await page.evaluate(async () => {
-    const { connect } = await import('/shoal/inline.js');
-    const shoal = await connect();
-    await shoal.keyspace('app');
+    const { open } = await import('/shoal/inline.js');
+    const shoal = open();
+    await shoal.synced();
     return shoal.status.state;
   });
   assert.equal(state, 'online');
@@ -166,13 +166,13 @@ test('a page without https stores nothing, explains how to change that, and lose
 test('a refused write stays in the outbox until it is discarded', async () => {
   const page = await tab(await device(), cluster.url(0));
   NODES.forEach(pull);
-  await page.evaluate(() => app.collection('other').counter('type').add(1));
+  await page.evaluate(() => shoal.collection('app/other', { keep: false }).counter('type').add(1));
   NODES.forEach(plug);
   await page.evaluate(() => shoal.synced());
-  const code = await page.evaluate(() => app.collection('other').set('type').add('x').acked.catch(({ code }) => code));
+  const code = await page.evaluate(() => shoal.collection('app/other', { keep: false }).set('type').add('x').acked.catch(({ code }) => code));
   assert.equal(code, 'wrong_type');
-  const rejected = () => shoal.outbox.rejected.map(({ code, keyspace, operation, value }) => [code, keyspace, operation, value]);
-  await until(page, rejected, [['wrong_type', 'app', 'add element x', 'x']]);
+  const rejected = () => shoal.outbox.rejected.map(({ code, path, operation, value }) => [code, path, operation, value]);
+  await until(page, rejected, [['wrong_type', 'app/other', 'setAdd', 'x']]);
   await page.evaluate(() => shoal.outbox.discard(shoal.outbox.rejected[0].id));
   await until(page, () => shoal.outbox.rejected.length, 0);
 });
@@ -182,7 +182,7 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
   await make();
   const hold = async (context) => {
     const page = await tab(context, cluster.url(0));
-    await page.evaluate(async () => (globalThis.stock = await (await shoal.keyspace('shop')).collection('stock').sync()));
+    await page.evaluate(async () => (globalThis.stock = await shoal.collection('shop/stock').loaded()));
     return page;
   };
   const away = await device();
@@ -202,10 +202,10 @@ test('after a keyspace was dropped, pages use the next one of its name, and writ
   const again = await device(away.directory);
   for (const page of [open, await hold(again)]) {
     await until(page, () => stock.live().value.map(({ key, value }) => [key, value]), [['new', 2]]);
-    assert.equal(await page.evaluate(() => shoal.keyspace('shop').then((shop) => shop.collection('other').counter('x').get())), 0);
+    assert.equal(await page.evaluate(() => shoal.collection('shop/other', { keep: false }).counter('x').get()), 0);
   }
   const [page] = again.pages().slice(-1);
-  await until(page, () => shoal.outbox.rejected.map(({ code, operation }) => [code, operation]), [['keyspace_gone', 'add 5']]);
+  await until(page, () => shoal.outbox.rejected.map(({ code, path, value }) => [code, path, value]), [['keyspace_gone', 'shop/stock', 5]]);
   await page.evaluate(() => stock.counter('new').add(1).acked);
   await until(open, () => stock.counter('new').value, 3);
 });
@@ -227,8 +227,8 @@ test('a page opened without any node shows its stored data, accepts writes, and 
     kept: list.register('kept').value,
     counted: list.counter('offline').value,
     absent: list.register('never').value,
-    elsewhere: app.collection('other').register('never').value === undefined,
-    fetched: await app.collection('other').register('never').get().catch(({ code }) => code),
+    elsewhere: shoal.collection('app/other', { keep: false }).register('never').value === undefined,
+    fetched: await shoal.collection('app/other', { keep: false }).register('never').get().catch(({ code }) => code),
   }));
   const kept = { deep: [1, 'x', null] };
   assert.deepEqual(seen, { kept, counted: 3, absent: null, elsewhere: true, fetched: 'not_available_offline' });
@@ -236,6 +236,44 @@ test('a page opened without any node shows its stored data, accepts writes, and 
   await offline.evaluate(() => shoal.synced());
   assert.equal(await cluster.run(['counter', 'get', 'app/list/offline']), '3');
   own.close();
+});
+
+test('on a first start without any node, writes are stored and show in all tabs, and a refused one keeps its value', async (t) => {
+  const [own, context] = [await site(), await device()];
+  t.after(own.close);
+  let isCut = true;
+  await context.route('**/shoal.json', (route) => (isCut ? route.abort() : route.continue()));
+  const start = async () => {
+    const page = await context.newPage();
+    await page.goto(`${own.url}/shoal/demo/blank.html`);
+    await page.evaluate(async (nodes) => {
+      const { open, add } = await import('/shoal/index.js');
+      Object.assign(globalThis, { add, shoal: open({ nodes }) });
+      globalThis.notes = shoal.documents('docs/first');
+      await shoal.collection('app/first').counter('starts').add(1);
+    }, cluster.url(0));
+    return page;
+  };
+  const first = await start();
+  await first.evaluate(() => Promise.all([notes.insert({ id: 'a', n: 1 }), shoal.documents('later/first').insert({ id: 'b', text: 'kept' })]));
+  await first.close();
+  const tabs = [await start(), await start()];
+  await tabs[1].evaluate(() => notes.update('a', { n: add(1) }));
+  const seen = () => [notes.state, notes.live().value, shoal.status.pending, shoal.status.auth];
+  for (const page of tabs) await until(page, seen, ['loading', [{ n: 2, id: 'a' }], 6, 'unknown']);
+  isCut = false;
+  for (const page of tabs) await until(page, seen, ['live', [{ n: 2, id: 'a' }], 0, 'anonymous']);
+  await tabs[0].evaluate(() => shoal.collection('app/first').counter('starts').add(10).acked);
+  for (const page of tabs) await page.close();
+
+  await cluster.run(['keyspace', 'create', 'later', '--conflict', 'lww']);
+  const last = await start();
+  await until(last, () => shoal.outbox.rejected.map(({ code, value }) => [code, value]), [['unknown_keyspace', { text: 'kept' }]]);
+  await until(last, () => shoal.documents('later/first').state, 'live');
+  await last.evaluate(() => shoal.outbox.retry(shoal.outbox.rejected[0].id).acked);
+  await until(last, () => [shoal.documents('later/first').live('b').value?.text, shoal.outbox.rejected], ['kept', []]);
+  await until(last, () => shoal.collection('app/first').counter('starts').value, 14);
+  await context.close();
 });
 
 test('a logout while writes wait is refused, unless it is forced to delete them', async () => {
@@ -301,12 +339,12 @@ test('a large collection is loaded once, and later only its changes', async () =
     const page = await tab(context, cluster.url(0), { transport: 'websocket' });
     await page.evaluate(async () => {
       globalThis.progress = [];
-      globalThis.large = await app.collection('large').sync({ onProgress: (keys) => progress.push(keys) });
+      globalThis.large = await shoal.collection('app/large').loaded({ onProgress: (keys) => progress.push(keys) });
     });
     return page;
   };
   const page = await hold();
-  const [count, first] = await page.evaluate(() => [large.scan().length, received]);
+  const [count, first] = await page.evaluate(async () => [await large.count(), received]);
   assert.equal(count, 10_000);
   const steps = await page.evaluate(() => progress);
   assert.ok(steps.length > 5 && steps.every((keys, at) => at === 0 || keys >= steps[at - 1]), `${steps}`);
@@ -317,7 +355,7 @@ test('a large collection is loaded once, and later only its changes', async () =
   await cluster.run(['put', 'app/large/row-00007', '"other"']);
   const again = await hold();
   await until(again, () => large.register('row-00007').value, 'other');
-  const [held, later] = await again.evaluate(() => [large.scan().length, received]);
+  const [held, later] = await again.evaluate(async () => [await large.count(), received]);
   assert.equal(held, 10_000);
   console.log(`10,000 rows: ${first} bytes at first, ${later} after one change`);
   assert.ok(later < first / 20, `${later} bytes after one change, ${first} at first`);
@@ -363,9 +401,9 @@ async function refusesStore(age, format) {
   await other.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
   const before = await other.evaluate(storedBytes);
   const seen = await other.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
-    const shoal = await connect();
-    const codes = await Promise.all([shoal.keyspace('app'), shoal.logout()].map((one) => one.catch(({ code }) => code)));
+    const { open } = await import('/shoal/index.js');
+    const shoal = open();
+    const codes = await Promise.all([shoal.collection('app/list').loaded(), shoal.logout()].map((one) => one.catch(({ code }) => code)));
     return { ...shoal.status, codes };
   });
   // The writes that wait in the store must not be lost.
@@ -375,9 +413,9 @@ async function refusesStore(age, format) {
   assert.equal(await other.evaluate(storedBytes), before);
 
   await other.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
-    await (await connect()).logout({ force: true });
-    await (await connect()).keyspace('app');
+    const { open } = await import('/shoal/index.js');
+    await open().logout({ force: true });
+    await open().synced();
   });
 }
 
@@ -385,7 +423,7 @@ test('a value disappears when it expires, without a message from a node', async 
   await cluster.run(['keyspace', 'create', 'short', '--conflict', 'siblings', '--ttl', '3']);
   const page = await tab(await device(), cluster.url(0));
   await page.evaluate(async () => {
-    globalThis.codes = await (await shoal.keyspace('short')).collection('codes').sync();
+    globalThis.codes = await shoal.collection('short/codes').loaded();
     globalThis.seen = [];
     const login = codes.register('login');
     login.subscribe(() => seen.push(login.value));
@@ -413,7 +451,7 @@ test('an expiring keyspace takes puts and deletes that were made offline, and re
   await cluster.run(['put', 'visits/open/old', '1']);
   const page = await tab(await device(), cluster.url(0));
   await page.evaluate(async () => {
-    globalThis.visits = await (await shoal.keyspace('visits')).collection('open').sync();
+    globalThis.visits = await shoal.collection('visits/open').loaded();
   });
   await until(page, () => visits.register('old').value, 1);
 

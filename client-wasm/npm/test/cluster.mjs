@@ -149,7 +149,7 @@ export async function site() {
   return { url: `http://127.0.0.1:${server.address().port}`, close: () => server.close() };
 }
 
-// Opens a tab with a connected client. In `evaluate`, `shoal` is the client, `app` a keyspace, and `list` a
+// Opens a tab with a connected client. In `evaluate`, `shoal` is the client, and `list` a
 // collection that is kept offline.
 export async function tab(context, url, options = {}) {
   const page = await context.newPage();
@@ -162,10 +162,9 @@ export async function tab(context, url, options = {}) {
 // Connects the client of an open page.
 export async function connect(page, options = {}) {
   await page.evaluate(async (options) => {
-    const { connect } = await import('/shoal/index.js');
-    globalThis.shoal = await connect(options);
-    globalThis.app = await shoal.keyspace('app');
-    globalThis.list = await app.collection('list').sync();
+    const { open } = await import('/shoal/index.js');
+    globalThis.shoal = open(options);
+    globalThis.list = await shoal.collection('app/list').loaded();
   }, options);
 }
 

@@ -94,14 +94,14 @@ test('after a change of certificates the client asks the cluster for the new has
 test('the client fetches a new token before the old one expires', async () => {
   const page = await tab(await device(), cluster.url(0));
   const calls = await page.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
+    const { open } = await import('/shoal/index.js');
     let calls = 0;
     const token = async () => {
       calls += 1;
       const claims = btoa(JSON.stringify({ exp: Date.now() / 1000 + (calls === 1 ? 2 : 3600) }));
       return `head.${claims}.proof`;
     };
-    const other = await connect({ account: 'token', token });
+    const other = open({ account: 'token', token });
     await other.until(() => calls === 2 && other.status.state === 'online');
     other.close();
     return calls;
@@ -225,7 +225,7 @@ test('a request that is made without a connection is served over the next one', 
   const page = await tab(await device(), cluster.url(0));
   await cluster.run(['put', 'app/elsewhere/key', '"there"']);
   await page.evaluate(() => {
-    globalThis.read = shoal.until(() => shoal.status.state !== 'online').then(() => app.collection('elsewhere').register('key').get());
+    globalThis.read = shoal.until(() => shoal.status.state !== 'online').then(() => shoal.collection('app/elsewhere', { keep: false }).register('key').get());
   });
   const restarted = cluster.kill(await page.evaluate(() => shoal.status.node));
   assert.equal(await page.evaluate(() => read), 'there');

@@ -3,15 +3,16 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
-import { connect } from 'shoal-client';
+import { open } from 'shoal-client';
+import { lock, versioned } from 'shoal-client/consistent';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start();
-const shoal = await connect({ nodes: cluster.url(0) });
+const shoal = open({ nodes: cluster.url(0) });
 after(() => (shoal.close(), cluster.stop()));
 
 test('a key is created once, and replaced only by its version', async () => {
-  const key = shoal.versioned(['core', 'names', '../ada']);
+  const key = versioned(shoal, ['core', 'names', '../ada']);
   assert.deepEqual(await key.read(), { value: undefined, version: null, fence: null });
   const first = await key.create({ user: 1 });
   await assert.rejects(key.create({ user: 2 }), { code: 'exists' });
@@ -21,7 +22,7 @@ test('a key is created once, and replaced only by its version', async () => {
   assert.deepEqual(await key.read(), { value: null, version: second, fence: null });
   await key.delete(second);
   assert.ok((await key.create(3)) > second);
-  await assert.rejects(shoal.versioned('app/names/ada').create(1), /consistent keyspace/);
+  await assert.rejects(versioned(shoal, 'app/names/ada').create(1), /consistent keyspace/);
 });
 
 test('concurrent updates and additions all count, also if responses are lost', async (t) => {
@@ -33,7 +34,7 @@ test('concurrent updates and additions all count, also if responses are lost', a
     return response;
   });
 
-  const [list, stock] = [shoal.versioned('core/lists/a'), shoal.versioned('core/stock/a')];
+  const [list, stock] = [versioned(shoal, 'core/lists/a'), versioned(shoal, 'core/stock/a')];
   await Promise.all([1, 2, 3].map((item) => list.update((items = []) => [...items, item].sort())));
   assert.deepEqual((await list.read()).value, [1, 2, 3]);
 
@@ -44,7 +45,7 @@ test('concurrent updates and additions all count, also if responses are lost', a
 });
 
 test('a watch shows each new version once, and ends with its signal or its client', async () => {
-  const [key, stop] = [shoal.versioned('core/names/watched'), new AbortController()];
+  const [key, stop] = [versioned(shoal, 'core/names/watched'), new AbortController()];
   const states = key.watch({ seconds: 0.01, signal: stop.signal });
   const next = async () => (await states.next()).value;
   assert.equal((await next()).version, null);
@@ -59,33 +60,33 @@ test('a watch shows each new version once, and ends with its signal or its clien
   stop.abort();
   assert.ok((await states.next()).done);
 
-  const other = await connect({ nodes: cluster.url(1) });
-  const others = other.versioned('core/names/watched').watch({ seconds: 0.01 });
+  const other = open({ nodes: cluster.url(1) });
+  const others = versioned(other, 'core/names/watched').watch({ seconds: 0.01 });
   await others.next();
   await other.close();
   assert.ok((await others.next()).done);
-  await assert.rejects(shoal.versioned('nowhere/names/a').watch().next(), { code: 'unknown_keyspace' });
+  await assert.rejects(versioned(shoal, 'nowhere/names/a').watch().next(), { code: 'unknown_keyspace' });
 });
 
 test('a lock has one holder, and its token fences the earlier one', async () => {
-  const first = await shoal.lock('core/locks/a', { seconds: 600, holder: 'first' });
-  await assert.rejects(shoal.lock('core/locks/a', { wait: false }), { code: 'held' });
+  const first = await lock(shoal, 'core/locks/a', { seconds: 600, holder: 'first' });
+  await assert.rejects(lock(shoal, 'core/locks/a', { wait: false }), { code: 'held' });
   assert.equal(await cluster.run(['get', 'core/locks/a']), '"first"');
 
-  const waiting = shoal.lock('core/locks/a', { seconds: 600 });
+  const waiting = lock(shoal, 'core/locks/a', { seconds: 600 });
   await first.release();
   const second = await waiting;
   assert.deepEqual([first.isHeld, second.isHeld], [false, true]);
 
-  const report = shoal.versioned('core/reports/a');
+  const report = versioned(shoal, 'core/reports/a');
   await report.fenced(second.fence).put(2);
   await assert.rejects(report.fenced(first.fence).put(1), { code: 'fenced' });
   await second.release();
 });
 
 test('a lease is renewed, and its signal tells when it is lost', async () => {
-  const lease = await shoal.lock('core/locks/b', { seconds: 12 });
-  const key = shoal.versioned('core/locks/b');
+  const lease = await lock(shoal, 'core/locks/b', { seconds: 12 });
+  const key = versioned(shoal, 'core/locks/b');
   while ((await key.read()).version === lease.fence);
 
   const lost = lease.signal.aborted || once(lease.signal, 'abort');

@@ -8,9 +8,10 @@ import { sandbox } from 'shoal-client/testing';
 const { replicas: [ada, ben], close } = await sandbox();
 after(close);
 
-const collection = async (shoal, name, keyspace = 'docs') => (await shoal.keyspace(keyspace)).collection(name);
-const both = (...place) => Promise.all([ada, ben].map(async (shoal) => (await collection(shoal, ...place)).sync()));
+const remote = (shoal, path) => shoal.documents(path, { keep: false });
+const both = (name, keyspace = 'docs') => Promise.all([ada, ben].map((shoal) => shoal.documents(`${keyspace}/${name}`).loaded()));
 const keys = (rows) => rows.map(({ key }) => key);
+const id = '1';
 
 // Lets Ada write offline and Ben online, and waits until Ada has both.
 async function concurrently(here, byAda, byBen) {
@@ -38,72 +39,138 @@ test('patches follow the examples of RFC 7396, whether the collection is kept or
     [{ a: 1, b: { c: 1 } }, { a: { c: 1 }, b: 1 }, { a: { c: 1 }, b: 1 }],
   ];
   for (const keyspace of ['docs', 'app']) {
-    for (const list of [await (await collection(ada, 'kept', keyspace)).sync(), await collection(ada, 'not kept', keyspace)]) {
-      const document = list.document('one');
+    for (const list of [await ada.documents(`${keyspace}/kept`).loaded(), remote(ada, `${keyspace}/not kept`)]) {
       for (const [target, patch, result] of examples) {
-        document.put(target);
-        const { acked } = document.patch(patch);
-        assert.deepEqual(await document.get(), result);
+        list.insert({ id, ...target });
+        const { acked } = list.update(id, patch);
+        assert.deepEqual(await list.get(id), { id, ...result });
         await acked;
-        assert.deepEqual((await list.find({}, { fromNodes: true })).rows, [{ key: 'one', value: result, pending: false }]);
+        assert.deepEqual((await list.find({}, { fromNodes: true })).rows, [{ id, ...result }]);
       }
-      await document.delete().acked;
-      assert.equal(await document.get(), null);
+      await list.delete(id).acked;
+      assert.equal(await list.get(id), null);
     }
   }
 });
 
 test('a document is read as it was written, and what is not JSON is refused', async () => {
   const [here, there] = await both('exact');
-  const value = { id: 2n ** 63n + 1n, ids: [-(2n ** 53n) - 1n, 1e20, '", 12345678901234567890'], none: null, empty: {}, ['__proto__']: { '': 1 } };
-  const [document, copy] = [here.document('a'), there.document('a')];
-  await document.put({ ...value, skipped: undefined });
+  const value = { id, n: 2n ** 63n + 1n, ids: [-(2n ** 53n) - 1n, 1e20, '", 12345678901234567890'], none: null, empty: {}, ['__proto__']: { '': 1 } };
+  const copy = there.live(id);
+  await here.insert({ ...value, skipped: undefined });
   await copy.until(() => copy.value);
   assert.deepEqual(copy.value, value);
 
   for (const wrong of [null, [], 'text', add(1), { a: new Set() }, { a: Uint8Array.of(1) }, { a: [add(1)] }]) {
-    assert.throws(() => document.patch(wrong), { code: 'bad_request' });
+    assert.throws(() => here.update(id, wrong), { code: 'bad_request' });
   }
-  await assert.rejects(document.patch({ ...Array(257).fill(1) }), { code: 'bad_request' });
-  await here.register('plain').put({ a: 1 });
-  await assert.rejects(here.document('plain').patch({ a: 2 }), { code: 'wrong_type' });
-  assert.deepEqual([document.value, here.document('plain').value], [value, { a: 1 }]);
+  await assert.rejects(here.update(id, { ...Array(257).fill(1) }), { code: 'bad_request' });
+  await ada.collection(here.path).register('plain').put({ a: 1, id: 'forged' });
+  await assert.rejects(here.update('plain', { a: 2 }), { code: 'wrong_type' });
+  assert.deepEqual(here.live().value, [value, { id: 'plain', a: 1 }]);
 });
 
 test('concurrent additions stay when a document is read, changed and put back', async () => {
   const [here, there] = await both('votes');
-  const [issue, theirs] = [here.document('1'), there.document('1')];
-  await issue.put({ title: 'a', votes: 10, tags: ['new'] });
-  await issue.patch({ votes: add(1), tags: addToSet('bug').and(removeFromSet('new')) }).acked;
-  await theirs.until(() => theirs.value?.votes === 11);
+  const { id } = here.insert({ title: 'a', votes: 10, tags: ['new'] });
+  await here.update(id, { votes: add(1), tags: addToSet('bug').and(removeFromSet('new')) }).acked;
+  await there.until(() => there.live(id).value?.votes === 11);
 
-  const read = Object.assign(await issue.get(), { title: 'b' });
-  assert.equal(issue.value.title, 'a');
-  await concurrently(here, () => issue.put(read), () => theirs.patch({ votes: add(2), tags: addToSet('ui') }));
-  assert.deepEqual(issue.value, { title: 'b', votes: 13, tags: ['bug', 'ui'] });
+  const read = { ...(await here.get(id)), title: 'b' };
+  await concurrently(here, () => here.insert(read), () => there.update(id, { votes: add(2), tags: addToSet('ui') }));
+  assert.deepEqual(await here.get(id), { id, title: 'b', votes: 13, tags: ['bug', 'ui'] });
 });
 
-test('an offline vote does not revive a deleted issue, and a refused patch is listed with its fields', async () => {
+test('an offline vote does not revive a deleted issue', async () => {
   const [here, there] = await both('issues');
-  const issue = here.document('1');
-  await there.document('1').put({ title: 'a' });
+  const issue = here.live(id);
+  await there.insert({ id, title: 'a' });
   await issue.until(() => issue.value);
-  await concurrently(here, () => issue.patch({ votes: add(1) }), () => there.document('1').delete());
+  await concurrently(here, () => here.update(id, { votes: add(1) }), () => there.delete(id));
   assert.deepEqual([issue.value, await here.count(), await there.count({}, { fromNodes: true })], [null, 0, 0]);
-  await assert.rejects(issue.patch({ votes: add(1) }), { code: 'not_found' });
+  await assert.rejects(here.update(id, { votes: add(1) }), { code: 'not_found' });
+});
 
-  await assert.rejects((await collection(ada, 'unknown')).document('1').patch({ a: { b: 1 }, c: null }).acked, { code: 'not_found' });
-  assert.deepEqual(ada.outbox.rejected.map(({ operation, value }) => [operation, value]), [['patch; a: b: put 1; c: delete', { a: { b: 1 } }]]);
+test('a refused patch is listed with all of its fields, and can be retried once', async () => {
+  const list = remote(ada, 'docs/unknown');
+  list.update(id, { a: { b: 1 }, c: null, n: add(2) });
+  await ada.outbox.until(() => ada.outbox.rejected.length > 0);
+  const [{ id: rejected, path, code, operation, value }] = ada.outbox.rejected;
+  assert.deepEqual([path, code, operation, value], [list.path, 'not_found', 'update', { a: { b: 1 }, c: null, n: { add: [2] } }]);
+
+  list.insert({ id, c: 1 });
+  await ada.outbox.retry(rejected).acked;
+  await assert.rejects(ada.outbox.retry(rejected), { code: 'not_found' });
+  assert.deepEqual([await list.get(id), ada.outbox.rejected], [{ id, a: { b: 1 }, n: 2 }, []]);
+});
+
+test('writes to a keyspace that was never looked up wait in order, and one that is too large is kept', async () => {
+  await ada.offline();
+  const list = ada.documents('fresh/list');
+  list.insert({ id, n: 1 });
+  list.insert({ id: 'large', text: 'x'.repeat(2_000_000) });
+  await list.update(id, { n: add(1) });
+  assert.deepEqual([list.state, await list.get(id), ada.status.pending], ['loading', { id, n: 2 }, 3]);
+  await ada.online();
+  await list.update(id, { n: add(1) }).acked;
+  assert.deepEqual((await list.find()).rows, [{ id, n: 3 }]);
+  assert.deepEqual(ada.outbox.rejected.map(({ value }) => value.text.length), [2_000_000]);
+  ada.outbox.discard(ada.outbox.rejected[0].id);
+  await ada.outbox.until(() => ada.outbox.rejected.length === 0);
+});
+
+test('a schema refuses writes, and sets rows aside when a result needs them', async () => {
+  let checks = 0;
+  const validate = (value) => {
+    checks++;
+    const issues = ['n', 'm'].filter((name) => !(value[name] >= 0)).map((name) => ({ message: 'negative', path: [name] }));
+    return issues.length > 0 ? { issues } : { value: { ...value, checked: true } };
+  };
+  const schema = { '~standard': { validate } };
+  const raw = ben.collection('docs/typed');
+  await Promise.all(Array.from({ length: 300 }, (_, n) => raw.register(`${100 + n}`).put(n ? { n: n - 2, m: 0 } : null).acked));
+
+  const list = await ada.documents(raw.path, { schema }).loaded();
+  assert.equal(ada.documents(raw.path, { schema }).live({ limit: 1 }), list.live({ limit: 1 }));
+  for (const fromNodes of [false, true]) assert.deepEqual((await list.find({ limit: 1 }, { fromNodes })).rows, [{ id: '102', n: 0, m: 0, checked: true }]);
+  assert.ok(checks < 150, `${checks} rows were checked`);
+  await list.invalid.until(() => list.invalid.value.length === 2);
+  await list.insert({ id: '101', n: 0, m: 0 });
+  await list.invalid.until(() => list.invalid.value.length === 1);
+  assert.deepEqual([list.invalid.value[0].id, await list.get('100')], ['100', null]);
+
+  const unread = ada.documents('app/typed', { schema, keep: false });
+  await unread.update(id, { n: 1 }).acked;
+  for (const wrong of [() => list.insert({ n: 1 }), () => list.update('101', { n: add(-1) }), () => unread.update(id, { m: null })]) {
+    assert.throws(wrong, { code: 'invalid' });
+  }
+});
+
+test('a feed has the rows of its prefix in batches, and then only those that change', async (t) => {
+  const [here, there] = await both('feed');
+  await Promise.all(Array.from({ length: 300 }, (_, n) => there.insert({ id: `a${n}` }).acked));
+  await here.live().until(() => here.live().value.length === 300);
+  let heard;
+  const calls = [];
+  const next = () => new Promise((done) => (heard = done));
+  t.after(here.onChanges((rows, complete) => (calls.push(rows.length), complete && heard(rows)), { prefix: 'a' }));
+  await next();
+  assert.deepEqual(calls, [200, 100]);
+
+  there.insert({ id: 'b' });
+  there.update('a7', { n: 1 });
+  assert.deepEqual(await next(), [{ key: 'a7', value: { id: 'a7', n: 1 }, pending: false }]);
+  there.delete('a8');
+  assert.deepEqual(await next(), [{ key: 'a8', value: undefined, pending: false }]);
 });
 
 test('siblings of a field are listed, and found by each of their values', async () => {
   const [here, there] = await both('siblings', 'app');
-  const document = here.document('1');
-  await concurrently(here, () => document.patch({ 'a.b': 1 }), () => there.document('1').patch({ 'a.b': 2 }));
-  assert.deepEqual(document.conflicts['a\\.b'].toSorted(), [1, 2]);
+  await concurrently(here, () => here.update(id, { 'a.b': 1 }), () => there.update(id, { 'a.b': 2 }));
+  assert.deepEqual(here.conflicts(id)['a\\.b'].toSorted(), [1, 2]);
   for (const value of [1, 2]) assert.equal(await here.count({ where: { 'a\\.b': value } }), 1);
-  await document.patch({ 'a.b': 3 });
-  assert.equal(document.conflicts, undefined);
+  await here.update(id, { 'a.b': 3 });
+  assert.equal(here.conflicts(id), undefined);
 });
 
 test('a live query follows pending writes, and always equals a new one', async () => {
@@ -112,30 +179,30 @@ test('a live query follows pending writes, and always equals a new one', async (
   const live = here.live(query);
   await ada.offline();
   for (let step = 0; step < 100; step++) {
-    const document = here.document(`k${step % 7}`);
-    await (step % 5 ? document.patch({ due: (step * step) % 11 }) : document.delete());
+    const id = `k${step % 7}`;
+    await (step % 5 ? here.update(id, { due: (step * step) % 11 }) : here.delete(id));
     const { rows, cursor, fromCache } = await here.find(query);
     assert.deepEqual([live.value, live.value.cursor, fromCache], [rows, cursor, true]);
   }
-  assert.ok(live.value.length === 3 && live.value.every(({ pending }) => pending));
-  await assert.rejects((await collection(ada, 'elsewhere')).find(), { code: 'not_available_offline' });
+  assert.ok(live.value.length === 3 && live.value.every(({ id }) => here.pending(id)));
+  await assert.rejects(ada.documents('docs/elsewhere').find(), { code: 'not_available_offline' });
   await ada.online();
 });
 
 test('a keyspace is paged through by collection and key', async () => {
-  const shop = await ada.keyspace('shop');
-  for (const [name, key] of ['b1', 'a2', 'a3']) await shop.collection(name).document(key).put({}).acked;
+  const shop = ada.collection('shop');
+  for (const [name, id] of ['b1', 'a2', 'a3']) await remote(ada, `shop/${name}`).insert({ id }).acked;
   const { rows, cursor } = await shop.find({ limit: 2 });
   assert.deepEqual([keys(rows), (await shop.find({ cursor })).rows[0].collection, await shop.count()], [['2', '3'], 'b', 3]);
   for (const wrong of [{ cursor, order: 'a' }, { cursor: '!' }, { cursor }]) {
-    assert.throws(() => shop.collection('b').live(wrong), { code: 'bad_request' });
+    assert.throws(() => remote(ada, 'shop/b').live(wrong), { code: 'bad_request' });
   }
   await assert.rejects(shop.find({ where: { owner: undefined } }), { code: 'bad_query' });
 });
 
 test('a document that was never read is deleted', async () => {
-  const theirs = (await collection(ben, 'unread')).document('1');
-  await theirs.put({ a: 1 }).acked;
-  await (await collection(ada, 'unread')).document('1').delete().acked;
-  assert.equal(await theirs.get(), null);
+  const theirs = remote(ben, 'docs/unread');
+  await theirs.insert({ id, a: 1 }).acked;
+  await remote(ada, 'docs/unread').delete(id).acked;
+  assert.equal(await theirs.get(id), null);
 });

@@ -2,16 +2,18 @@
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
-import { connect } from 'shoal-client';
+import { open } from 'shoal-client';
 import webSocket from 'ws';
-import { discover } from '../src/link.js';
 import { MemoryStore } from '../src/store.js';
 import { Cluster } from './cluster.mjs';
 
 const cluster = await Cluster.start();
 after(() => cluster.stop());
 const urls = [cluster.url(0)];
-const Shoal = await connect({ nodes: urls }).then((shoal) => (shoal.close(), shoal.constructor));
+const loaded = open({ nodes: urls });
+await loaded.synced();
+loaded.close();
+const Shoal = loaded.constructor;
 
 class SharedStore extends MemoryStore {
   isLasting = true;
@@ -20,7 +22,7 @@ class SharedStore extends MemoryStore {
   #last = 0;
   async term() { return 0; }
   async records() { return [...this.#records.values()].filter(([, , value]) => value); }
-  async post(write) { this.#inbox.set(++this.#last, write); }
+  async post(record, key = ++this.#last) { this.#inbox.set(key, record); }
   async posted(after) { return [...this.#inbox].filter(([key]) => key > after); }
   async commit(_, records, taken) {
     for (const record of records) this.#records.set(String(record.slice(0, 2)), record);
@@ -29,7 +31,8 @@ class SharedStore extends MemoryStore {
 }
 
 const queues = new Map();
-async function request(name, { ifAvailable }, hold) {
+async function request(name, { ifAvailable, mode }, hold) {
+  if (mode === 'shared') return hold({});
   if (ifAvailable && queues.has(name)) return hold(null);
   queues.set(name, Promise.resolve(queues.get(name)).then(() => hold({})));
 }
@@ -48,13 +51,13 @@ async function twoTabs(t) {
   t.mock.method(globalThis, 'setInterval', () => {});
   const [store, tabs] = [new SharedStore(), []];
   while (tabs.length < 2) {
-    const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, await discover(urls));
+    const shoal = new Shoal(t.name, { urls, webSocket, token: async () => {} }, store);
     t.after(() => shoal.close());
-    await shoal.open(store);
+    await shoal.collection('app/known').loaded();
     tabs.push(shoal);
   }
   const [leader, other] = tabs;
-  return { store, leader, other, list: (await other.keyspace('app')).collection(t.name) };
+  return { store, leader, other, list: other.collection(`app/${t.name}`, { keep: false }) };
 }
 
 for (const first of ['durable', 'acked']) {
@@ -69,7 +72,7 @@ for (const first of ['durable', 'acked']) {
     // Any replica may be the one that checks the type.
     await cluster.run(['counter', 'add', 'app/handover/counter', '1', '--w', '3']);
     const later = list.counter('count').add(1).acked;
-    const refused = (await other.keyspace('app')).collection('handover').set('counter').add('x').acked;
+    const refused = other.collection('app/handover', { keep: false }).set('counter').add('x').acked;
     leader.close();
 
     await assert.rejects(missed, { code: 'unknown' });

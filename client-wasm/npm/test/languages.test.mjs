@@ -5,14 +5,14 @@ import { execFile } from 'node:child_process';
 import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
-import { connect } from 'shoal-client';
+import { open } from 'shoal-client';
 import { Cluster, PROGRAM } from './cluster.mjs';
 
 let cluster;
 let shoal;
 before(async () => {
   cluster = await Cluster.start();
-  shoal = await connect({ nodes: cluster.url(0) });
+  shoal = open({ nodes: cluster.url(0) });
 });
 after(async () => {
   shoal.close();
@@ -37,7 +37,7 @@ const WRITERS = {
   rust: (name) => fixture('write', name),
 
   async javascript(name) {
-    const all = (await shoal.keyspace('app')).collection(name);
+    const all = shoal.collection(`app/${name}`, { keep: false });
     const milk = all.map('milk');
     const writes = [
       all.register('note').put(WANTED.note),
@@ -97,7 +97,7 @@ const READERS = {
   rust: (name) => fixture('read', name),
 
   async javascript(name) {
-    const all = (await shoal.keyspace('app')).collection(name);
+    const all = shoal.collection(`app/${name}`, { keep: false });
     return {
       note: await all.register('note').get(),
       count: await all.counter('count').get(),

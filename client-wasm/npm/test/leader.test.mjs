@@ -15,7 +15,7 @@ test('a value that expires while the engine reads it is reported again', (t) => 
     now += 5;
     return [JSON.stringify({ ends })];
   };
-  const engine = { read, time: () => now, keys: () => ['k'], keyspaces: () => '[]', pending: () => 0, rejected: () => ['[]'] };
+  const engine = { read, time: () => now, keys: () => ['k'], keyspaces: () => '[]', pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
   const told = [];
   const leader = new Leader(engine, null, null, {}, { tell: (message) => told.push(message) });
 
@@ -36,8 +36,8 @@ function start(t, token) {
     set onopen(open) { open(); }
     close() {}
   }
-  const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, time: () => 0, pending: () => 0, rejected: () => ['[]'] };
-  const leader = new Leader(engine, new MemoryStore(), { nodes }, { urls: [], webSocket, token: tokensOf('ada', true, token) }, { tell() {} });
+  const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, keyspaces: () => '[]', lookUp: () => [], time: () => 0, pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
+  const leader = new Leader(engine, new MemoryStore(), { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { tell() {} });
   leader.start();
   t.after(() => leader.stop());
   const pass = async (seconds) => {

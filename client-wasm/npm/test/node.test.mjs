@@ -4,15 +4,15 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { connect } from 'shoal-client';
+import { open } from 'shoal-client';
 import { sandbox } from 'shoal-client/testing';
 import init, { traces } from '../dist/sandbox.js';
 import { Cluster } from './cluster.mjs';
 
 test('a program in Node.js is a replica in memory', async () => {
   const cluster = await Cluster.start();
-  const shoal = await connect({ nodes: cluster.url(0) });
-  const list = await (await shoal.keyspace('app')).collection('node').sync();
+  const shoal = open({ nodes: cluster.url(0) });
+  const list = await shoal.collection('app/node').loaded();
   await list.counter('runs').add(2).acked;
   assert.equal(shoal.status.transport, 'websocket');
   assert.equal(await cluster.run(['counter', 'get', 'app/node/runs']), '2');
@@ -36,8 +36,8 @@ test('a crowded key takes the writes of a further session at least once, in thei
     await post('data/app/page/fans?w=3', '{"set_add":"ada"}', headers);
   }
 
-  const shoal = await connect({ nodes: cluster.url(0) });
-  const page = await (await shoal.keyspace('app')).collection('page').sync();
+  const shoal = open({ nodes: cluster.url(0) });
+  const page = await shoal.collection('app/page').loaded();
   assert.deepEqual(await page.counter('other').add(1).acked, { atLeastOnce: false });
   assert.deepEqual(await page.counter('likes').add(1).acked, { atLeastOnce: true });
   assert.equal(page.counter('likes').value, 201);
@@ -54,24 +54,23 @@ test('after a keyspace was dropped and created again the client uses the new one
   const cluster = await Cluster.start();
   const make = () => cluster.run(['keyspace', 'create', 'shop', '--conflict', 'siblings']);
   await make();
-  const shoal = await connect({ nodes: cluster.url(0) });
-  const shop = await shoal.keyspace('shop');
-  const stock = await shop.collection('stock').sync();
+  const shoal = open({ nodes: cluster.url(0) });
+  const stock = await shoal.collection('shop/stock').loaded();
   await stock.counter('old').add(1).acked;
 
   await cluster.run(['keyspace', 'drop', 'shop', '--yes']);
   await stock.counter('old').until(() => stock.counter('old').value === undefined);
-  await assert.rejects(stock.sync(), { code: 'keyspace_gone' });
+  await assert.rejects(stock.loaded(), { code: 'keyspace_gone' });
   assert.equal(stock.state, 'gone');
   assert.equal(await stock.counter('lost').add(5).acked.catch(({ code }) => code), 'keyspace_gone');
-  assert.deepEqual(shoal.outbox.rejected.map(({ key, operation }) => [key, operation]), [['lost', 'add 5']]);
-  assert.equal(await shop.collection('other').flag('x').get().catch(({ code }) => code), 'unknown_keyspace');
+  assert.deepEqual(shoal.outbox.rejected.map(({ key, value }) => [key, value]), [['lost', 5]]);
+  assert.equal(await shoal.collection('shop/other', { keep: false }).flag('x').get().catch(({ code }) => code), 'unknown_keyspace');
 
   await make();
   await cluster.run(['counter', 'add', 'shop/stock/new', '2']);
   await stock.live().until(() => stock.live().value.length > 0);
   assert.deepEqual(stock.live().value, [{ key: 'new', value: 2, pending: false }]);
-  assert.equal(await shop.collection('other').flag('x').get(), false);
+  assert.equal(await shoal.collection('shop/other', { keep: false }).flag('x').get(), false);
   shoal.close();
   await cluster.stop();
 });
@@ -79,7 +78,7 @@ test('after a keyspace was dropped and created again the client uses the new one
 test('a sandbox has replicas that go offline and merge when they are back', async () => {
   const { replicas: [ada, ben], close } = await sandbox();
   const [first, second] = await Promise.all(
-    [ada, ben].map(async (shoal) => (await shoal.keyspace('app')).collection('list').sync()),
+    [ada, ben].map(async (shoal) => shoal.collection('app/list').loaded()),
   );
   await ada.offline();
   await first.register('note').put('by ada');

@@ -5,7 +5,8 @@ import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { add, addToSet, connect } from 'shoal-client';
+import { add, addToSet, open as openClient } from 'shoal-client';
+import { versioned } from 'shoal-client/consistent';
 import { Indexes } from 'shoal-client/backend';
 import { parse, stringify } from '../src/json.js';
 import { NODES, connect as connectPage, open, site, tab, until } from './cluster.mjs';
@@ -15,16 +16,17 @@ const CASES = parse(readFileSync(join(ROOT, 'protocol/tests/queries.json'), 'utf
 
 const { cluster, device, pull, plug } = await open();
 const nodes = cluster.url(0);
-const [shoal, pages] = [await connect({ nodes }), await site()];
-const docs = await shoal.keyspace('docs');
+const [shoal, pages] = [openClient({ nodes }), await site()];
 after(() => (shoal.close(), pages.close()));
 
 const keysOf = ({ rows }) => rows.map(({ key }) => key);
 const post = async (path, body) => (await fetch(`${nodes}/v1/${path}`, { method: 'POST', body: stringify(body) })).json();
 
 test('the shared cases give the same rows here and at a node, and each continues the cursors of the other', async () => {
-  const [list, plain] = [await docs.collection('cases/ä').sync(), await docs.collection('plain').sync()];
-  const write = ([key, value]) => [list.document(key).put(value).acked, plain.register(key).put(value).acked];
+  const [list, plain] = [await shoal.collection('docs/cases/ä').loaded(), await shoal.collection('docs/plain').loaded()];
+  // `insert` stores no field `id`.
+  const insert = (id, value) => ('id' in value ? list.register(id).put(value) : shoal.documents(list.path).insert({ ...value, id }));
+  const write = ([key, value]) => [insert(key, value).acked, plain.register(key).put(value).acked];
   await Promise.all(Object.entries(CASES.documents).flatMap(write));
 
   const range = { name: 'a range of keys', query: { from: 'twice', to: '😀', reverse: true }, keys: ['～', 'twice'] };
@@ -48,42 +50,42 @@ test('an invalid query gives the error of a node', async () => {
     const { code, detail } = await post('query/docs/plain', query);
     // Here `count` is a call, and not a member.
     const message = detail.replace('to, prefix and count', 'to and prefix');
-    assert.throws(() => docs.collection('plain').live(query), { code, message, problem: { place } });
+    assert.throws(() => shoal.collection('docs/plain', { keep: false }).live(query), { code, message, problem: { place } });
   }
 });
 
 test('counters, sets, bytes and siblings give the rows of a node', async () => {
   for (const add_sibling of [1, 2]) await post('data/app/types/siblings', { add_sibling });
-  const list = await (await shoal.keyspace('app')).collection('types').sync();
-  await list.document('document').put({ n: 2, tags: ['b', 7] });
-  await list.document('document').patch({ n: add(2n ** 60n), tags: addToSet('a') });
+  const list = await shoal.collection('app/types').loaded();
+  await shoal.documents(list.path).insert({ id: 'document', n: 2, tags: ['b', 7] });
+  await shoal.documents(list.path).update('document', { n: add(2n ** 60n), tags: addToSet('a') });
   await list.map('document').flag('on').enable();
   await list.register('bytes').put(Uint8Array.of(255));
   await list.set('set').add(Uint8Array.of(0));
   await shoal.synced();
   for (const [query, count] of [[{}, 4], [{ where: { n: 2n ** 60n + 2n, tags: 7, on: true } }, 1]]) {
     const { rows } = await list.find(query, { fromNodes: true });
-    assert.deepEqual([list.scan(query), rows.length], [rows, count]);
+    assert.deepEqual([list.live(query).value, rows.length], [rows, count]);
   }
 });
 
 test('a backend creates an index, which serves collections that are not kept', async () => {
-  const orders = docs.collection('orders');
-  for (const cents of [30, 100, 2]) await orders.document(`o${cents}`).put({ cents }).acked;
-  await orders.document('o30').patch({ cents: add(100) }).acked;
-  await assert.rejects(orders.document('absent').patch({ cents: 1 }).acked, { code: 'not_found' });
+  const orders = shoal.documents('docs/orders', { keep: false });
+  for (const cents of [30, 100, 2]) await orders.insert({ id: `o${cents}`, cents }).acked;
+  await orders.update('o30', { cents: add(100) }).acked;
+  await assert.rejects(orders.update('absent', { cents: 1 }).acked, { code: 'not_found' });
 
   const indexes = new Indexes({ nodes, keyspace: 'docs' });
   await indexes.create('price', { collection: 'orders', path: 'cents' }, { wait: true });
   const page = await orders.find({ order: 'cents' });
-  assert.deepEqual([keysOf(page), page.index], [['o2', 'o100', 'o30'], 'price']);
-  assert.deepEqual((await docs.find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
+  assert.deepEqual([page.rows.map(({ id }) => id), page.index], [['o2', 'o100', 'o30'], 'price']);
+  assert.deepEqual((await shoal.collection('docs').find({ where: { cents: 2 } })).rows, [{ collection: 'orders', key: 'o2', value: { cents: 2 }, pending: false }]);
   await indexes.drop('price');
   while ((await indexes.list()).length > 0);
 });
 
 test('a consistent key is patched only if it meets the conditions', async () => {
-  const order = shoal.versioned('core/orders/1');
+  const order = versioned(shoal, 'core/orders/1');
   const version = await order.create({ id: 2n ** 60n + 1n, state: 'open', note: 'a' });
   const ship = () => order.patch({ state: 'shipped', note: null }, { where: { state: 'open' } });
   assert.ok((await ship()) > version);
@@ -98,33 +100,34 @@ test('a tab that does not lead shows each write of a document at once, as it is 
   await tab(context, nodes);
   const { shown, refused } = await (await tab(context, nodes)).evaluate(async () => {
     const { add, addToSet, removeFromSet } = await import('/shoal/index.js');
-    const issue = (await (await shoal.keyspace('docs')).collection('tabs').sync()).document('1');
+    const issues = await shoal.documents('docs/tabs').loaded();
+    const issue = issues.live('1');
     const shown = [];
     for (const [verb, value] of [
-      ['patch', { absent: true }],
-      ['put', { n: 1, tags: ['c', 'b', 5], a: { b: 1 }, c: 'text' }],
-      ['patch', { n: add(2), tags: removeFromSet('b'), a: 1, c: { d: 1 } }],
-      ['patch', { n: 'text', tags: addToSet('a', 1), c: { d: add(1) } }],
-      ['patch', { n: null, tags: null, a: { b: null }, c: null }],
+      ['update', { absent: true }],
+      ['insert', { n: 1, tags: ['c', 'b', 5], a: { b: 1 }, c: 'text' }],
+      ['update', { n: add(2), tags: removeFromSet('b'), a: 1, c: { d: 1 } }],
+      ['update', { n: 'text', tags: addToSet('a', 1), c: { d: add(1) } }],
+      ['update', { n: null, tags: null, a: { b: null }, c: null }],
       ['delete'],
-      ['put', {}],
+      ['insert', {}],
     ]) {
-      const { acked } = issue[verb](value);
+      const { acked } = verb === 'insert' ? issues.insert({ id: '1', ...value }) : issues[verb]('1', value);
       const atOnce = issue.value;
       await acked.catch(() => {});
-      await issue.until(() => !issue.pending);
+      await issues.until(() => !issues.pending('1'));
       shown.push([atOnce, issue.value]);
     }
 
     // An addition does not replace a text, and takes the rest of its patch with it.
-    await issue.put({ c: 'text' }).acked;
-    const code = await issue.patch({ a: 1, c: add(1) }).acked.catch((error) => error.code);
-    await issue.until(() => !issue.pending);
+    await issues.insert({ id: '1', c: 'text' }).acked;
+    const code = await issues.update('1', { a: 1, c: add(1) }).acked.catch((error) => error.code);
+    await issues.until(() => !issues.pending('1'));
     return { shown, refused: [code, issue.value] };
   });
-  assert.deepEqual(refused, ['not_taken', { c: 'text' }]);
+  assert.deepEqual(refused, ['not_taken', { id: '1', c: 'text' }]);
   for (const [atOnce, stored] of shown) assert.deepEqual(atOnce, stored);
-  assert.deepEqual(shown[3][1], { n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: { d: 2 } });
+  assert.deepEqual(shown[3][1], { id: '1', n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: { d: 2 } });
   await context.close();
 });
 
@@ -137,15 +140,15 @@ test('offline and after a reload, random queries on real data give the rows of S
   for (const { name, rows } of sets) {
     const results = await post('batch', half(rows, 0).map(([key, document]) => ({ at: `docs/${name}/${encodeURIComponent(key)}`, document })));
     assert.deepEqual(results.filter(({ code }) => code), []);
-    await page.evaluate(async (name) => void (await (await shoal.keyspace('docs')).collection(name).sync()), name);
+    await page.evaluate(async (name) => void (await shoal.collection(`docs/${name}`).loaded()), name);
   }
 
   NODES.forEach(pull);
   t.after(() => NODES.forEach(plug));
   for (const { name, rows } of sets) {
     await page.evaluate(async ([name, rows]) => {
-      const list = (await shoal.keyspace('docs')).collection(name);
-      await Promise.all(rows.map(([key, value]) => list.document(key).put(value)));
+      const list = shoal.documents(`docs/${name}`);
+      await Promise.all(rows.map(([key, value]) => ('id' in value ? shoal.collection(list.path).register(key).put(value) : list.insert({ ...value, id: key }))));
     }, [name, half(rows, 1)]);
   }
   await page.reload();
@@ -153,9 +156,8 @@ test('offline and after a reload, random queries on real data give the rows of S
   await until(page, () => shoal.status.pending, sets.flatMap(({ rows }) => half(rows, 1)).length);
 
   const results = await page.evaluate(async (sample) => {
-    const docs = await shoal.keyspace('docs');
     const run = async (list, query) => ({ keys: (await list.find(query)).rows.map(({ key }) => key), count: await list.count(query) });
-    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map(({ query }) => run(docs.collection(name), query)));
+    const all = JSON.parse(sample).flatMap(({ name, queries }) => queries.map(({ query }) => run(shoal.collection(`docs/${name}`, { keep: false }), query)));
     return JSON.stringify(await Promise.all(all));
   }, sample).then(JSON.parse);
   assert.equal(results.length, 1000);

@@ -7,23 +7,6 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { Cluster, browser, connect, tab, until } from './cluster.mjs';
 
-// Returns the number of waiting writes in each of the browser's databases.
-async function waiting() {
-  const databases = await indexedDB.databases();
-  const counts = databases.map(
-    ({ name }) =>
-      new Promise((done, failed) => {
-        const opening = indexedDB.open(name);
-        opening.onerror = () => failed(opening.error);
-        opening.onsuccess = () => {
-          const counting = opening.result.transaction('outbox').objectStore('outbox').count();
-          counting.onsuccess = () => done(counting.result);
-        };
-      }),
-  );
-  return (await Promise.all(counts)).sort();
-}
-
 test('a page continues with the restored cluster, and keeps the writes that it had not sent to the lost one', async () => {
   const backups = mkdtempSync(join(tmpdir(), 'shoal-backups-'));
   const context = await browser();
@@ -32,6 +15,7 @@ test('a page continues with the restored cluster, and keeps the writes that it h
   await page.evaluate(() => list.counter('visits').add(5).acked);
   await lost.run(['backup', 'create', join(backups, 'monday')]);
   await lost.stop();
+  await until(page, () => shoal.status.state, 'offline');
   await page.evaluate(() => list.counter('visits').add(1));
 
   const restored = await Cluster.startAt(lost.base);
@@ -42,7 +26,8 @@ test('a page continues with the restored cluster, and keeps the writes that it h
   await until(page, () => list.counter('visits').value, 5);
   await page.evaluate(() => list.counter('visits').add(2).acked);
   assert.equal(await restored.run(['counter', 'get', 'app/list/visits']), '7');
-  assert.deepEqual(await page.evaluate(waiting), [0, 1]);
+  await page.evaluate(() => shoal.outbox.retry(shoal.outbox.rejected[0].id).acked);
+  assert.equal(await restored.run(['counter', 'get', 'app/list/visits']), '8');
 
   await context.close();
   await restored.stop();

@@ -48,21 +48,6 @@ test('a second tab opens without any node, too', async () => {
   const own = await site();
   const options = { nodes: cluster.url(0) };
   const context = await device();
-  // The refused connection is reported before the leading tab's data, which can happen.
-  await context.addInitScript(() => {
-    globalThis.BroadcastChannel = class extends BroadcastChannel {
-      set onmessage(hear) {
-        const late = [];
-        let hasResponse = false;
-        super.onmessage = (event) => {
-          if (event.data.type === 'state' && !hasResponse) return late.push(event);
-          hear(event);
-          hasResponse ||= event.data.type === 'responded';
-          if (hasResponse) late.splice(0).forEach(hear);
-        };
-      }
-    };
-  });
   const leader = await tab(context, own.url, options);
   await leader.evaluate(() => list.register('kept').put('here').acked);
   NODES.forEach(pull);
@@ -78,7 +63,7 @@ test('a tab that does not lead shows its writes at once, as every tab shows them
   await tab(context, cluster.url(0));
   const other = await tab(context, cluster.url(0));
   const seen = await other.evaluate(async () => {
-    const shown = await app.collection('shown').sync();
+    const shown = await shoal.collection('app/shown').loaded();
     const [item, tags] = [shown.map('item'), shown.set('tags')];
     const writes = {
       put: () => shown.register('note').put({ deep: [1, null] }),
@@ -165,7 +150,7 @@ test('a refused write disappears, and fails for its caller or as an unhandled re
   assert.equal(await leader.evaluate(() => list.register('refused').put(large).catch(({ code }) => code)), 'not_taken');
 });
 
-test('a durable write that the next leading tab refuses is an unhandled rejection', async () => {
+test('a durable write that the next leading tab refuses is an unhandled rejection, and keeps its value', async () => {
   const context = await device();
   // A tab leads only after `lead` was called.
   await context.addInitScript(() => {
@@ -183,6 +168,7 @@ test('a durable write that the next leading tab refuses is an unhandled rejectio
   await until(other, () => typeof globalThis.lead, 'function');
   await other.evaluate(() => lead());
   await until(other, () => [unhandled, list.register('refused late').value === null], [['not_taken'], true]);
+  await until(other, () => shoal.outbox.rejected.map(({ value }) => value.length), [2_000_000]);
 });
 
 test('a collection stays as long as an open tab keeps it', async () => {
@@ -196,7 +182,7 @@ test('a collection stays as long as an open tab keeps it', async () => {
   await two.evaluate(() => list.register('held/2').put('here').acked);
   for (const page of [one, two, three]) await until(page, count, 2);
   // As a component does when it is shown again.
-  await two.evaluate(() => Promise.all([list.sync(), list.release(), list.sync()]));
+  await two.evaluate(() => Promise.all([list.loaded(), list.release(), list.loaded()]));
   await one.evaluate(() => list.release());
   await three.close();
   await until(two, async () => (await navigator.locks.query()).held.filter(({ mode }) => mode === 'shared').length, 1);
@@ -220,14 +206,14 @@ test('a tab receives only the collections that it asks for, with their bytes unc
   const leader = await tab(context, own.url, options);
   await leader.evaluate(async () => {
     for (const name of ['pictures', 'music']) {
-      await (await app.collection(name).sync()).register('one').put(Uint8Array.of(0, 255)).acked;
+      await (await shoal.collection(`app/${name}`).loaded()).register('one').put(Uint8Array.of(0, 255)).acked;
     }
   });
   NODES.forEach(pull);
   await until(leader, () => shoal.status.state === 'online', false);
   const other = await tab(context, own.url, options);
   // The browser keeps this collection, so the response needs no node.
-  assert.deepEqual(await other.evaluate(async () => [...(await app.collection('pictures').register('one').get())]), [0, 255]);
+  assert.deepEqual(await other.evaluate(async () => [...(await shoal.collection('app/pictures', { keep: false }).register('one').get())]), [0, 255]);
   const told = await other.evaluate(() => heard.map(({ name, rows }) => [name, rows.flat(2).some((part) => part instanceof Uint8Array)]));
   assert.deepEqual(told, [['list', false], ['pictures', true]]);
   NODES.forEach(plug);
@@ -266,8 +252,8 @@ test('a tab that has not seen a value yet does not replace it', async () => {
 test('the next leading tab reports the acknowledgement of an earlier write', async () => {
   const context = await device();
   const [leader, other] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
-  await other.evaluate(() => Promise.all([list, app.collection('other')].map((each) => each.counter('heir').add(1).acked)));
-  const refused = () => app.collection('other').set('heir').add('x').acked.catch(({ code }) => code);
+  await other.evaluate(() => Promise.all([list, shoal.collection('app/other', { keep: false })].map((each) => each.counter('heir').add(1).acked)));
+  const refused = () => shoal.collection('app/other', { keep: false }).set('heir').add('x').acked.catch(({ code }) => code);
   assert.equal(await other.evaluate(refused), 'wrong_type');
   NODES.forEach(pull);
   await other.evaluate(async () => {
@@ -290,7 +276,7 @@ test('a tab that is about to be frozen lets another one lead, which serves the r
   const other = await tab(context, cluster.url(0));
   // Chromium does not freeze visible pages, so send the event that a hidden one gets.
   await leader.evaluate(() => document.dispatchEvent(new Event('freeze')));
-  assert.deepEqual(await other.evaluate(async () => (await app.collection('later').sync()).scan()), []);
+  assert.deepEqual(await other.evaluate(async () => (await shoal.collection('app/later').loaded()).live().value), []);
   await until(other, () => shoal.status.leads, true);
   await other.evaluate(() => list.counter('frozen').add(1).acked);
   await leader.evaluate(() => document.dispatchEvent(new Event('resume')));
@@ -310,7 +296,7 @@ test('a logout ends the other tabs of the account as well', async () => {
   const [first, second] = [await tab(context, cluster.url(0)), await tab(context, cluster.url(0))];
   await first.evaluate(() => shoal.logout());
   await until(second, () => shoal.status.state, 'closed');
-  const left = async () => [(await indexedDB.databases()).length, Object.keys(localStorage).filter((name) => !name.includes('http')).length];
+  const left = async () => [(await indexedDB.databases()).length, localStorage.length];
   assert.deepEqual(await first.evaluate(left), [0, 0]);
 });
 
@@ -370,14 +356,16 @@ test('a logout in a tab that has just opened is refused while writes wait', asyn
   await second.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
   // Load the module now, because no node will serve it later.
   await second.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
-    (await connect({ storage: 'memory' })).close();
+    const { open } = await import('/shoal/index.js');
+    const shoal = open({ storage: 'memory' });
+    await shoal.synced();
+    shoal.close();
   });
   NODES.forEach(pull);
   await first.evaluate(() => list.counter('opened').add(1));
   const code = await second.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
-    const shoal = await connect();
+    const { open } = await import('/shoal/index.js');
+    const shoal = open();
     return shoal.logout().then(() => 'gone', ({ code }) => code);
   });
   NODES.forEach(plug);

@@ -1,6 +1,7 @@
 // Example programs that the TypeScript compiler checks; nothing runs them.
 
-import { add, addToSet, connect, ShoalError, type Collection, type Row, type Value } from 'shoal-client';
+import { add, addToSet, open, ShoalError, type Row, type StandardSchema, type Value } from 'shoal-client';
+import { lock, versioned } from 'shoal-client/consistent';
 import { useShoal } from 'shoal-client/react';
 
 interface Note {
@@ -8,10 +9,11 @@ interface Note {
   place?: { column: number; tags: string[] };
 }
 
+declare const schema: StandardSchema<Note & { id: string }, Note & { id: string; done: boolean }>;
+
 export async function example(): Promise<number> {
-  const shoal = await connect({ nodes: ['http://127.0.0.1:7400'], token: async () => 'secret' });
-  const app = await shoal.keyspace('app');
-  const list = await app.collection('list').sync({ signal: AbortSignal.timeout(5000), onProgress: (keys) => console.log(keys + 1) });
+  const shoal = open({ nodes: ['http://127.0.0.1:7400'], account: { iss: 'a', sub: 'b' }, token: async () => 'secret' });
+  const list = await shoal.collection('app/list').loaded({ signal: AbortSignal.timeout(5000), onProgress: (keys) => console.log(keys + 1) });
 
   const note = list.register<Note>('note');
   await note.put({ title: 'a' });
@@ -26,17 +28,22 @@ export async function example(): Promise<number> {
   await list.register<Uint8Array>('picture').put(Uint8Array.of(1));
   const anything: Value | null | undefined = list.register('anything').value;
 
-  const card = list.document<Note>('card');
-  await card.patch({ title: 'b', place: { column: add(1), tags: addToSet('x') } });
-  await card.patch({ place: null });
-  await list.document('any').patch({ votes: add(), nested: { id: 1n, gone: null } });
+  const cards = shoal.documents('docs/cards', { schema });
+  const { id } = cards.insert({ title: 'a' });
+  // @ts-expect-error a card has a title
+  cards.insert({ id });
+  cards.onChanges((rows) => rows[0]?.value?.done);
+  console.log(useShoal(cards.live())[0]?.done, useShoal(shoal.groups.mine)?.[0]?.role, useShoal(shoal.outbox)[0]?.path);
+  await cards.update(id, { title: 'b', place: { column: add(1), tags: addToSet('x') } });
+  await cards.update(id, { place: null });
+  await shoal.documents('docs/any').update(id, { votes: add(), nested: { id: 1n, gone: null } });
   // @ts-expect-error a title is not a counter
-  await card.patch({ title: add(1) });
-  const page = await app.find<Note>({ where: { 'place.column': { lt: 3 } }, order: 'title' });
-  console.log(page.rows[0]?.collection, useShoal(card)?.title, await list.count({ cursor: page.cursor }));
+  await cards.update(id, { title: add(1) });
+  const page = await shoal.collection<Note>('app').find({ where: { 'place.column': { lt: 3 } }, order: 'title' });
+  console.log(page.rows[0]?.collection, useShoal(cards.live(id))?.title, await list.count({ cursor: page.cursor }));
   // @ts-expect-error the operator is `le`
   list.live({ where: { due: { lte: 3 } } });
-  await shoal.versioned<Note>('core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
+  await versioned<Note>(shoal, 'core/notes/a').patch({ place: { column: 2 } }, { where: { title: 'a' } });
 
   const visits = list.counter('visits');
   await visits.add(1).acked;
@@ -45,22 +52,20 @@ export async function example(): Promise<number> {
   const first: string | undefined = [...(tags.value ?? [])][0];
   await list.map('milk').counter('wanted').add();
 
-  const rows: readonly Row<{ wanted: number }>[] = list.live<{ wanted: number }>({ prefix: 'item/', limit: 10 }).value;
+  const rows: readonly Row<{ wanted: number }>[] = shoal.collection<{ wanted: number }>('app/list').live({ prefix: 'item/', limit: 10 }).value;
   for await (const sum of visits) if (sum === 3 || first === 'x') break;
   try {
-    await app.collection('other').register('k').get({ signal: AbortSignal.timeout(5000) });
-    const cache = await shoal.keyspace<Collection>('cache');
+    await shoal.collection('app/other', { keep: false }).register('k').get({ signal: AbortSignal.timeout(5000) });
+    const cache = shoal.collection('cache');
     await cache.register('page').put('cached');
-    // @ts-expect-error `app` has its keys in collections
-    await app.register('page');
   } catch (error) {
     if (error instanceof ShoalError && error.retryable) console.log(error.code);
   }
   const notes: readonly Note[] = useShoal(note, () => note.siblings);
   console.log(anything, notes.length, useShoal(note)?.title, shoal.outbox.rejected[0]?.value);
-  const lease = await shoal.lock('core/locks/a', { seconds: 30 });
-  await shoal.versioned<string[]>('core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
-  for await (const { value } of shoal.versioned<number>('core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
+  const lease = await lock(shoal, 'core/locks/a', { seconds: 30 });
+  await versioned<string[]>(shoal, 'core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
+  for await (const { value } of versioned<number>(shoal, 'core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
   if (useShoal(list) === 'forbidden' || useShoal(shoal).auth === 'needs-login' || list.error?.retryable) await shoal.refreshToken();
   await shoal.logout({ force: true });
   return rows.length;

@@ -37,13 +37,10 @@ async function login(user, node, context) {
   const page = await context.newPage();
   await page.goto(`${cluster.url(node)}/shoal/demo/blank.html`);
   await page.evaluate(async ([user, tokens]) => {
-    const { connect } = await import('/shoal/index.js');
+    const { open } = await import('/shoal/index.js');
     const token = () => fetch(`${tokens}/?user=${user}`).then((response) => response.text());
-    // If the first token came late, the store of the last user would open.
-    const fetched = [await token()];
-    globalThis.shoal = await connect({ token: async () => fetched.pop() ?? token() });
-    globalThis.app = await shoal.keyspace('app');
-    globalThis.mine = await app.collection(`user:${user}`).sync();
+    globalThis.shoal = open({ account: user, token });
+    globalThis.mine = await shoal.collection(`app/user:${user}`).loaded();
   }, [user, `http://127.0.0.1:${backend.address().port}`]);
   return page;
 }
@@ -56,7 +53,7 @@ test('users read and write their own data, with tokens that expire every few sec
   await until(again, () => mine.counter('visits').value, 1);
 
   const refused = await bob.evaluate(async () => {
-    const write = app.collection('user:ada').counter('visits').add(100);
+    const write = shoal.collection('app/user:ada', { keep: false }).counter('visits').add(100);
     return write.acked.then(() => 'taken', (error) => error.code);
   });
   assert.equal(refused, 'forbidden');
@@ -79,19 +76,19 @@ test('the next user of a browser gets another store', async () => {
   assert.deepEqual(seen, [0, 2]);
 });
 
-test('stored data opens on a silent network, and closes if the token that comes late is for another user', async () => {
+test('stored data opens on a silent network, and a token of another user that comes late is not used', async () => {
   const page = await login('fay', 0);
   const seen = await page.evaluate(async () => {
     await mine.register('note').put('hers').acked;
     shoal.close();
-    const { connect } = await import('/shoal/index.js');
+    const { open } = await import('/shoal/index.js');
     globalThis.fetch = () => new Promise(() => {});
     const late = Promise.withResolvers();
-    const again = await connect({ token: () => late.promise });
-    const stored = await (await again.keyspace('app')).collection('user:fay').sync();
+    const again = open({ account: 'fay', token: () => late.promise });
+    const stored = await again.collection('app/user:fay').loaded();
     const seen = [stored.state, stored.register('note').value];
     late.resolve(`head.${btoa('{"sub":"gus","exp":1}')}.proof`);
-    await again.until(() => again.status.state === 'closed');
+    await again.until(() => again.status.state === 'offline');
     return [...seen, again.status.auth];
   });
   assert.deepEqual(seen, ['cached', 'hers', 'other-user']);
@@ -101,8 +98,8 @@ test('the token of another tab is used if the leading tab has none', async () =>
   const page = await login('hal', 0);
   await page.evaluate(async () => {
     shoal.close();
-    const { connect } = await import('/shoal/index.js');
-    globalThis.shoal = await connect({ account: 'hal', token: async () => null });
+    const { open } = await import('/shoal/index.js');
+    globalThis.shoal = open({ account: 'hal', token: async () => null });
     await shoal.until(() => shoal.status.auth === 'needs-login');
   });
   await (await login('hal', 0, page.context())).evaluate(() => mine.counter('visits').add(1).acked);
@@ -114,8 +111,8 @@ test('a page without a token shows why it gets no data', async () => {
   const page = await context.newPage();
   await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
   await page.evaluate(async () => {
-    const { connect } = await import('/shoal/index.js');
-    globalThis.shoal = await connect();
+    const { open } = await import('/shoal/index.js');
+    globalThis.shoal = open();
   });
   await until(page, () => [shoal.status.auth, /not authenticated/.test(shoal.status.problem)], ['needs-login', true]);
 });
@@ -123,7 +120,7 @@ test('a page without a token shows why it gets no data', async () => {
 test('a collection that the token does not allow to read fails with `forbidden`', async () => {
   const page = await login('eve', 0);
   const codes = await page.evaluate(async () => {
-    const sync = () => app.collection('user:ada').sync().then(() => 'open', ({ code }) => code);
+    const sync = () => shoal.collection('app/user:ada').loaded().then(() => 'open', ({ code }) => code);
     // Twice, because a refusal must not affect the next call.
     return [await sync(), await sync()];
   });
@@ -137,10 +134,10 @@ test('a page whose token was revoked fetches another one, and gets all later cha
   const page = await browsers.at(-1).newPage();
   await page.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
   await page.evaluate(async (token) => {
-    const { connect } = await import('/shoal/index.js');
+    const { open } = await import('/shoal/index.js');
     globalThis.token = token;
-    globalThis.shoal = await connect({ account: 'reader', token: async () => globalThis.token });
-    globalThis.news = await (await shoal.keyspace('app')).collection('news').sync();
+    globalThis.shoal = open({ account: 'reader', token: async () => globalThis.token });
+    globalThis.news = await shoal.collection('app/news').loaded();
   }, first);
   const listed = await cluster.run(['token', 'list']);
   await cluster.run(['token', 'revoke', listed.match(/^.*\bfirst\b.*$/m)[0].match(/\b[0-9a-f]{16}\b/)[0]]);

@@ -36,7 +36,7 @@ impl Replica {
             self.journal.note(Record::Entry(id));
         }
         self.outbox.refresh(&place);
-        self.journal.next.sessionless.extend(self.outbox.first_sessionless(&place));
+        self.journal.next.ready.extend(self.outbox.first_sessionless(&place));
     }
 
     /// Returns the server's state of `place` that views show.

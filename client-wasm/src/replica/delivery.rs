@@ -28,6 +28,10 @@ pub(super) struct Delivery {
     online: SortedSet<EntryId>,
     /// Entries whose request is a read, which puts nothing in doubt.
     reading: SortedSet<EntryId>,
+    /// Entries of collections that were unavailable. They get at most half of the requests in flight.
+    stalled: SortedSet<EntryId>,
+    /// Those of them that are ready, and have let the others pass.
+    passed: SortedSet<EntryId>,
     last_request: u64,
     /// Draws the length of pauses only. ChaCha would add 6 KB to the code that browsers load.
     rng: Pcg32,
@@ -55,6 +59,8 @@ impl Delivery {
             crowded_out: SortedSet::new(),
             online: SortedSet::new(),
             reading: SortedSet::new(),
+            stalled: SortedSet::new(),
+            passed: SortedSet::new(),
             last_request: 0,
             rng: Pcg32::seed_from_u64(seed),
         }
@@ -125,7 +131,14 @@ impl Delivery {
         if !self.is_connected || self.flying.len() >= FLYING_MAX {
             return None;
         }
-        let id = self.ready.pop_first()?;
+        let id = loop {
+            match self.ready.pop_first() {
+                Some(id) if self.stalled.contains(&id) => _ = self.passed.insert(id),
+                Some(id) => break id,
+                None if self.flying.len() < FLYING_MAX / 2 => break self.passed.pop_first()?,
+                None => return None,
+            }
+        };
         self.crowded_out.remove(&id);
         self.last_request += 1;
         let request = RequestId(self.last_request);
@@ -162,6 +175,11 @@ impl Delivery {
         }
     }
 
+    /// Returns whether the entry was not stalled before.
+    pub(super) fn stall(&mut self, id: EntryId) -> bool {
+        self.stalled.insert(id)
+    }
+
     pub(super) fn crowd_out(&mut self, id: EntryId) {
         self.crowded_out.insert(id);
     }
@@ -182,6 +200,7 @@ impl Delivery {
     /// Drops an entry that needs no further attempt.
     pub(super) fn forget(&mut self, id: EntryId) {
         self.doubted.remove(&id);
+        self.stalled.remove(&id);
         self.online.remove(&id);
         self.withdraw(id);
     }
@@ -189,6 +208,7 @@ impl Delivery {
     /// Stops sending an entry until it `may_go` again. It stays in doubt if it was.
     pub(super) fn withdraw(&mut self, id: EntryId) {
         self.ready.remove(&id);
+        self.passed.remove(&id);
         self.reading.remove(&id);
         self.crowded_out.remove(&id);
         self.flying.retain(|(_, flying)| *flying != id);

@@ -82,8 +82,8 @@ pub(super) struct Promises {
     pub(super) outcomes: Vec<(WriteId, Outcome)>,
     /// Bound entries that may be sent then.
     pub(super) bound: Vec<(EntryId, Dot)>,
-    /// Sessionless entries that may be sent then.
-    pub(super) sessionless: Vec<EntryId>,
+    /// Entries that may be sent then, and need no new witness: sessionless ones, and those that were over a quota.
+    pub(super) ready: Vec<EntryId>,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ impl Journal {
             self.next.records.extend(later.records);
             self.next.outcomes.extend(later.outcomes);
             self.next.bound.extend(later.bound);
-            self.next.sessionless.extend(later.sessionless);
+            self.next.ready.extend(later.ready);
             self.not_before = Some(now + COMMIT_PAUSE);
         }
     }

@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use shoal_client::session::BoundOperation;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Dot, EncodedContext};
-use shoal_protocol::codec;
-use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{BindError, Mint, Object, Operation, bind};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
@@ -20,6 +18,8 @@ use shoal_protocol::time::Hlc;
 
 use super::combined::combined;
 use super::documents::Reads;
+pub use super::entry::Failure;
+pub(super) use super::entry::{Entry, Stage};
 use super::seen::Seen;
 use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 
@@ -28,105 +28,8 @@ use super::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX, WriteError, WriteId};
 #[serde(transparent)]
 pub struct EntryId(pub u64);
 
-/// One local write, or several that were combined while they waited.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
-    pub(super) place: Place,
-    pub(super) operation: Operation,
-    /// Date of the moment of writing, greater than all dates that the writer had read.
-    pub(super) hlc: Hlc,
-    /// The server's state that the writer had read.
-    pub(super) seen: Seen,
-    /// Writes of this replica that were acknowledged while the entry waited. Later entries of its place have
-    /// seen them, too.
-    pub(super) acked: Seen,
-    pub(super) stage: Stage,
-    /// `None` unless the entry writes a document.
-    pub(super) reads: Option<Reads>,
-    /// The local writes that get the entry's outcome.
-    pub(super) writes: Vec<WriteId>,
-}
-
-/// How far an entry is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Stage {
-    /// Not bound, so it was never sent.
-    Waiting,
-    /// Bound; it may have been sent.
-    Bound(BoundOperation),
-    /// Given up, and kept for the application.
-    Failed(Failure),
-    /// Its key is crowded, so a node must mint it; it may have been sent.
-    Sessionless,
-}
-
-/// Why a write was given up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Failure {
-    /// A node refused the write, so it had no effect.
-    Refused(RequestError),
-    /// The write was sent, but its outcome can no longer be found out. It is never sent again.
-    Uncertain,
-}
-
-impl Entry {
-    /// Returns the entry's change of its place: its delta, or a preview if it is not bound yet. `before` is the
-    /// joint effect of the earlier entries.
-    fn effect(&self, before: &Object) -> Result<Object, BindError> {
-        match &self.stage {
-            Stage::Bound(bound) => Ok(delta(bound)),
-            Stage::Waiting | Stage::Sessionless => self.preview(before),
-            Stage::Failed(_) => Ok(Object::default()),
-        }
-    }
-
-    fn preview(&self, before: &Object) -> Result<Object, BindError> {
-        if self.seen.object == Object::default() {
-            return preview(&self.operation, self.hlc, before);
-        }
-        let mut observed = before.clone();
-        observed.merge_into(&self.seen.object);
-        preview(&self.operation, self.hlc, &observed)
-    }
-
-    pub(super) const fn bound(&self) -> Option<&BoundOperation> {
-        match &self.stage {
-            Stage::Bound(bound) => Some(bound),
-            Stage::Waiting | Stage::Failed(_) | Stage::Sessionless => None,
-        }
-    }
-
-    pub(super) const fn is_bound(&self) -> bool {
-        matches!(self.stage, Stage::Bound(_))
-    }
-
-    pub(super) const fn is_sessionless(&self) -> bool {
-        matches!(self.stage, Stage::Sessionless)
-    }
-
-    pub(super) fn is_unread(&self) -> bool {
-        self.reads.is_some_and(|reads| reads.is_due)
-    }
-
-    pub(super) fn dot(&self) -> Option<Dot> {
-        self.bound().map(|bound| bound.dot)
-    }
-
-    /// Returns why the entry was given up.
-    pub(super) const fn failure(&self) -> Option<&Failure> {
-        match &self.stage {
-            Stage::Failed(failure) => Some(failure),
-            Stage::Waiting | Stage::Bound(_) | Stage::Sessionless => None,
-        }
-    }
-
-    fn bytes_count(&self) -> usize {
-        codec::encode(self).len()
-    }
-}
-
 /// Binds an operation under the actor of previews.
-pub(crate) fn preview(operation: &Operation, hlc: Hlc, observed: &Object) -> Result<Object, BindError> {
+pub(super) fn preview(operation: &Operation, hlc: Hlc, observed: &Object) -> Result<Object, BindError> {
     let prev = observed.context().max(PREVIEW);
     let dot = Dot { actor: PREVIEW, n: prev + operation.dots_count() };
     bind(operation, &Mint { dot, prev, hlc, total: None }, observed)
@@ -230,6 +133,10 @@ impl Outbox {
     /// Returns the entries that were given up.
     pub(super) fn failed(&self) -> impl Iterator<Item = (EntryId, &Entry)> {
         self.failed.iter().filter_map(|id| Some((*id, self.entries.get(id)?)))
+    }
+
+    pub(super) fn failed_count(&self) -> usize {
+        self.failed.len()
     }
 
     /// Returns the number of entries that were not given up.
@@ -441,14 +348,15 @@ impl Outbox {
         open.starting_at(&id).copied().find(|later| *later != id && self.entries.get(later).is_some_and(replaces))
     }
 
-    /// Removes an entry whose writes get the outcome of its replacement.
-    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId, may_be_stored: bool) -> Left {
-        let Some(mut entry) = self.discard(id) else { return Left::default() };
-        if may_be_stored && let Stage::Bound(bound) = &entry.stage {
-            // The replacement must cover the dots, but not the counters: nodes refuse a reset of totals that they lack.
-            entry.seen.object = Object::of_context(delta(bound).context().clone());
-            entry.acked.merge(&entry.seen);
+    pub(super) fn set_unstored(&mut self, id: EntryId, is_unstored: bool) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.is_unstored = is_unstored;
         }
+    }
+
+    /// Removes an entry that no node has stored. Its writes get the outcome of its replacement.
+    pub(super) fn absorb(&mut self, id: EntryId, replacement: EntryId) -> Left {
+        let Some(mut entry) = self.discard(id) else { return Left::default() };
         if let Some(later) = self.entries.get_mut(&replacement) {
             let before = later.bytes_count();
             entry.writes.extend_from_slice(&later.writes);

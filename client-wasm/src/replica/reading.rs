@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use shoal_protocol::address::Place;
+use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{KeyspaceInfo, SessionGrant};
 use shoal_protocol::id::KeyspaceId;
@@ -34,8 +34,9 @@ pub struct Reading {
 /// An operation that was given up, with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenUp {
-    /// Id for `Input::Discard`.
+    /// Id for `Input::Discard` and `Input::Retry`.
     pub entry: EntryId,
+    pub keyspace: KeyspaceName,
     /// The place of the write.
     pub place: Place,
     /// The operation, with its value.
@@ -95,13 +96,25 @@ impl Replica {
         self.outbox.open_count()
     }
 
+    /// Returns the length of `given_up`.
+    #[must_use]
+    pub fn given_up_count(&self) -> usize {
+        self.outbox.failed_count()
+    }
+
     /// Returns the writes that were given up and not discarded yet.
     #[must_use]
     pub fn given_up(&self) -> Vec<GivenUp> {
         let given_up = self.outbox.failed().filter_map(|(id, entry)| {
             let place = entry.place.clone();
             let operation = entry.operation.clone();
-            Some(GivenUp { entry: id, place, operation, failure: entry.failure()?.clone() })
+            Some(GivenUp {
+                entry: id,
+                keyspace: entry.keyspace.clone(),
+                place,
+                operation,
+                failure: entry.failure()?.clone(),
+            })
         });
         given_up.collect()
     }

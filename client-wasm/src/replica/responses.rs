@@ -126,6 +126,9 @@ impl Replica {
         if error.may_have_happened() {
             self.delivery.doubt(id);
         }
+        if matches!(error, RequestError::Unavailable { .. }) {
+            self.stall(id);
+        }
         let is_replaced = matches!(&error, RequestError::KeyspaceGone { id } if self.keyspace(*id).is_none());
         let may_pass = is_passing(&error) || (is_gapped(&error) && !self.holds_up_renewal(now, id));
         if may_pass && !is_replaced {
@@ -139,14 +142,27 @@ impl Replica {
         self.refused(id, error, out);
     }
 
-    /// Keeps a write until there is room for it. It must not hold up the deletes that make room.
+    /// Lets the writes to other collections pass those to the collection of `id`.
+    fn stall(&mut self, id: EntryId) {
+        let Some(failed) = self.outbox.entry(id).filter(|_| self.delivery.stall(id)) else { return };
+        for (id, entry) in self.outbox.iter() {
+            if entry.place.collection == failed.place.collection && entry.place.keyspace == failed.place.keyspace {
+                self.delivery.stall(id);
+            }
+        }
+    }
+
+    /// Keeps a write until there is room for it. It does not hold up the delete of its key, unless it may be stored: a delete
+    /// can remove only what a node has acknowledged.
     fn over_quota(&mut self, now: Now, id: EntryId) {
         self.delivery.waive_winning(id);
-        if let Some(later) = self.outbox.replacement_of(id) {
-            let may_be_stored = self.close(id) != Verdict::Refused;
+        let is_unstored = !self.delivery.may_have_happened(id);
+        self.outbox.set_unstored(id, is_unstored);
+        self.journal.note(Record::Entry(id));
+        if let Some(later) = self.outbox.replacement_of(id).filter(|_| is_unstored) {
+            self.close(id);
             self.delivery.forget(id);
-            let left = self.outbox.absorb(id, later, may_be_stored);
-            self.journal.note(Record::Entry(id));
+            let left = self.outbox.absorb(id, later);
             self.journal.note(Record::Entry(later));
             self.note_heir(&left);
         } else if !self.minter.may_bind(now.wall) && self.outbox.entry(id).is_some_and(Entry::is_bound) {
@@ -182,6 +198,13 @@ impl Replica {
     pub(super) fn send(&mut self, out: &mut Vec<Effect>) {
         while let Some((request, id)) = self.delivery.next() {
             let Some(entry) = self.outbox.entry(id) else { continue };
+            if entry.is_unstored {
+                self.delivery.landed(request);
+                self.outbox.set_unstored(id, false);
+                self.journal.note(Record::Entry(id));
+                self.journal.next.ready.push(id);
+                continue;
+            }
             let body = if let Some(bound) = entry.bound() {
                 DataRequest::Write(bound.request_with_fallback(self.delivery.is_written_online(id)))
             } else if entry.is_unread() {

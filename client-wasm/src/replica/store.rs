@@ -85,6 +85,10 @@ impl Replica {
         let loaded = outbox.last();
         let mut delivery = Delivery::new(seed, sent.map(|(id, _)| id).collect());
         for (id, entry) in outbox.iter() {
+            if entry.is_unstored && delivery.may_have_happened(id) {
+                delivery.forget(id);
+                delivery.may_go(id);
+            }
             if entry.is_sessionless() && outbox.first_sessionless(&entry.place) != Some(id) {
                 delivery.withdraw(id);
             }
@@ -144,4 +148,4 @@ fn entry(table: Table, value: &[u8]) -> Result<Entry, StoreError> {
 }
 
 /// Version of all values.
-const FORMAT: u16 = 5;
+const FORMAT: u16 = 6;

@@ -15,10 +15,11 @@ use super::documents::Reads;
 use super::journal::Record;
 use super::outbox::{Entry, Left, Stage, delta};
 use super::seen::{Proofs, Seen};
-use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, WriteError};
+use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, WriteError, WriteId};
 
 impl Replica {
-    pub(super) fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Effect>) {
+    /// Returns whether the write was taken.
+    pub(super) fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Effect>) -> bool {
         let id = write.id;
         let place = write.place.clone();
         // A tab shows the replica's state a moment later. What has arrived in between must not make a document's write fail.
@@ -30,8 +31,26 @@ impl Replica {
                 self.journal.note(Record::Entry(entry));
                 self.journal.next.outcomes.push((id, Outcome::Durable));
                 out.push(Effect::Changed(place));
+                true
             }
-            Err(error) => out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) }),
+            Err(error) => {
+                out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) });
+                false
+            }
+        }
+    }
+
+    pub(super) fn retry(&mut self, now: Now, failed: EntryId, id: WriteId, out: &mut Vec<Effect>) {
+        let Some(entry) = self.outbox.entry(failed).filter(|entry| entry.failure().is_some()) else {
+            let outcome = Outcome::NotTaken(WriteError::Unmet(RequestError::NoDocument));
+            return out.push(Effect::Resolved { write: id, outcome });
+        };
+        let mut place = entry.place.clone();
+        place.keyspace =
+            self.keyspaces().find(|info| info.name == entry.keyspace).map_or(place.keyspace, |info| info.id);
+        let basis = if entry.reads.is_some() { Basis::Document(None) } else { Basis::Now };
+        if self.write(now, LocalWrite { id, place, operation: entry.operation.clone(), basis }, out) {
+            self.discard(failed);
         }
     }
 
@@ -39,7 +58,8 @@ impl Replica {
     fn take(&mut self, now: Now, write: LocalWrite) -> Result<EntryId, WriteError> {
         let LocalWrite { id, place, mut operation, basis } = write;
         let unknown = WriteError::UnknownKeyspace { keyspace: place.keyspace };
-        let spec = self.keyspace(place.keyspace).ok_or(unknown)?.spec;
+        let info = self.keyspace(place.keyspace).ok_or(unknown)?;
+        let (keyspace, spec) = (info.name.clone(), info.spec);
         spec.prepare(&mut operation, now.wall).map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
         self.clock = self.clock.next_write(now.wall);
 
@@ -73,6 +93,8 @@ impl Replica {
             stage: Stage::Waiting,
             reads,
             writes: vec![id],
+            keyspace,
+            is_unstored: false,
         };
         let preview = self.outbox.preview(&entry).map_err(invalid)?;
         // If the key has no capacity for this session, the write falls back.
@@ -183,7 +205,7 @@ impl Replica {
         let Some(heir) = left.heir else { return };
         self.journal.note(Record::Entry(heir));
         let first = self.outbox.entry(heir).and_then(|entry| self.outbox.first_sessionless(&entry.place));
-        self.journal.next.sessionless.extend(first.filter(|first| *first == heir));
+        self.journal.next.ready.extend(first.filter(|first| *first == heir));
     }
 
     pub(super) fn discard(&mut self, id: EntryId) {
@@ -208,8 +230,9 @@ impl Replica {
         bound.retain(|(id, dot)| self.outbox.entry(*id).and_then(Entry::dot) == Some(*dot));
         out.extend(self.minter.witness(&bound).map(Effect::Keep));
         bound.into_iter().for_each(|(id, _)| self.delivery.may_go(id));
-        for id in promises.sessionless {
-            if self.outbox.entry(id).is_some_and(Entry::is_sessionless) {
+        for id in promises.ready {
+            let is_durable = self.journal.next.bound.iter().all(|(bound, _)| *bound != id);
+            if is_durable && self.outbox.entry(id).is_some_and(|entry| entry.is_sessionless() || entry.is_bound()) {
                 self.delivery.may_go(id);
             }
         }

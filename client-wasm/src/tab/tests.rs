@@ -1,5 +1,7 @@
 //! Tests of a tab; the test plays the node, frame by frame.
 
+mod tokens;
+
 use bytes::BytesMut;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::causality::{Context, Dot, EncodedContext};
@@ -439,17 +441,4 @@ fn a_forbidden_collection_loses_its_rows_and_is_listed_again_on_request() {
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     rig.list(vec![row("a", 1)]);
     assert_eq!((rig.view("a"), rig.state()), (shown(1), SubscriptionState::Live));
-}
-
-#[test]
-fn a_forbidden_write_is_repeated_with_the_next_token_and_is_not_in_doubt() {
-    let mut rig = Rig::new();
-    write_at(&mut rig, now().wall);
-    let first = rig.forbid();
-    rig.connect();
-    let second = rig.forbid();
-    rig.act(|tab, out| tab.confirm_refusal(now(), first, out));
-    assert_eq!(rig.tab.replica().pending_count(), 1);
-    rig.act(|tab, out| tab.confirm_refusal(now(), second, out));
-    assert_eq!(rig.tab.replica().given_up()[0].failure, Failure::Refused(forbidden()));
 }

@@ -1,7 +1,7 @@
 // An example application with Vite, TypeScript and React. app.test.mjs builds and opens it.
 
 import { createRoot } from 'react-dom/client';
-import { connect, type Collection, type Shoal } from 'shoal-client';
+import { open, type Collection, type Shoal } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 
 function Visits({ shoal, list }: { shoal: Shoal; list: Collection }) {
@@ -20,6 +20,6 @@ function Visits({ shoal, list }: { shoal: Shoal; list: Collection }) {
 }
 
 const nodes = new URLSearchParams(location.search).get('nodes') ?? undefined;
-const shoal = await connect({ nodes });
-const list = await (await shoal.keyspace('app')).collection('vite').sync();
+const shoal = open({ nodes });
+const list = await shoal.collection('app/vite').loaded();
 createRoot(document.getElementById('root')!).render(<Visits shoal={shoal} list={list} />);

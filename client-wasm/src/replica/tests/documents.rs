@@ -221,14 +221,66 @@ fn writes_over_a_quota_do_not_hold_up_the_delete_of_their_document() {
 }
 
 #[test]
-fn a_delete_covers_an_uncertain_patch_over_a_quota_and_resets_no_unknown_total() {
-    for (operation, is_stored) in [(merge_patch(r#"{"a":1,"b":2}"#).unwrap(), true), (vote("a"), false)] {
+fn a_delete_removes_a_patch_that_had_an_unknown_outcome_and_then_met_a_quota() {
+    for is_stored in [true, false] {
         let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
-        write(&mut browser, operation);
+        write(&mut browser, vote("a"));
         write(&mut browser, Operation::Delete);
         fail(&mut server, &mut browser, is_stored, UNKNOWN);
         fail(&mut server, &mut browser, false, over_quota());
-        browser.settle_store();
-        assert!(browser.deliver(&mut server) && server.object(&note()).is_vacant());
+        browser.settle(&mut server);
+        assert!(server.object(&note()).is_vacant());
     }
+}
+
+#[test]
+fn a_write_over_a_quota_outlives_a_reload_and_its_session_unless_another_attempt_has_begun() {
+    for (is_repeated, outcome) in [(false, Outcome::Acked), (true, Outcome::GivenUp(Failure::Uncertain))] {
+        let (mut server, mut browser, _) = holding(Conflict::Siblings, r#"{"n":5}"#);
+        let kept = write(&mut browser, vote("a"));
+        fail(&mut server, &mut browser, false, over_quota());
+        assert!(browser.flying.is_empty(), "the next attempt waits for its commit");
+        if is_repeated {
+            browser.settle_store();
+            let (_, body) = browser.flying.pop_front().unwrap();
+            server.write(browser.now.wall, browser.connection.unwrap(), &body, None).unwrap();
+        }
+        browser.restart(true, 0);
+        write(&mut browser, vote("b"));
+        browser.now.wall.0 += 100 * DAY_MS;
+        browser.settle(&mut server);
+        assert_eq!(browser.outcomes[&kept].last(), Some(&outcome));
+        assert_eq!(json(&server.object(&note())), r#"{"a":true,"b":true,"n":7}"#);
+    }
+}
+
+#[test]
+fn a_rejected_write_is_retried_once() {
+    let (mut server, mut browser, _) = holding(Conflict::DeleteWins, r#"{"n":5}"#);
+    write(&mut browser, vote("a"));
+    fail(&mut server, &mut browser, false, RequestError::Forbidden { grant: "write:app".into() });
+    browser.settle_store();
+    let entry = browser.replica.given_up()[0].entry;
+    for id in [100, 101] {
+        browser.give(Input::Retry(entry, WriteId(id)));
+        browser.restart(true, 0);
+    }
+    browser.settle(&mut server);
+    assert_eq!(json(&server.object(&note())), r#"{"a":true,"n":6}"#);
+}
+
+#[test]
+fn writes_to_an_unavailable_collection_wait_and_let_others_pass() {
+    let (mut server, mut browser, _) = holding(Conflict::Siblings, "{}");
+    for key in 0..100 {
+        browser.write(&Place { key: key.to_string().into(), ..place("cut off", "") }, add(1));
+    }
+    for _ in 0..32 {
+        fail(&mut server, &mut browser, false, RequestError::Unavailable { replied: 1, needed: 2 });
+    }
+    write(&mut browser, vote("a"));
+    browser.settle_store();
+    assert!(matches!(browser.flying.back(), Some((_, DataRequest::Write(write))) if write.place == note()));
+    browser.settle(&mut server);
+    assert_eq!((browser.replica.pending_count(), browser.replica.given_up_count()), (0, 0));
 }

@@ -1,0 +1,119 @@
+// The documents of a collection, checked by a Standard Schema.
+//
+// Shape: a row is checked when a result needs it, once for each reading. A write is checked by its preview, so the schema sees
+// what readers will see.
+// Invariant: the `id` of a document is its key, whatever its fields say. Policies prove authorship by keys.
+
+import { Source, feed } from './collection.js';
+import { ShoalError } from './errors.js';
+import { checkKey, partsOf } from './handles.js';
+import { isObject, isText, randomHex } from './json.js';
+import { Derived, Variable } from './observable.js';
+import { preview } from './preview.js';
+import { rowOf } from './views.js';
+
+export class Documents extends Source {
+  #access;
+  #schema;
+  #verdicts = new WeakMap();
+  #invalid;
+
+  constructor(access, schema) {
+    super(access, {
+      local: (key, reading) => this.#verdict(key, reading).document,
+      remote: ({ key, value }) => this.#check(key, value).document,
+      changed: (key, reading) => {
+        const value = this.#verdict(key, reading).document;
+        return value && { key, value, pending: reading.pending };
+      },
+    });
+    this.#access = access;
+    this.#schema = schema?.['~standard'];
+  }
+
+  insert(document) {
+    const id = document?.id ?? randomHex();
+    return Object.assign(this.#patch(id, document, 'document'), { id });
+  }
+
+  update(id, patch) {
+    return this.#patch(id, patch, '');
+  }
+
+  delete(id) {
+    return this.#access.write({ key: checkKey(id), what: 'delete', form: 'document' });
+  }
+
+  async get(id, options) {
+    const reading = await this.#access.read(checkKey(id), options?.signal).catch((error) => {
+      // A document that was inserted here is known without its collection.
+      if (error.code === 'not_available_offline' && this.source.get(id)) return this.source.get(id);
+      throw error;
+    });
+    return this.#shown(id, reading);
+  }
+
+  live(query) {
+    return isText(query) ? new Derived(this.source, () => this.#shown(query, this.#access.reading(query))) : super.live(query);
+  }
+
+  pending(id) {
+    return this.source.get(id)?.pending ?? false;
+  }
+
+  conflicts(id) {
+    const reading = this.source.get(id);
+    return reading && rowOf(id, reading).conflicts;
+  }
+
+  get invalid() {
+    if (!this.#invalid) {
+      const all = new Map();
+      const convert = (key, reading) => {
+        const { issues } = this.#verdict(key, reading);
+        return issues && { key, value: { id: key, value: rowOf(key, reading).value, issues } };
+      };
+      this.#invalid = new Variable(this.source, []);
+      feed(this.source, convert, (changes) => {
+        for (const { key, value } of changes) value ? all.set(key, value) : all.delete(key);
+        this.#invalid.set([...all.values()]);
+      });
+    }
+    return this.#invalid;
+  }
+
+  #shown(id, reading) {
+    return reading && ((reading.view.length > 0 && this.#verdict(id, reading).document) || null);
+  }
+
+  #verdict(id, reading) {
+    if (!this.#verdicts.has(reading)) this.#verdicts.set(reading, this.#check(id, rowOf(id, reading).value));
+    return this.#verdicts.get(reading);
+  }
+
+  // Returns the `document`, or its `issues`. Whatever another writer has stored, it does not throw.
+  #check(id, fields) {
+    try {
+      if (!isObject(fields)) throw new Error('a document must be an object');
+      const { value, issues, then } = this.#schema?.validate({ ...fields, id }) ?? { value: fields };
+      if (then) throw new Error('the schema must be synchronous');
+      return issues ? { issues } : { document: { ...value, id } };
+    } catch (error) {
+      return { issues: [{ message: String(error) }] };
+    }
+  }
+
+  #patch(key, fields, form) {
+    const parts = partsOf(fields, [], form).filter(([, , , path]) => path[0] !== 'id');
+    return this.#access.write({ key: checkKey(key), what: 'patch', form, text: parts }, (write) => {
+      if (!this.#schema) return;
+      // Without the document, only the fields that the patch replaces can be judged.
+      const isWhole = form || this.source.isComplete;
+      const view = preview((isWhole && this.source.get(key)?.view) || [], isWhole ? write : { ...write, form: 'document' });
+      const names = ({ path = [] }) => path.map((one) => one.key ?? one);
+      const isReplaced = (issue) => parts.some(([what, , , path]) => /put|delete/.test(what) && path.every((name, at) => name === names(issue)[at]));
+      const issues = view.length > 0 && this.#check(key, rowOf(key, { view }).value).issues?.filter((issue) => isWhole || isReplaced(issue));
+      if (issues?.length) throw new ShoalError('invalid', [...names(issues[0]), issues[0].message].join(': '), { issues });
+    });
+  }
+}

@@ -1,0 +1,31 @@
+// Opens the replica of a browser.
+//
+// Invariant: the name of the store follows from the options alone, so opening needs neither a node nor a token.
+
+import { ShoalError } from './errors.js';
+import { isText } from './json.js';
+import { load } from './module.js';
+import { Shoal } from './shoal.js';
+import { MemoryStore, openStore } from './store.js';
+import { claims, tokensOf } from './token.js';
+
+export function open(options = {}) {
+  const { nodes = globalThis.location?.origin, storage, wasm, signal, transport, webSocket = globalThis.WebSocket } = options;
+  const urls = [nodes].flat().filter(Boolean);
+  if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
+  signal?.throwIfAborted();
+
+  const { token, account: given = isText(token) ? { sub: token.slice(-8), ...claims(token) } : undefined } = options;
+  const { iss, sub } = isText(given) ? { sub: given } : (given ?? {});
+  if (token && given !== null && !sub) throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');
+
+  // Each account has its own store, so that the next person who uses this browser does not find the data of the last one.
+  const name = `shoal/${JSON.stringify([options.name ?? new URL(urls[0]).origin, iss, sub])}`;
+  const loading = load(wasm);
+  // Only the tab that leads needs the module, and reports its failure.
+  loading.catch(() => {});
+  const settings = { urls, transport, webSocket, loading, hasUser: iss, token: tokensOf({ iss, sub }, sub && token) };
+  const shoal = new Shoal(name, settings, storage === 'memory' ? new MemoryStore() : openStore(name));
+  signal?.addEventListener('abort', () => shoal.close());
+  return shoal;
+}

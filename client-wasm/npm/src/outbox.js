@@ -1,0 +1,46 @@
+// The writes that were given up, as the page sees them.
+
+import { Variable } from './observable.js';
+import { argument } from './views.js';
+
+export class Outbox extends Variable {
+  constructor(shoal, retry, discard) {
+    super(shoal, []);
+    Object.assign(this, { retry, discard });
+  }
+
+  get rejected() {
+    return this.value;
+  }
+
+  // Takes the list of the engine (`Engine::rejected`), and the refused writes of the inbox (`parking.js`).
+  show([text, ...bytes], refused) {
+    const known = new Map(this.value.map((one) => [one.id, one]));
+    const all = [
+      ...refused.map(({ write, failure }) => ({ ...write, ...failure, id: `w${write.id}`, operation: operationOf(bytes, write) })),
+      ...JSON.parse(text).map((one) => ({ ...one, operation: JSON.parse(one.operation) })),
+    ].map(({ id, keyspace, collection, key, code, message, operation: [operation, about, ...fields] }) => {
+      const path = collection ? `${keyspace}/${collection}` : keyspace;
+      return known.get(id) ?? { id, path, key, fields, code, message, operation, value: valueOf(about, bytes) };
+    });
+    if (all.length !== known.size || all.some(({ id }) => !known.has(id))) this.set(all);
+  }
+}
+
+// Returns a write in the form of `plain::operation`.
+function operationOf(bytes, { what, form, text, path }) {
+  if (what === 'patch') return [form ? 'insert' : 'update', text.map(([what, form, text, path]) => operationOf(bytes, { what, form, text, path }))];
+  return [what, form === 'binary' ? { bytes: bytes.push(text) - 1 } : form === 'text' ? text : text ? { [form]: text } : null, ...path];
+}
+
+function valueOf(about, bytes) {
+  if (!Array.isArray(about)) return argument(about, bytes);
+  const put = (object = {}, [name, ...path], change) => {
+    const before = Object.hasOwn(object, name) ? object[name] : undefined;
+    return { ...object, [name]: path.length > 0 ? put(before, path, change) : change(before) };
+  };
+  return about.reduce((fields, [what, given, ...path]) => {
+    const value = argument(given, bytes) ?? null;
+    return /put|delete/.test(what) ? put(fields, path, () => value) : put(fields, [...path, what], (all = []) => [...all, value]);
+  }, {});
+}

@@ -1,0 +1,95 @@
+// What the engine of the leading tab cannot take yet: writes and holds for a keyspace that no node has described, and
+// collections that nodes forbid.
+//
+// Shape: such a write is *parked*: it stays in the inbox, and every tab shows it. If it is refused later, its record gets the
+// `failure`, and it is listed among the rejected writes. Look-ups and forbidden collections are repeated after growing pauses.
+// Invariant: the writes to one keyspace reach the engine in the order of the inbox.
+
+import { ShoalError } from './errors.js';
+
+const PAUSE_MS = [1000, 60_000];
+
+export class Parking {
+  #owner;
+  #known;
+  // The index of a name is the id of its look-ups. The ids of tabs are random.
+  #names = [];
+  #asking = new Set();
+  #holds = new Map();
+  #pause = PAUSE_MS[0];
+  #timer;
+  // By key in the inbox: `write`, and `failure` if it was refused.
+  records = new Map();
+  // Whether `records` has changed since the last report.
+  isNew = false;
+
+  // `owner` has `store`, `lookUp(id, name)`, `hold(keyspace, name)`, `take(key, write)`, `resolved` and `subscription`.
+  constructor(keyspaces, owner) {
+    this.#known = new Set(keyspaces.map(({ name }) => name));
+    this.#owner = owner;
+  }
+
+  get pending() {
+    return [...this.records.values()].filter(({ failure }) => !failure).length;
+  }
+
+  // Returns whether a keyspace is unknown, and then looks it up.
+  lacks(keyspace) {
+    if (keyspace === undefined || this.#known.has(keyspace)) return false;
+    if (!this.#names.includes(keyspace)) this.#names.push(keyspace);
+    if (!this.#asking.has(keyspace)) this.#asking.add(keyspace), queueMicrotask(() => this.#owner.lookUp(this.#names.indexOf(keyspace), keyspace));
+    return true;
+  }
+
+  // Changes a record, or without one removes it. `isStored`: the inbox has it already, or loses it with the next commit.
+  set(key, record, isStored) {
+    record ? this.records.set(key, record) : this.records.delete(key);
+    this.isNew = true;
+    // If this fails, the next leading tab finds the earlier record.
+    if (!isStored) this.#owner.store.post(record, key).catch(() => {});
+  }
+
+  // Returns the key and record of a rejected write.
+  find(id) {
+    return [...this.records].find(([, { write, failure }]) => failure && `w${write.id}` === id) ?? [];
+  }
+
+  // Notes whether a collection waits to be held.
+  wait(keyspace, name, isWaiting) {
+    const id = JSON.stringify([keyspace, name]);
+    isWaiting ? this.#holds.set(id, [keyspace, name]) : this.#holds.delete(id);
+    if (isWaiting) this.#later();
+  }
+
+  // Tries everything again, with this pause before the next attempt.
+  again(pause = PAUSE_MS[0]) {
+    this.stop();
+    this.#pause = pause;
+    for (const { write, failure } of this.records.values()) failure || this.lacks(write.keyspace);
+    for (const hold of [...this.#holds.values()]) this.#owner.hold(...hold);
+  }
+
+  stop() {
+    this.#timer = clearTimeout(this.#timer);
+  }
+
+  isOwn = (requestId) => requestId < this.#names.length;
+
+  responded(requestId, code, message) {
+    const keyspace = this.#names[requestId];
+    this.#asking.delete(keyspace);
+    if (!code) this.#known.add(keyspace);
+    else if (new ShoalError(code, message).retryable) return this.#later();
+
+    for (const hold of [...this.#holds.values()].filter(([of]) => of === keyspace)) {
+      code ? this.#owner.subscription(...hold, code === 'unknown_keyspace' ? 'keyspace_gone' : code, message) : this.#owner.hold(...hold);
+    }
+    const due = [...this.records].filter(([, { write, failure }]) => !failure && write.keyspace === keyspace);
+    for (const [key, { write }] of due) this.set(key, code && { write, failure: { code, message } }, !code);
+    for (const [key, { write }] of due) code ? this.#owner.resolved(write.id, 'failed', code, message) : this.#owner.take(key, write);
+  }
+
+  #later() {
+    this.#timer ??= setTimeout(() => this.again(Math.min(2 * this.#pause, PAUSE_MS[1])), this.#pause);
+  }
+}

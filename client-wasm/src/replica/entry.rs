@@ -1,0 +1,117 @@
+//! An entry of the outbox, as it is stored.
+
+use serde::{Deserialize, Serialize};
+use shoal_client::session::BoundOperation;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::causality::Dot;
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{BindError, Object, Operation};
+use shoal_protocol::time::Hlc;
+
+use super::WriteId;
+use super::documents::Reads;
+use super::outbox::{delta, preview};
+use super::seen::Seen;
+
+/// One local write, or several that were combined while they waited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) place: Place,
+    pub(super) operation: Operation,
+    /// Date of the moment of writing, greater than all dates that the writer had read.
+    pub(super) hlc: Hlc,
+    /// The server's state that the writer had read.
+    pub(super) seen: Seen,
+    /// Writes of this replica that were acknowledged while the entry waited. Later entries of its place have
+    /// seen them, too.
+    pub(super) acked: Seen,
+    pub(super) stage: Stage,
+    /// `None` unless the entry writes a document.
+    pub(super) reads: Option<Reads>,
+    /// The local writes that get the entry's outcome.
+    pub(super) writes: Vec<WriteId>,
+    /// The name outlives the id in `place` if the keyspace is dropped.
+    pub(super) keyspace: KeyspaceName,
+    /// Whether nodes have refused every attempt, the last one for a quota. So a reload does not put the entry in doubt, and
+    /// it outlives its session. The next attempt waits until this is durably false.
+    pub(super) is_unstored: bool,
+}
+
+/// How far an entry is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// Not bound, so it was never sent.
+    Waiting,
+    /// Bound; it may have been sent.
+    Bound(BoundOperation),
+    /// Given up, and kept for the application.
+    Failed(Failure),
+    /// Its key is crowded, so a node must mint it; it may have been sent.
+    Sessionless,
+}
+
+/// Why a write was given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Failure {
+    /// A node refused the write, so it had no effect.
+    Refused(RequestError),
+    /// The write was sent, but its outcome can no longer be found out. It is never sent again.
+    Uncertain,
+}
+
+impl Entry {
+    /// Returns the entry's change of its place: its delta, or a preview if it is not bound yet. `before` is the
+    /// joint effect of the earlier entries.
+    pub(super) fn effect(&self, before: &Object) -> Result<Object, BindError> {
+        match &self.stage {
+            Stage::Bound(bound) => Ok(delta(bound)),
+            Stage::Waiting | Stage::Sessionless => self.preview(before),
+            Stage::Failed(_) => Ok(Object::default()),
+        }
+    }
+
+    pub(super) fn preview(&self, before: &Object) -> Result<Object, BindError> {
+        if self.seen.object == Object::default() {
+            return preview(&self.operation, self.hlc, before);
+        }
+        let mut observed = before.clone();
+        observed.merge_into(&self.seen.object);
+        preview(&self.operation, self.hlc, &observed)
+    }
+
+    pub(super) const fn bound(&self) -> Option<&BoundOperation> {
+        match &self.stage {
+            Stage::Bound(bound) => Some(bound),
+            Stage::Waiting | Stage::Failed(_) | Stage::Sessionless => None,
+        }
+    }
+
+    pub(super) const fn is_bound(&self) -> bool {
+        matches!(self.stage, Stage::Bound(_))
+    }
+
+    pub(super) const fn is_sessionless(&self) -> bool {
+        matches!(self.stage, Stage::Sessionless)
+    }
+
+    pub(super) fn is_unread(&self) -> bool {
+        self.reads.is_some_and(|reads| reads.is_due)
+    }
+
+    pub(super) fn dot(&self) -> Option<Dot> {
+        self.bound().map(|bound| bound.dot)
+    }
+
+    /// Returns why the entry was given up.
+    pub(super) const fn failure(&self) -> Option<&Failure> {
+        match &self.stage {
+            Stage::Failed(failure) => Some(failure),
+            Stage::Waiting | Stage::Bound(_) | Stage::Sessionless => None,
+        }
+    }
+
+    pub(super) fn bytes_count(&self) -> usize {
+        codec::encode(self).len()
+    }
+}
