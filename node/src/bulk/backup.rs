@@ -16,6 +16,7 @@ mod manifest;
 mod merge;
 mod partition;
 mod prune;
+mod quotas;
 mod repository;
 mod restore;
 #[cfg(test)]

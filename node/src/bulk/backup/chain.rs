@@ -12,6 +12,7 @@ use shoal_server::json::reports::KeyspaceSettings;
 
 use super::indexes::SavedIndex;
 use super::manifest::{BackupId, Part, RecordFrame, Saved};
+use super::quotas::SavedQuotas;
 use super::repository::Repository;
 use crate::terminal::failure::{BACKUP, DAMAGED, Failure};
 use crate::terminal::progress;
@@ -27,6 +28,7 @@ pub(super) struct KeyspaceContent {
     pub(super) name: KeyspaceName,
     pub(super) settings: KeyspaceSettings,
     pub(super) indexes: Vec<SavedIndex>,
+    pub(super) quotas: SavedQuotas,
     /// The oldest run of each partition.
     pub(super) bases: Vec<StoredRun>,
     /// All other runs. Those of one partition are in the order of their age, the newest first.
@@ -81,8 +83,8 @@ impl Chain {
 impl KeyspaceContent {
     fn new(saved: &Saved) -> Self {
         let (name, id, open) = (saved.name.clone(), saved.id.clone(), (0..saved.partitions.len()).collect());
-        let (settings, indexes) = (saved.settings, saved.indexes.clone());
-        Self { name, settings, indexes, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
+        let (settings, indexes, quotas) = (saved.settings, saved.indexes.clone(), saved.quotas.clone());
+        Self { name, settings, indexes, quotas, bases: Vec::new(), changes: Vec::new(), bytes: 0, id, open }
     }
 
     /// Returns a digest of the runs.

@@ -18,6 +18,7 @@ use shoal_server::json::reports::KeyspaceSettings;
 use time::OffsetDateTime;
 
 use super::indexes::SavedIndex;
+use super::quotas::SavedQuotas;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -57,6 +58,8 @@ pub(super) struct Saved {
     pub(super) settings: KeyspaceSettings,
     #[serde(default)]
     pub(super) indexes: Vec<SavedIndex>,
+    #[serde(default)]
+    pub(super) quotas: SavedQuotas,
     pub(super) parts: Vec<Part>,
     pub(super) partitions: Vec<SavedPartition>,
 }
@@ -127,6 +130,7 @@ impl Manifest {
             id: info.id.to_string(),
             settings: info.spec.into(),
             indexes: Vec::new(),
+            quotas: SavedQuotas::new(),
             parts: Vec::new(),
             partitions: vec![SavedPartition::default(); PARTITIONS_COUNT.into()],
         };

@@ -22,7 +22,7 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, scratch_dir};
+use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, quotas, scratch_dir};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -280,6 +280,8 @@ impl Restore<'_> {
         bar.finish_and_clear();
 
         if !self.args.as_new {
+            // Quotas come after the records, because the saved data can exceed them.
+            quotas::restore(&saved.quotas, &self.client, into).await?;
             let change = KeyspaceChange { quorum: Some(settings.quorum), ttl_s: Some(settings.ttl_s) };
             self.client.set_keyspace(into.as_str(), change).await?;
         }

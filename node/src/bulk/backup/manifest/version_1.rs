@@ -62,5 +62,5 @@ fn convert(OldKeyspace { name, id, settings, parts: old_parts }: OldKeyspace) ->
         all.left_out.extend((0..left_out).map(|_| "?".to_owned()));
     }
     all.runs.push(run);
-    Saved { name, id, settings, indexes: Vec::new(), parts, partitions: vec![all] }
+    Saved { name, id, settings, indexes: Vec::new(), quotas: [].into(), parts, partitions: vec![all] }
 }

@@ -30,3 +30,26 @@ fn a_scope_that_looks_like_a_key_or_a_wildcard_gets_a_note() {
     let index = dev.run(&["index", "create", "docs/clinic:*", "age"]);
     assert!(index.err.contains("not a wildcard"), "{index:?}");
 }
+
+#[test]
+fn a_restore_sets_the_saved_quotas_of_its_keyspace_and_keeps_existing_ones() {
+    let dev = Dev::start_one();
+    let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
+    for scope in ["app", "app/user:*", "docs/other"] {
+        run(&format!("quota set {scope} --bytes 1KB"));
+    }
+    run("backup create backup --keyspace app");
+    let restored = || {
+        run("restore backup --into copy");
+        let listed = run("quota list --json");
+        let all = listed.lines().map(|line| serde_json::from_str::<shoal_client::QuotaInfo>(line).unwrap());
+        let own = all.filter(|info| info.scope.keyspace.as_str() == "copy");
+        let mut lines: Vec<_> = own.map(|info| format!("{} {}", info.scope, info.limit_bytes)).collect();
+        lines.sort();
+        lines
+    };
+
+    assert_eq!(restored(), ["copy 1000", "copy/user:* 1000"]);
+    run("quota set copy --bytes 2KB");
+    assert_eq!(restored(), ["copy 2000", "copy/user:* 1000"]);
+}
