@@ -207,8 +207,9 @@ pub enum FeedContent {
     /// Every changed key, at least once, also if its row was removed. No row is read, and the objects are empty.
     ///
     /// A key that changes again can move to the end of the feed. So a reader has all changes up to some
-    /// `Store::feed_limit` only when it has reached a finished page after that.
-    Keys,
+    /// `Store::feed_limit` only when it has reached a finished page after that. The floor is that of `keyspace`,
+    /// so the keys of other keyspaces can be incomplete.
+    Keys { keyspace: KeyspaceId },
     /// The last change of each key in a watch's scope, with an empty object. A row of the scope that was removed is a gap.
     Watched { scope: Vec<u8> },
 }

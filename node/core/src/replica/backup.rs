@@ -26,7 +26,8 @@ impl<T: Clone> Replica<T> {
             return out.push(ReplicaEffect::ChangedKeys { to: from, partition, found });
         };
 
-        let (rows_max, bytes_max, content) = (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys);
+        let (rows_max, bytes_max, content) =
+            (KEYS_COUNT_MAX, FEED_KEYS_BYTES, FeedContent::Keys { keyspace: request.keyspace });
         let page = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max, content };
         let id = self.store.feed(page, &mut self.store_effects);
         self.feeds.insert(id, KeysRequest { from, tenant, request });

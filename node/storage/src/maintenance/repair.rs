@@ -110,7 +110,7 @@ impl Store {
             return;
         }
         self.memtables.put_in_order(request.partition);
-        if request.content == FeedContent::Keys {
+        if matches!(request.content, FeedContent::Keys { .. }) {
             let page = join_feed(request, read, self.memtables.tables(), end);
             let floor = if request.after > end { Lsn(u64::MAX) } else { page.floor };
             self.feeds.finish(id);

@@ -214,8 +214,11 @@ impl Snapshot {
     pub(crate) fn feed(&self, request: &FeedRequest) -> Result<FeedRows, StoreFailure> {
         let counts = self.feed_counts(request.partition)?;
         let through = request.after.max(counts.unwrap_or_default().floor);
-        let watched = if let FeedContent::Watched { scope } = &request.content { Extent::of(scope) } else { None };
-        let keyspace = watched.and_then(|extent| extent.keyspace);
+        let keyspace = match &request.content {
+            FeedContent::Watched { scope } => Extent::of(scope).and_then(|extent| extent.keyspace),
+            FeedContent::Keys { keyspace } => Some(*keyspace),
+            FeedContent::Objects => None,
+        };
         let floor = counts.map(|counts| keyspace.map_or(counts.floor, |keyspace| counts.floors.of(keyspace)));
         let (rows, damaged, floor) = (Vec::new(), Vec::new(), floor.unwrap_or(UNUSABLE));
         let page = FeedRows { rows, damaged, floor, through, finished: true, at: self.at };
@@ -286,7 +289,7 @@ impl FeedReading<'_> {
         self.page.through = lsn;
         self.bytes += key.as_bytes().len();
         match content {
-            FeedContent::Keys => self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() }),
+            FeedContent::Keys { .. } => self.page.rows.push(FeedRow { key, lsn, object: Bytes::new() }),
             FeedContent::Watched { scope } if !key.scopes().contains(&&scope[..]) => {}
             FeedContent::Watched { .. } | FeedContent::Objects => self.take_row(key, lsn)?,
         }

@@ -1,6 +1,6 @@
 //! The floors of single keyspaces in the change feed of a partition.
 //!
-//! Keyspaces share the feed, so a busy one raises its floor. The watch of another one has missed nothing by that,
+//! Keyspaces share the feed, so a busy one raises its floor. A watch or a backup of another one has missed nothing by that,
 //! unless an entry of its own keyspace has gone.
 //! Shape: the few keyspaces with the highest floors are named, and all others have a common floor.
 //! Source: docs/design/storage.md#change-feed.

@@ -100,6 +100,10 @@ fn numbered(row: usize) -> RowKey {
     RowKey::new(partition(0), &Place { key: format!("{row:05}").into(), ..row_key(1).place() })
 }
 
+fn changed_keys() -> FeedContent {
+    FeedContent::Keys { keyspace: numbered(0).keyspace() }
+}
+
 fn watch(row: usize) -> FeedContent {
     FeedContent::Watched { scope: numbered(row).as_bytes().to_vec() }
 }
@@ -132,7 +136,7 @@ fn a_pass_the_feed_and_a_step_of_a_drop_read_a_small_part_of_the_rows() {
 
     let early = file.cold(&mut world, |world| assert_eq!(world.pass(6), (0, 0)));
     let due = file.cold(&mut world, |world| assert_eq!(world.pass(7), (2, 1)));
-    let keys = file.cold(&mut world, |world| assert_eq!(world.named(0, FeedContent::Keys).unwrap().len(), 2_003));
+    let keys = file.cold(&mut world, |world| assert_eq!(world.named(0, changed_keys()).unwrap().len(), 2_003));
     let watched = file.cold(&mut world, |world| assert_eq!(world.named(0, watch(5)), Some(vec![numbered(5)])));
     let step = file.cold(&mut world, |world| {
         world.writer.bounds = Bounds { rows_max: 20, bytes_max: 20_000, ..world.writer.bounds };
@@ -154,7 +158,7 @@ fn a_pass_and_a_compaction_leave_the_feed_as_it_is_and_restart_only_the_watches_
     world.check();
     assert_eq!((world.pairs(FEED), world.pairs(EXPIRIES)), (before, Vec::new()));
 
-    assert_eq!(world.named(10, FeedContent::Keys), Some((0..8).map(numbered).collect()));
+    assert_eq!(world.named(10, changed_keys()), Some((0..8).map(numbered).collect()));
     assert_eq!(world.named(10, FeedContent::Objects), Some((4..8).map(numbered).collect()));
     assert_eq!(world.named(10, watch(4)), Some(vec![numbered(4)]));
     assert_eq!([10, 11].map(|after| world.named(after, watch(0))), [None, Some(Vec::new())]);
@@ -186,7 +190,7 @@ fn the_feed_is_limited_by_the_bytes_of_its_partition() {
 
         let (limit, kept_count) = (limit(world.verified().rows_bytes), world.pairs(FEED).len() as u64);
         assert_eq!(kept_count, limit / (world.feed_bytes() as u64 / kept_count));
-        let is_complete = |count| world.named(world.lsn - count, FeedContent::Keys).is_some();
+        let is_complete = |count| world.named(world.lsn - count, changed_keys()).is_some();
         assert_eq!([kept_count, kept_count + 1].map(is_complete), [true, false]);
     }
 }
@@ -206,12 +210,12 @@ fn an_entry_that_damage_has_moved_to_another_partition_stays_a_gap_after_its_rem
     let (key, value) = world.pairs(FEED).pop().unwrap();
     world.remove(FEED, &key);
     world.put(FEED, &flipped(&key, 4 * 8), &value);
-    assert_eq!(world.named(17, FeedContent::Keys), None);
+    assert_eq!(world.named(17, changed_keys()), None);
 
     world.step(Step::Flush(vec![(1, 1)]));
-    assert_eq!([17, 18].map(|after| world.named(after, FeedContent::Keys)), [None, Some(Vec::new())]);
+    assert_eq!([17, 18].map(|after| world.named(after, changed_keys())), [None, Some(Vec::new())]);
     world.remove(COUNTS, &encode_partition(partition(0)));
-    assert_eq!(world.named(18, FeedContent::Keys), None);
+    assert_eq!(world.named(18, changed_keys()), None);
 }
 
 #[test]
@@ -236,6 +240,8 @@ fn a_busy_keyspace_restarts_the_watch_of_another_one_only_if_that_has_lost_a_cha
 
     assert_eq!(world.named(changed, watch(0)), None);
     assert_eq!([changed - 1, changed].map(|after| world.named(after, quiet.clone())), [None, Some(Vec::new())]);
+    let backup = FeedContent::Keys { keyspace: row_key(0).keyspace() };
+    assert_eq!([changed - 1, changed].map(|after| world.named(after, backup.clone()).is_some()), [false, true]);
 
     // A later chunk of a flush can bring a change that is below the floor already.
     let newest = std::mem::replace(&mut world.lsn, changed);
