@@ -96,9 +96,13 @@ impl FreeSpaceMonitor {
                 self.ballast_bytes = 0;
                 disk.remove(BALLAST_FILE)?;
             }
-        } else if self.ballast_bytes < whole && free >= self.reserve_bytes / 4 * 5 {
-            self.ballast_bytes = whole;
-            fill(disk, whole)?;
+        } else if free >= self.reserve_bytes / 4 {
+            // A disk can stay below its reserve for long, and the next restart may need the last quarter again.
+            let bytes = if free >= self.reserve_bytes / 4 * 5 { whole } else { whole / 4 };
+            if self.ballast_bytes < bytes {
+                self.ballast_bytes = bytes;
+                fill(disk, bytes)?;
+            }
         }
         Ok(())
     }

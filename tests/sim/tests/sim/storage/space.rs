@@ -63,4 +63,10 @@ fn a_store_that_has_used_up_its_last_space_can_be_opened_and_written_again() {
     let record = WalRecord { lsn: Lsn(1), key: key(0), delta: vec![1].into(), heals: false, index_bytes: 0 };
     let done = engine.perform(vec![StoreEffect::Wal(WalEffect::Append(record))]);
     assert!(matches!(done[..], [StoreDone::Synced { .. }, ..]), "{done:?}");
+
+    // Half of the reserve is enough to prepare for the next time.
+    let used_bytes = || disk.files().iter().map(|(_, bytes)| *bytes as u64).sum::<u64>();
+    disk.set_space(Space::Reserve(used_bytes() + options.reserve_bytes / 2));
+    engine.into_io_threads().0.look_at_space();
+    assert!(disk.files().iter().any(|(name, bytes)| name.ends_with("ballast") && *bytes == 1 << 20));
 }
