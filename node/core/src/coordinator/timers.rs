@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_protocol::time::Instant;
 
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, RunningOp, overloaded};
+use super::{ClusterView, Coordinator, Effect, OP_BYTES, RunningOp, overloaded};
 use crate::admission::QUANTUM_BYTES;
 
 impl<T: Copy> Coordinator<T> {
@@ -29,6 +29,10 @@ impl<T: Copy> Coordinator<T> {
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(around, id, out, Op::out_of_time);
+                // It may exceed `LINGERING_MAX`, so its client pays for it.
+                if let Some(RunningOp { reservation, .. }) = self.ops.get_mut(&id) {
+                    reservation.set(reservation.bytes() + OP_BYTES);
+                }
             } else if entry.deadline <= around.now.instant {
                 let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
                 self.quantum.spend(entry.reservation.account().tenant(), joined_bytes);

@@ -258,6 +258,8 @@ impl Write {
         }
         let verdict = Err(self.outcome_unknown());
         self.stage = self.stage.max(WriteStage::Responded);
+        // Ending without any ack would cost the partition an anti-entropy exchange.
+        cx.may_linger |= self.tally.responses_count() == 0;
         self.settle(cx, false);
         Step::Respond(verdict)
     }

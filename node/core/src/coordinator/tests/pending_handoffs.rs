@@ -256,3 +256,18 @@ fn a_write_with_a_short_deadline_does_not_expire_at_its_replica() {
         assert_eq!(coordinator.poll_request().unwrap().deadline, around.now.instant + Duration::from_secs(1));
     });
 }
+
+#[test]
+fn a_short_deadline_causes_no_anti_entropy_while_too_many_writes_linger() {
+    let mut scene = Scene::new();
+    scene.deadline = Duration::from_millis(1);
+    scene.start(write(None));
+    scene.coordinator.lingering_count += LINGERING_MAX;
+    scene.wait(1);
+    scene.coordinator.lingering_count -= LINGERING_MAX;
+    assert!(scene.coordinator.budget.held() >= OP_BYTES);
+
+    scene.respond(1, applied());
+    scene.wait(1_000);
+    assert!(scene.trace.contains("1 hands off to 2") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
+}
