@@ -108,9 +108,11 @@ pub(crate) async fn take_large<T>(
         }
         None
     };
-    let late =
-        || RequestError::BadRequest { reason: format!("the request would take over {} s", WHOLE_WITHIN.as_secs()) };
-    timeout(WHOLE_WITHIN, whole).await.ok().flatten().ok_or_else(late)
+    timeout(WHOLE_WITHIN, whole).await.ok().flatten().ok_or_else(too_slow)
+}
+
+pub(crate) fn too_slow() -> RequestError {
+    RequestError::BadRequest { reason: format!("the request would take over {} s", WHOLE_WITHIN.as_secs()) }
 }
 
 /// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its
@@ -118,7 +120,7 @@ pub(crate) async fn take_large<T>(
 const LARGE_BYTES: u32 = 16 << 10;
 /// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16 MiB, takes
 /// this long at 1 Mbit/s. A request may lag behind an even pace by a tenth of this time.
-const WHOLE_WITHIN: Duration = Duration::from_secs(150);
+pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(150);
 /// Delay before a waiting request looks for capacity again, because nothing tells it when there is some.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// The delay doubles up to this. With short delays, some thousand waiting requests kept a node busy.

@@ -31,7 +31,6 @@ mod value;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
@@ -49,7 +48,7 @@ use super::caller::HttpCaller;
 use super::problem::Problem;
 use super::routes::Site;
 use super::upload::{self, Upload};
-use crate::connection::load::{is_large, take_large};
+use crate::connection::load::is_large;
 use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
@@ -104,16 +103,13 @@ pub(super) async fn take_body(caller: &HttpCaller, request: &Parts, body: Upload
 
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
-    // A body in chunks may be far shorter than `bytes`, so it has no pace to keep.
-    let received = AtomicUsize::new(if announced == 0 { BODY_BYTES_MAX } else { 0 });
-    let whole = upload::collect(Body::new(body), BODY_BYTES_MAX, &received);
     let body = match account.filter(|_| is_large(bytes)) {
         Some(account) => {
-            let (body, reservation) = take_large(&account, bytes, &received, whole).await?;
+            let (body, reservation) = upload::collect_large(Body::new(body), BODY_BYTES_MAX, &account).await?;
             caller.held.add(Some(reservation));
             body
         }
-        None => whole.await,
+        None => upload::collect(Body::new(body), BODY_BYTES_MAX, |_| true).await,
     };
 
     // If the client has disconnected, it reads no response. So the only error that matters here is a body that
