@@ -117,9 +117,9 @@ impl Row {
 
 /// Some rows of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct Page<R = Row> {
     /// The rows in scan order.
-    pub rows: Vec<Row>,
+    pub rows: Vec<R>,
     /// Position for the next page; `None` at the end.
     pub cursor: Option<Cursor>,
     /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
@@ -232,11 +232,24 @@ impl Scan {
     /// # Errors
     /// `bad_query`; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
+        let Page { rows, cursor, complete, left_out, index, examined } = self.encoded_page().await?;
+        let rows = rows.into_iter().filter_map(|row| self.decode(row)).collect::<Result<_, _>>()?;
+        Ok(Page { rows, cursor, complete, left_out, index, examined })
+    }
+
+    /// Like `page`, but leaves it to the caller to `decode` one row at a time. Decoded maps take many times their bytes.
+    ///
+    /// # Errors
+    /// As for `page`.
+    pub async fn encoded_page(&self) -> Result<Page<client::Row>, Error> {
         let client::Page { rows, cursor, complete, left_out, index, examined, .. } = self.fetch_page(false).await?;
-        let mut rows: Vec<Row> = rows.into_iter().map(|row| self.row(row)).collect::<Result<_, _>>()?;
-        // A row can expire on its way.
-        rows.retain(|row| row.view != Some(View::Absent));
         Ok(Page { rows, cursor: cursor.map(Cursor), complete, left_out, index, examined })
+    }
+
+    /// Decodes a row of `encoded_page`. Returns `None` if it has expired since, and the error `protocol` if it is damaged.
+    #[must_use]
+    pub fn decode(&self, row: client::Row) -> Option<Result<Row, Error>> {
+        self.row(row).map(|row| Some(row).filter(|row| row.view != Some(View::Absent))).transpose()
     }
 
     /// Returns a stream of all rows. It ends after an error of `page`.
@@ -393,14 +406,14 @@ impl Scan {
 pub struct Rows {
     scan: Scan,
     in_flight: Option<PageFuture>,
-    ready: VecDeque<Row>,
+    ready: VecDeque<client::Row>,
     ended: bool,
     complete: bool,
     index: Option<String>,
     examined: u64,
 }
 
-type PageFuture = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = Result<Page<client::Row>, Error>> + Send>>;
 
 impl Rows {
     /// Returns whether every page so far was complete.
@@ -441,7 +454,16 @@ impl Stream for Rows {
         let this = self.get_mut();
         loop {
             if let Some(row) = this.ready.pop_front() {
-                return Poll::Ready(Some(Ok(row)));
+                let Some(row) = this.scan.decode(row) else {
+                    // An expired row does not count against the limit.
+                    this.scan.limit = this.scan.limit.map(|left| left + 1);
+                    this.ended = this.scan.request.cursor.is_none();
+                    continue;
+                };
+                if row.is_err() {
+                    (this.ended, this.ready) = (true, VecDeque::new());
+                }
+                return Poll::Ready(Some(row));
             }
             if this.ended {
                 return Poll::Ready(None);
@@ -449,7 +471,7 @@ impl Stream for Rows {
 
             let in_flight = this.in_flight.get_or_insert_with(|| {
                 let scan = this.scan.clone();
-                Box::pin(async move { scan.page().await })
+                Box::pin(async move { scan.encoded_page().await })
             });
             let page = ready!(in_flight.as_mut().poll(cx));
             this.in_flight = None;

@@ -125,7 +125,8 @@ async fn copy(
     let bar = progress::bytes(None);
     while state.partition < PARTITIONS_COUNT {
         let page = scan.page().await?;
-        for row in page.rows {
+        for row in scan.saved(page.rows) {
+            let row = row?;
             let view = row.view.unwrap_or(View::Absent);
             state.conflicts += u64::from(matches!(view, View::Conflict(_)));
             state.records += 1;

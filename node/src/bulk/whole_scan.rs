@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use bytes::Bytes;
 use shoal_client::{Cursor, Error, Page, Row, Scan, View};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, encode_part};
-use shoal_protocol::client::{self, SCAN_LIMIT_MAX};
+use shoal_protocol::client::{self, Row as EncodedRow, SCAN_LIMIT_MAX};
 use shoal_protocol::codec;
 
 /// A scan of one partition of a keyspace.
@@ -47,21 +47,20 @@ impl WholeScan {
         }
     }
 
-    /// Returns the next rows to save. The last page has no cursor.
-    pub(crate) async fn page(&mut self) -> Result<Page, Error> {
+    /// Returns the next rows, for `saved`. The last page has no cursor.
+    pub(crate) async fn page(&mut self) -> Result<Page<EncodedRow>, Error> {
         if self.can_list && self.listing.is_none() && self.pages_count >= UNLISTED_PAGES_MAX {
             self.listing = Some(Listing::read(self.scan.clone()).await?);
             self.pages_count = 0;
         }
 
-        let mut page = self.scan.page().await?;
+        let mut page = self.scan.encoded_page().await?;
         self.pages_count += 1;
         self.end_collection(&mut page).await?;
         if let Some(listing) = &self.listing {
             page.rows.retain(|row| !listing.is_newer(row));
         }
         self.listing.take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
-        page.rows.retain(is_saved);
 
         if let Some(cursor) = &page.cursor {
             self.scan = self.scan.clone().cursor(cursor.clone());
@@ -69,8 +68,13 @@ impl WholeScan {
         Ok(page)
     }
 
+    /// Decodes the rows to save, one at a time.
+    pub(crate) fn saved(&self, rows: Vec<EncodedRow>) -> impl Iterator<Item = Result<Row, Error>> {
+        rows.into_iter().filter_map(|row| self.scan.decode(row)).filter(|row| row.as_ref().map_or(true, is_saved))
+    }
+
     /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
-    async fn end_collection(&mut self, page: &mut Page) -> Result<(), Error> {
+    async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         // A cursor cannot name the successor of the longest name.
         let passed = page.cursor.as_ref().and_then(passed_key).filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
         let Some((collection, key)) = passed else { return Ok(()) };
@@ -78,7 +82,8 @@ impl WholeScan {
         self.collection_end.take_if(|(of, _)| *of != collection);
 
         if self.collection_end.is_none() && self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
-            let last = self.scan.clone().reverse().keys_only().page_rows(1).cursor(next_collection).page().await?;
+            let last =
+                self.scan.clone().reverse().keys_only().page_rows(1).cursor(next_collection).encoded_page().await?;
             let row = last.rows.into_iter().next().map(|row| (row.collection, row.key));
             self.collection_end = row.or_else(|| passed_key(&last.cursor?)).filter(|_| last.complete);
         } else if self.collection_end.take_if(|(_, end)| *end <= key).is_some() {
@@ -110,7 +115,7 @@ impl Listing {
         let mut scan = scan.keys_only().page_rows(SCAN_LIMIT_MAX);
         let mut listing = Self { end: Some(Default::default()), ..Self::default() };
         while listing.hashes.len() < LISTED_KEYS_MAX {
-            let page = scan.page().await?;
+            let page = scan.encoded_page().await?;
             if !page.complete {
                 break;
             }
@@ -125,7 +130,7 @@ impl Listing {
         Ok(listing)
     }
 
-    fn add(&mut self, rows: &[Row]) {
+    fn add(&mut self, rows: &[EncodedRow]) {
         for row in rows {
             self.hashes.push(self.hash(row));
         }
@@ -135,15 +140,15 @@ impl Listing {
     }
 
     /// Returns whether the key of `row` was absent when it was listed.
-    fn is_newer(&self, row: &Row) -> bool {
+    fn is_newer(&self, row: &EncodedRow) -> bool {
         !self.ends_before(row) && self.hashes.binary_search(&self.hash(row)).is_err()
     }
 
-    fn ends_before(&self, row: &Row) -> bool {
+    fn ends_before(&self, row: &EncodedRow) -> bool {
         self.end.as_ref().is_some_and(|(collection, key)| (collection, key) < (&row.collection, &row.key))
     }
 
-    fn hash(&self, row: &Row) -> u64 {
+    fn hash(&self, row: &EncodedRow) -> u64 {
         self.hasher.hash_one((&row.collection, &row.key))
     }
 }
@@ -157,16 +162,8 @@ const LISTED_KEYS_MAX: usize = 4_000_000;
 mod tests {
     use super::*;
 
-    fn row(collection: &'static str, key: &'static str) -> Row {
-        Row {
-            collection: collection.into(),
-            key: key.into(),
-            view: None,
-            context: None,
-            version: None,
-            lease: None,
-            lifetime: None,
-        }
+    fn row(collection: &'static str, key: &'static str) -> EncodedRow {
+        EncodedRow { collection: collection.into(), key: key.into(), object: Bytes::new(), context: None }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::mem::take;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use shoal_client::{
@@ -106,7 +107,9 @@ impl PartitionBackup<'_, '_> {
             (cursor, retries) = (page.cursor, Retries::default());
             (pages_count, rows_count) = (pages_count + 1, rows_count + page.rows.len() as u64);
             self.progress.left_out.extend(page.left_out.map(|(collection, key)| name_of(&collection, &key)));
-            page.rows.into_iter().try_for_each(|row| self.add(row))?;
+            for row in scan.saved(page.rows) {
+                self.add(lines_of(row?)?);
+            }
 
             if cursor.is_none() || self.lines.len() >= self.shared.frame_bytes {
                 self.progress.cursor = cursor.as_ref().map(Cursor::to_string);
@@ -202,11 +205,13 @@ impl PartitionBackup<'_, '_> {
         let mut rows = vec![None; keys.len()];
         let (mut unread, mut retries) = (Vec::from_iter(0..keys.len()), Retries::default());
         while !unread.is_empty() {
-            let read = |at: &usize| self.reader.get(&self.position, keys[*at].0.clone(), keys[*at].1.clone());
+            let get = |at: usize| self.reader.get(&self.position, keys[at].0.clone(), keys[at].1.clone());
+            // Lines take less memory than decoded rows.
+            let read = |at: &usize| get(*at).map_ok(|row| row.filter(is_saved).map(lines_of));
             let (results, mut failure) = (join_all(unread.iter().map(read)).await, None);
             for (at, result) in take(&mut unread).into_iter().zip(results) {
                 match result {
-                    Ok(row) => (rows[at], retries) = (row, Retries::default()),
+                    Ok(lines) => (rows[at], retries) = (lines.transpose()?, Retries::default()),
                     Err(error) => {
                         unread.push(at);
                         failure = Some(error);
@@ -218,9 +223,9 @@ impl PartitionBackup<'_, '_> {
             }
         }
 
-        for ((collection, key), row) in keys.iter().zip(rows) {
-            if let Some(row) = row.filter(is_saved) {
-                self.add(row)?;
+        for ((collection, key), lines) in keys.iter().zip(rows) {
+            if let Some(lines) = lines {
+                self.add(lines);
             } else {
                 self.progress.counts.deleted += 1;
                 self.add_line(&record::deleted(collection, key)?);
@@ -247,12 +252,11 @@ impl PartitionBackup<'_, '_> {
         (self.lines, self.progress) = (Vec::new(), PartitionProgress { run, ..PartitionProgress::default() });
     }
 
-    fn add(&mut self, row: Row) -> Result<(), Failure> {
-        for line in record::saved_lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent), row.lifetime)? {
+    fn add(&mut self, lines: Vec<String>) {
+        for line in lines {
             self.progress.counts.records += 1;
             self.add_line(&line);
         }
-        Ok(())
     }
 
     fn add_line(&mut self, line: &str) {
@@ -282,6 +286,10 @@ impl Retries {
         tokio::time::sleep(PAUSE_STEP * self.count).await;
         Ok(())
     }
+}
+
+fn lines_of(row: Row) -> Result<Vec<String>, Failure> {
+    Ok(record::saved_lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent), row.lifetime)?)
 }
 
 /// Repeats a request that is not pinned.
