@@ -2,7 +2,7 @@
 //!
 //! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for ever. Listing keys is
 //! faster than both. So a scan that stays long in one partition lists the rest of its keys, and then leaves out newer ones.
-//! It also looks up the last key of its collection, and ends that collection there. This needs neither memory nor speed.
+//! It also looks up the last key of its collection and of its partition, and ends each there. This needs neither memory nor speed.
 //! Invariant: a row is left out only if a complete page found its key absent after the scan had begun.
 
 use std::hash::{BuildHasher, RandomState};
@@ -23,6 +23,10 @@ pub(crate) struct WholeScan {
     listing: Option<Listing>,
     /// A collection, and a key after which it had no row.
     collection_end: Option<(Bytes, Bytes)>,
+    /// A collection and a key after which the partition had no row.
+    partition_end: Option<(Bytes, Bytes)>,
+    /// Finds the last key.
+    backward: Scan,
 }
 
 /// The keys that a partition had ahead of the cursor.
@@ -39,11 +43,13 @@ impl WholeScan {
     /// Continues a scan at `cursor`, or starts it. It lists no keys until `can_list` is set.
     pub(crate) fn new(scan: Scan, cursor: Option<Cursor>) -> Self {
         Self {
+            backward: scan.clone().reverse().keys_only().page_rows(1),
             scan: cursor.into_iter().fold(scan, Scan::cursor),
             can_list: false,
             pages_count: 0,
             listing: None,
             collection_end: None,
+            partition_end: None,
         }
     }
 
@@ -56,6 +62,7 @@ impl WholeScan {
 
         let mut page = self.scan.encoded_page().await?;
         self.pages_count += 1;
+        self.end_partition(&mut page).await?;
         self.end_collection(&mut page).await?;
         if let Some(listing) = &self.listing {
             page.rows.retain(|row| !listing.is_newer(row));
@@ -73,6 +80,16 @@ impl WholeScan {
         rows.into_iter().filter_map(|row| self.scan.decode(row)).filter(|row| row.as_ref().map_or(true, is_saved))
     }
 
+    /// Makes a page the last one, if the rest of the partition is newer than the scan.
+    async fn end_partition(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
+        if let Some(end) = &self.partition_end {
+            page.cursor.take_if(|cursor| passed_key(cursor).is_some_and(|passed| *end <= passed));
+        } else if self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
+            self.partition_end = last_key(&self.backward).await?;
+        }
+        Ok(())
+    }
+
     /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
     async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         // A cursor cannot name the successor of the longest name.
@@ -82,15 +99,19 @@ impl WholeScan {
         self.collection_end.take_if(|(of, _)| *of != collection);
 
         if self.collection_end.is_none() && self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
-            let last =
-                self.scan.clone().reverse().keys_only().page_rows(1).cursor(next_collection).encoded_page().await?;
-            let row = last.rows.into_iter().next().map(|row| (row.collection, row.key));
-            self.collection_end = row.or_else(|| passed_key(&last.cursor?)).filter(|_| last.complete);
+            self.collection_end = last_key(&self.backward.clone().cursor(next_collection)).await?;
         } else if self.collection_end.take_if(|(_, end)| *end <= key).is_some() {
             page.cursor = Some(next_collection);
         }
         Ok(())
     }
+}
+
+/// Returns a collection and a key above which a reverse scan has found no row.
+async fn last_key(backward: &Scan) -> Result<Option<(Bytes, Bytes)>, Error> {
+    let last = backward.encoded_page().await?;
+    let row = last.rows.into_iter().next().map(|row| (row.collection, row.key));
+    Ok(row.or_else(|| passed_key(&last.cursor?)).filter(|_| last.complete))
 }
 
 /// Returns the collection and the key after which a cursor continues.

@@ -86,14 +86,15 @@ fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_i
 #[test]
 fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
     let dev = Dev::start_one();
-    // A collection after the long one, in the same partition.
+    // Two collections after the long one, in the same partition.
     let info: serde_json::Value = serde_json::from_str(&dev.run(&["keyspace", "show", "core", "--json"]).ok()).unwrap();
     let keyspace = KeyspaceId(u64::from_str_radix(info["id"].as_str().unwrap(), 16).unwrap());
     let partition = |name: &str| {
         let place = shoal_protocol::address::Place { keyspace, collection: name.to_owned().into(), key: "k".into() };
         place.partition(ReplicationClass { n: 3, r: 0, w: 0 })
     };
-    let later = (0..10_000).map(|n| format!("z{n}")).find(|name| partition(name) == partition("log")).unwrap();
+    let mut names = (0..100_000).map(|n| format!("z{n:05}")).filter(|name| partition(name) == partition("log"));
+    let [later, appended] = [(); 2].map(|()| names.next().unwrap());
     dev.run(&["put", &format!("core/{later}/k"), "1"]).ok();
     let line = |n: u32| {
         format!(r#"{{"collection":"log","key":"{n}","type":"register","values":[{{"json":"{n:8000}"}}]}}"#) + "\n"
@@ -105,12 +106,13 @@ fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
     let mut creating = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
     creating.run_until(|| parts(&dev.place, "core").len() > 32);
     dev.run(&["put", "core/log/new", "1"]).ok();
+    dev.run(&["put", &format!("core/{appended}/k"), "1"]).ok();
     assert!(creating.finish());
 
     let saved_count = || dev.run(&["backup", "export", "backup", "core"]).ok().lines().count();
     assert_eq!(saved_count(), 51);
     dev.run(&create).ok();
-    assert_eq!(saved_count(), 52);
+    assert_eq!(saved_count(), 53);
 }
 
 #[test]
