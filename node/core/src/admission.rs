@@ -32,6 +32,7 @@ pub(crate) use self::invariants::Audit;
 pub use self::link_queue::LinkQueue;
 pub use self::shares::{Held, Shares, is_small};
 use self::shares::{RESERVE_PART, SMALL_PART, credential_max};
+pub(crate) use self::usage::CountedPoll;
 pub use self::usage::{CountedConnection, CredentialUsage, Meter, Totals, Used};
 use self::usage::{CredentialAccount, OpenCounts};
 pub use self::watches::WatchDemand;

@@ -28,6 +28,7 @@ pub(super) struct CredentialAccount {
     pub(super) held: AtomicUsize,
     pub(super) requests_count: AtomicUsize,
     open: OpenCounts,
+    polls_count: AtomicUsize,
     totals: Totals<AtomicU64>,
 }
 
@@ -45,6 +46,10 @@ pub(super) type OpenCounts = [AtomicUsize; Quota::NAMES.len()];
 /// A connection that counts for its account until this value is dropped.
 #[derive(Debug)]
 pub struct CountedConnection(Account);
+
+/// A shared poll that counts for its credential until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct CountedPoll(Arc<CredentialAccount>);
 
 /// What a credential uses of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,6 +208,14 @@ impl Account {
         self.check_open(Quota::Watches, more, |limits| limits.watches)
     }
 
+    /// Counts a shared poll, unless the credential has as many as it may have watches, and it replaces none of them.
+    pub(crate) fn count_poll(&self, is_replacement: bool) -> Option<CountedPoll> {
+        let credential = &self.0.credential;
+        let (count, counted) = (credential.polls_count.fetch_add(1, Relaxed), CountedPoll(Arc::clone(credential)));
+        let limit = lock(&credential.registration).as_ref().and_then(|known| known.limits.watches);
+        (is_replacement || limit.is_none_or(|limit| count < limit as usize)).then_some(counted)
+    }
+
     pub(crate) fn watch_began(&self) {
         self.change_open(Quota::Watches, 1);
         self.0.budget.watches_count.fetch_add(1, Relaxed);
@@ -255,6 +268,12 @@ impl CountedConnection {
 impl Drop for CountedConnection {
     fn drop(&mut self) {
         self.0.change_open(Quota::Connections, -1);
+    }
+}
+
+impl Drop for CountedPoll {
+    fn drop(&mut self) {
+        self.0.polls_count.fetch_sub(1, Relaxed);
     }
 }
 

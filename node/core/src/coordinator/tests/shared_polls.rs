@@ -244,3 +244,26 @@ fn a_large_object_is_sent_once_and_not_at_all_if_the_node_has_it() {
         assert_eq!(scene.watches.copies_count, copies_count);
     }
 }
+
+#[test]
+fn watches_that_have_ended_leave_no_more_polls_than_their_quota() {
+    let (mut scene, _) = Scene::watched(0);
+    let limits = shoal_protocol::access::TenantLimits { watches: Some(2), ..Default::default() };
+    scene.coordinator.budget.set_limits([("app".to_owned(), limits)].into());
+    let account = scene.coordinator.budget.account(Tenant::named("app", None));
+    let marks: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), (mark(10), true))).collect();
+
+    for _ in 0..2 {
+        for number in 0..5 {
+            let place = Place { collection: format!("c{number}").into(), key: Bytes::new(), ..place() };
+            let cursor = Some(shoal_protocol::codec::encode(&(1, place.row_hash(), &marks)).freeze());
+            let watch = DataRequest::Watch(shoal_protocol::watch::Watch { place, cursor, partition: None });
+            let call = Call { account: account.clone(), ..scene.call(watch) };
+            scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+            assert_eq!(scene.exchange(), []);
+            scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |caller| caller == 9));
+        }
+        assert_eq!(scene.watches.open.len(), 2 * 3);
+        scene.wait(5_000);
+    }
+}

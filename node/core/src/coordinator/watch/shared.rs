@@ -22,7 +22,7 @@ use super::poll::PollKind;
 use super::recent::RecentChanges;
 use super::watched::Watched;
 use super::{TRANSIT, Watch};
-use crate::admission::{Account, Audit, Budget, Reservation};
+use crate::admission::{Account, Audit, Budget, CountedPoll, Reservation};
 use crate::coordinator::op::Op;
 use crate::coordinator::{ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, validate};
 
@@ -56,6 +56,8 @@ struct SharedPoll {
     /// The first and the last of the tenants that have joined, in the order of `rank`.
     tenants: [Tenant; 2],
     reservation: Reservation,
+    /// A poll outlives its watches, so their quota alone would not limit it.
+    _counted: CountedPoll,
     used_at: Instant,
     timer: Option<Instant>,
 }
@@ -72,7 +74,7 @@ impl SharedPolls {
     }
 
     /// Admits a tenant to the poll of a place, which starts at the `present` marks if there is none. Returns `None` if there
-    /// is no memory for that.
+    /// is no memory or quota for that.
     pub(super) fn join(
         &mut self,
         now: Instant,
@@ -106,6 +108,7 @@ impl SharedPolls {
             wait: ROUND_WAIT,
             tenants,
             reservation: self.budget.account(payer(tenants)).reservation(),
+            _counted: account.count_poll(found.is_some())?,
             used_at: now,
             timer: None,
         });
