@@ -89,7 +89,7 @@ fn watches_max(account: &Account) -> usize {
     (account.0.budget.bytes_max / WATCH_BYTES).max(PARTITIONS_COUNT.into())
 }
 
-/// Memory for clients that a node needs for each watch. That covers an event stream with a poll of its own.
+/// Memory for clients that a node needs for each watch. That covers a request with a shared poll of its own.
 pub(crate) const WATCH_BYTES: usize = 5 << 10;
 /// The watches of a tenant that may use the reserve. Guess: those of a large page.
 const FEW_COUNT: usize = 64;

@@ -156,9 +156,9 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
 /// (`watch_shares` in the server).
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Memory of a waiting request without its names, here and in the store.
-const REQUEST_BYTES: usize = 640;
+const REQUEST_BYTES: usize = 1 << 10;
 /// Memory of all waiting requests: enough for the watches of three nodes with default settings.
-const WAITING_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
+const WAITING_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 192 << 20 };
 
 #[cfg(test)]
 mod tests {

@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::watch::{Mark, RECEIPT_BYTES, RECEIPT_TAG, without_receipt};
 
 use super::shared::SharedPollId;
 
-pub(super) type Marks = BTreeMap<NodeId, ReplicaProgress>;
+/// A `BTreeMap` would take the memory of eleven marks.
+pub(super) type Marks = SortedMap<NodeId, ReplicaProgress>;
 
 /// How far a replica has reported its changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,12 +52,13 @@ pub(super) struct WatchReceipt {
 struct Cursor {
     version: u8,
     place_hash: u64,
-    marks: Marks,
+    marks: BTreeMap<NodeId, ReplicaProgress>,
 }
 
 impl WatchCursor {
     pub(super) fn encode(self, place_hash: u64) -> Bytes {
-        let marks = codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks: self.marks });
+        let marks =
+            codec::encode(&Cursor { version: CURSOR_VERSION, place_hash, marks: self.marks.into_iter().collect() });
         let Some(WatchReceipt { poll, after, through }) = self.receipt else { return marks.freeze() };
         let mut bytes = Vec::with_capacity(RECEIPT_BYTES + marks.len());
         bytes.put_u8(RECEIPT_TAG);
@@ -74,7 +77,7 @@ impl WatchCursor {
         });
         let reason = match (rest.len() <= CURSOR_BYTES_MAX).then(|| codec::decode::<Cursor>(&rest)) {
             Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
-                return Ok(Self { marks, receipt });
+                return Ok(Self { marks: marks.into_iter().collect(), receipt });
             }
             Some(Ok(_)) => "the cursor is of another place or version",
             Some(Err(_)) | None => "the cursor is damaged",
@@ -101,7 +104,7 @@ pub(super) fn has_aged(earlier_lsns_sum: u64, marks: &Marks) -> bool {
 /// Guess: a tenth of what the feeds of three replicas keep.
 const AGING_LSNS: u64 = 10_000;
 /// Memory of one replica's mark. A client can invent hundreds of replicas.
-pub(super) const MARK_BYTES: usize = 128;
+pub(super) const MARK_BYTES: usize = 2 * size_of::<(NodeId, ReplicaProgress)>();
 const CURSOR_VERSION: u8 = 1;
 /// Space for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;

@@ -18,6 +18,7 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
 use shoal_protocol::watch::{Changes, Mark, WatchRequest, WatchResponse};
 
@@ -38,7 +39,7 @@ pub(super) struct ChangePoll {
     /// How far each replica has reported its changes.
     told: Marks,
     /// Replicas that were asked for changes and have not responded.
-    waiting: BTreeMap<NodeId, ChangesRequest>,
+    waiting: SortedMap<NodeId, ChangesRequest>,
     /// Replicas that have reported all their changes to the probe.
     probed: BTreeSet<NodeId>,
     /// Changed keys to be read, each with the replicas that reported it.
@@ -148,7 +149,9 @@ impl ChangePoll {
                 if is_gap || !self.told.contains_key(&from) {
                     return self.meet(cx, from, through);
                 }
-                self.told.entry(from).and_modify(|seen| seen.through = through);
+                if let Some(seen) = self.told.get_mut(&from) {
+                    seen.through = through;
+                }
                 self.heard(cx, from, request.is_probe && !has_more)
             }
         }

@@ -58,7 +58,7 @@ impl RecentChanges {
 
     /// Returns the approximate memory.
     pub(super) fn bytes(&self) -> usize {
-        self.rows_bytes + self.rounds.len() * (1 + self.marks().len()) * MARK_BYTES
+        self.rows_bytes + self.rounds.len() * (2 * size_of::<RoundResult>() + self.marks().len() * MARK_BYTES)
     }
 
     pub(super) fn object(&self, place: &Place) -> Option<Bytes> {
@@ -133,10 +133,11 @@ impl RecentChanges {
 
         // A mark that is ahead goes back, because these rows can be older than the changes that it has passed.
         for ((node, from), to) in self.rounds[at].marks.iter().zip(self.marks().values()) {
-            let own = cursor.marks.entry(*node).or_insert(ReplicaProgress { is_whole: false, ..*from });
+            let mut own = cursor.marks.get(node).copied().unwrap_or(ReplicaProgress { is_whole: false, ..*from });
             if reached < latest && own.has_reached(from) {
                 own.through = to.through;
             }
+            cursor.marks.insert(*node, own);
         }
         Some((rows, horizon))
     }

@@ -194,7 +194,7 @@ impl SharedPolls {
 impl SharedPoll {
     fn bytes(&self) -> usize {
         let Place { collection, key, .. } = &self.watched.place;
-        2 * size_of::<Self>() + collection.len() + key.len() + self.recent.bytes()
+        2 * size_of::<Self>() + ROUND_BYTES + collection.len() + key.len() + self.recent.bytes()
     }
 
     /// Drops the rounds that are old, or beyond one response, or that take memory which requests may need. The latest round
@@ -328,6 +328,9 @@ fn payer([first, last]: [Tenant; 2]) -> Tenant {
     if first == last { first } else { Tenant { subject: first.subject.rotate_left(1) ^ !last.subject, ..first } }
 }
 
+/// Memory of a round beside its `held_bytes`: the operation, and the entries for it and its requests in tables and timers.
+/// `bench/cluster/run watches` measures the sum.
+const ROUND_BYTES: usize = 1_280;
 /// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent its next request by then.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 /// How long a round waits for a change. While the replicas have few writes, marks do not grow old, and it waits four times as long.

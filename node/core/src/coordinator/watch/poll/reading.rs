@@ -94,7 +94,9 @@ impl ChangePoll {
             // If a replica cannot be reached any more, its mark must stay before the changes that it
             // reported.
             for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
-                self.told.entry(node).and_modify(|seen| seen.stop_before(lsn));
+                if let Some(seen) = self.told.get_mut(&node) {
+                    seen.stop_before(lsn);
+                }
             }
             let tally = self.watched.quorum(cx.around, false);
             first.get_or_insert_with(|| place.clone());
@@ -152,7 +154,9 @@ impl ChangePoll {
     pub(super) fn finish(&mut self, cx: &OpContext<'_>) -> Step {
         let ChangeReading { open, rows, began, .. } = std::mem::take(&mut self.reading);
         for (node, lsn) in self.changed.values().chain(open.values().map(|read| &read.reporters)).flatten() {
-            self.told.entry(*node).and_modify(|seen| seen.stop_before(*lsn));
+            if let Some(seen) = self.told.get_mut(node) {
+                seen.stop_before(*lsn);
+            }
         }
         let cursor = WatchCursor { marks: std::mem::take(&mut self.told), receipt: None }.encode(self.watched.hash);
         let horizon = began.map_or(cx.around.calendar.horizon, |(_, horizon)| horizon);
