@@ -4,6 +4,7 @@
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
 //! synced. So an idle watch costs no reads, and nothing for the deltas of other places. A delta visits only the watches
 //! that sleep, because its writer pays for that time. A watch ends with the first changes that it finds.
+//! A scope is still followed for a while after an idle watch has ended, so that its renewal needs no read either.
 //! An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
 //! and `through`.
@@ -58,6 +59,8 @@ pub(crate) struct FeedWatches {
     next: u64,
     by_id: BTreeMap<WatchId, FeedWatch>,
     by_scope: BTreeMap<Vec<u8>, ScopeWatches>,
+    /// The scopes of the watches that were last ended in their sleep, oldest first. Each still counts in `by_scope`.
+    lingering: VecDeque<Vec<u8>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
     /// Entries of `due` that wait for an ingestion.
@@ -77,6 +80,8 @@ struct ScopeWatches {
     asleep: BTreeSet<WatchId>,
     /// Lsn of the last matching delta since the first of these watches began.
     joined: Lsn,
+    /// The end of the feed at that time.
+    since: Lsn,
 }
 
 /// The watches of one tenant that can read now.
@@ -161,31 +166,52 @@ impl FeedWatches {
         *self = Self { next: self.next, ..Self::default() };
     }
 
-    /// Adds a watch, which reads its feed once that is complete up to `joined`.
-    fn add(&mut self, request: NewWatch<'_>, joined: Lsn) -> WatchId {
+    /// Adds a watch, which reads its feed once that is complete up to `joined`, unless it can have missed nothing.
+    fn add(&mut self, request: NewWatch<'_>, joined: Lsn, feed_end: Lsn) -> WatchId {
         let NewWatch { partition, place, after, tenant, waits } = request;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
-        let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
-        self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
+        let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0), since: feed_end };
+        let neighbours = self.by_scope.entry(scope.clone()).or_insert(first);
+        neighbours.count += 1;
+        if waits && neighbours.since.max(neighbours.joined) <= after {
+            neighbours.asleep.insert(id);
+        } else {
+            self.due.insert((joined, id));
+        }
         self.by_id.insert(id, FeedWatch { waits, tenant, scope, through: after, joined });
-        self.due.insert((joined, id));
         id
     }
 
-    fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
+    /// Ends a watch, and returns how far it has read.
+    fn remove(&mut self, id: WatchId) -> Option<Lsn> {
         let watch = self.by_id.remove(&id)?;
         if let Some(ready) = self.ready.get_mut(&watch.tenant) {
             ready.by_cursor.remove(&(watch.through, id));
         }
-        let neighbours = self.by_scope.get_mut(&watch.scope)?;
-        neighbours.asleep.remove(&id);
+        if self.by_id.is_empty() {
+            // Deltas are not followed any more.
+            (self.by_scope, self.lingering) = Default::default();
+        } else if self.by_scope.get_mut(&watch.scope)?.asleep.remove(&id) {
+            if self.lingering.len() == LINGERING_MAX
+                && let Some(oldest) = self.lingering.pop_front()
+            {
+                self.release(&oldest);
+            }
+            self.lingering.push_back(watch.scope);
+        } else {
+            self.release(&watch.scope);
+        }
+        Some(watch.through)
+    }
+
+    fn release(&mut self, scope: &[u8]) {
+        let Some(neighbours) = self.by_scope.get_mut(scope) else { return };
         neighbours.count -= 1;
         if neighbours.count == 0 {
-            self.by_scope.remove(&watch.scope);
+            self.by_scope.remove(scope);
         }
-        Some(watch)
     }
 
     fn is_asleep(&self, id: WatchId) -> bool {
@@ -286,7 +312,7 @@ impl Store {
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let is_ingesting = self.watches.first_ingesting(&scope_of(request.partition, request.place)).is_some();
         let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
-        let id = self.watches.add(request, joined);
+        let id = self.watches.add(request, joined, self.feed_end());
         self.read_for_watches(out);
         id
     }
@@ -294,8 +320,8 @@ impl Store {
     /// Ends a watch. Returns the lsn up to which it found no change.
     pub fn unwatch(&mut self, id: WatchId) -> Option<Lsn> {
         let is_asleep = self.watches.is_asleep(id);
-        let watch = self.watches.remove(id)?;
-        Some(if is_asleep { watch.through.max(self.synced()) } else { watch.through })
+        let through = self.watches.remove(id)?;
+        Some(if is_asleep { through.max(self.synced()) } else { through })
     }
 
     /// Returns the lsn up to which all changes of a watched place are synced and in the feed.
@@ -351,6 +377,8 @@ fn scope_of(partition: Partition, place: &Place) -> Vec<u8> {
     if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec()
 }
 
+/// Most scopes that are followed without a watch. Guess: the watches that a store renews in a quarter of a second.
+const LINGERING_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 /// Most pages read at once for watches.
 const READING_MAX: usize = 2;
 /// Most changes in a page, and so in one report.
@@ -369,7 +397,7 @@ mod tests {
         let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index };
         let (place, tenant) = (&place("c", ""), Some(Tenant::of(number / 1_000)));
         watches.next = number;
-        watches.add(NewWatch { partition, place, after: Lsn(through), tenant, waits: true }, Lsn(9));
+        watches.add(NewWatch { partition, place, after: Lsn(through), tenant, waits: true }, Lsn(9), Lsn(9));
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -387,9 +415,9 @@ mod tests {
         let mut watches = FeedWatches::default();
         let places =
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
-        let ids = places
-            .each_ref()
-            .map(|place| watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None, waits: true }, Lsn(1)));
+        let ids = places.each_ref().map(|place| {
+            watches.add(NewWatch { partition, place, after: Lsn(0), tenant: None, waits: true }, Lsn(1), Lsn(1))
+        });
 
         while let Some(id) = watches.take_next(Lsn(1)) {
             assert_eq!(watches.read(id, &empty_page(1)), None);
@@ -431,5 +459,29 @@ mod tests {
         (0..999).for_each(|number| add(&mut watches, 1, number, 8 * (number % 2)));
         add(&mut watches, 1, 1_000, 4);
         assert!(std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000));
+    }
+
+    #[test]
+    fn a_renewed_watch_reads_the_feed_only_if_its_place_may_have_changed() {
+        let partition = Partition { class: ReplicationClass { n: 3, r: 0, w: 0 }, index: 1 };
+        let reads = |watches: &mut FeedWatches, collection, after, end| {
+            let request =
+                NewWatch { partition, place: &place(collection, ""), after: Lsn(after), tenant: None, waits: true };
+            let id = watches.add(request, Lsn(end), Lsn(end));
+            let reads = watches.take_next(Lsn(end)) == Some(id);
+            watches.remove(id);
+            reads
+        };
+        let watches = &mut FeedWatches::default();
+        add(watches, 2, 0, 9);
+
+        assert!(reads(watches, "a", 8, 9) && !reads(watches, "a", 9, 9));
+        watches.joined(&RowKey::new(partition, &place("b", "key")), Lsn(10));
+        assert!(!reads(watches, "a", 9, 10));
+        watches.joined(&RowKey::new(partition, &place("a", "key")), Lsn(11));
+        assert!(reads(watches, "a", 10, 11));
+
+        assert!((0..LINGERING_MAX).all(|_| !reads(watches, "b", 11, 11)));
+        assert_eq!(watches.by_scope.len(), 2);
     }
 }
