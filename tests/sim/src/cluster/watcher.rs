@@ -183,4 +183,4 @@ impl Sim {
 /// Time in which every open request of a watcher ends, and the next one is served.
 const SETTLE: Duration = Duration::from_secs(8);
 /// The same for the round of a shared poll whose messages were lost. Unlike QUIC, this network loses some without a notice.
-const SETTLE_MAX: Duration = Duration::from_secs(80);
+const SETTLE_MAX: Duration = Duration::from_secs(260);

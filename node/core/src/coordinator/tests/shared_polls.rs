@@ -267,3 +267,18 @@ fn watches_that_have_ended_leave_no_more_polls_than_their_quota() {
         scene.wait(5_000);
     }
 }
+
+#[test]
+fn an_idle_poll_is_renewed_less_and_less_often_until_the_replicas_take_many_writes() {
+    let (mut scene, _) = Scene::watched(1);
+    let waits_s = [10, 10, 10, 100_000].map(|lsn| {
+        let (keys, collections) = Default::default();
+        let idle = WatchResponse::Changed { keys, through: mark(lsn), is_gap: false, collections, has_more: true };
+        for id in std::mem::take(&mut scene.watches.open).into_keys() {
+            scene.run(|c, around, out| c.on_response(around, id, PeerResponse::Watch(idle.clone()), out));
+        }
+        let Some((.., WatchRequest::Changes { wait_ms, .. })) = scene.watches.open.values().next() else { panic!() };
+        wait_ms / 1_000
+    });
+    assert_eq!(waits_s, [60, 240, 240, 15]);
+}

@@ -247,7 +247,7 @@ impl<T: Copy> Coordinator<T> {
         };
 
         let is_idle = rows.is_empty() && !has_aged(lsns_sum(poll.recent.marks()), &marks);
-        (poll.round, poll.wait) = (None, if is_idle { 4 * ROUND_WAIT } else { ROUND_WAIT });
+        (poll.round, poll.wait) = (None, if is_idle { (4 * poll.wait).min(ROUND_WAIT_MAX) } else { ROUND_WAIT });
         let bytes = rows.iter().map(|row| size_of_val(row) + row.object.len()).sum();
         poll.recent.push(now, marks, rows, horizon);
         let waiting = std::mem::take(&mut poll.waiting);
@@ -333,8 +333,11 @@ fn payer([first, last]: [Tenant; 2]) -> Tenant {
 const ROUND_BYTES: usize = 1_280;
 /// How long a round stays in memory, and a poll runs without a watch. Guess: a busy client has sent its next request by then.
 const KEPT_FOR: Duration = Duration::from_secs(5);
-/// How long a round waits for a change. While the replicas have few writes, marks do not grow old, and it waits four times as long.
+/// How long a round waits for a change. While the replicas have few writes, marks do not grow old, and each round waits
+/// four times as long as the last.
 const ROUND_WAIT: Duration = Duration::from_secs(15);
+/// Replicas keep the requests of a node that has crashed for this long.
+const ROUND_WAIT_MAX: Duration = Duration::from_secs(240);
 /// Time in which a round must read its keys.
 pub(in crate::coordinator) const READ_WITHIN: Duration = Duration::from_secs(10);
 /// A poll keeps its rounds only while this many times their memory is free, beside that of a response.
