@@ -333,6 +333,8 @@ impl ProposerShares {
     pub(super) fn note_value<T>(&mut self, queue: &mut KeyQueue<T>, bytes: usize) -> bool {
         let RoundPermit::Running(tenant) = queue.permit else { return true };
         let Some(share) = self.tenants.get_mut(&tenant) else { return true };
+        // Small rounds take time, too, so a tenant cannot have both limits in full.
+        let bytes = bytes.max(VALUES_BYTES_MAX / ROUNDS_COUNT_MAX);
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
         share.carried_bytes = share.carried_bytes + bytes - std::mem::replace(&mut queue.carried_bytes, bytes);
         share.carried_bytes <= VALUES_BYTES_MAX
@@ -463,8 +465,8 @@ mod tests {
             assert!(shares.note_value(&mut queues[key], if is_large { VERSIONED_BYTES_MAX } else { 0 }));
             counts[key / 100] += 1;
         }
-        assert_eq!(counts, [8, 100, 80]);
-        assert!(!shares.note_value(&mut queues[200], 1), "the value is larger than expected");
+        assert_eq!(counts, [8, 100, 60]);
+        assert!(!shares.note_value(&mut queues[200], VERSIONED_BYTES_MAX), "the value is larger than expected");
     }
 
     #[test]
