@@ -4,7 +4,12 @@
 ARG RUST_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
+FROM ${RUNTIME_IMAGE} AS certificates
+RUN apt-get update -qq && apt-get install -qq --no-install-recommends ca-certificates
+
 FROM ${RUNTIME_IMAGE} AS base
+# For HTTPS to login providers and to S3. The package itself would bring OpenSSL and dated logs.
+COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # With this date, `useradd` writes the same files on any day (scripts/release).
 ARG SOURCE_DATE_EPOCH
 RUN groupadd -g 10001 shoal && \

@@ -2,7 +2,6 @@
 # shoal.yaml, this file is tested against the schemas of Kubernetes, but has not run in a cluster yet.
 #
 #   kubectl create secret generic shoal-backup --from-env-file=backup.env
-#   kubectl create configmap shoal-backup-ca --from-file=/etc/ssl/certs/ca-certificates.crt
 #   kubectl apply -f deploy/kubernetes/backup.yaml
 #
 # backup.env sets REPOSITORY, SHOAL_URL, SHOAL_TOKEN and the AWS_* variables.
@@ -29,9 +28,6 @@ spec:
               args: [backup, create, $(REPOSITORY)]
               envFrom: [{ secretRef: { name: shoal-backup } }]
               securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
-              volumeMounts: [{ name: ca, mountPath: /etc/ssl/certs, readOnly: true }]
             - <<: *container
               name: prune
               args: [backup, prune, $(REPOSITORY), --keep-full, "2"]
-          volumes:
-            - { name: ca, configMap: { name: shoal-backup-ca } }

@@ -128,6 +128,14 @@ groups:
           summary: "{{ $labels.instance }} has saved dropped values that may be acknowledged writes"
           runbook: docs/runbooks/away-node.md
 
+      - alert: ShoalIssuerUnreachable
+        expr: shoal_issuers_without_keys > 0 or shoal_issuer_keys_age_seconds > 3600
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the keys of a login provider; `shoal status` says why"
+          runbook: docs/login.md
+
       - alert: ShoalVersionsDiffer
         expr: count(count by (version) (shoal_build_info)) > 1
         for: 1d

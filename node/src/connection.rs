@@ -245,6 +245,8 @@ pub(crate) struct DevInfo {
     pub(crate) nodes: Vec<DevNode>,
     /// How to give orders to `shoal dev`.
     pub(crate) control: ControlAccess,
+    /// The origin of the development login, if there is a policy.
+    pub(crate) login: Option<String>,
 }
 
 /// The port on which `shoal dev` takes orders, and the secret that they need.
@@ -354,6 +356,7 @@ mod tests {
             url: "shoal://a".into(),
             nodes: vec![DevNode { name: "n1".into(), address: "a:1".into(), pid: 1, running: true }],
             control: ControlAccess { port: 1, secret: "s".into() },
+            login: None,
         };
         std::fs::write(DevInfo::path(dir.path()), serde_json::to_vec(&info).unwrap()).unwrap();
         assert_eq!(DevInfo::read(dir.path()).unwrap(), Some(info));

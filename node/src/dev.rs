@@ -11,6 +11,7 @@ mod control;
 mod directory;
 mod greeting;
 pub(crate) mod joining;
+mod login;
 mod nodes;
 mod readiness;
 
@@ -20,12 +21,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::{DEV_DIR_DEFAULT, DevInfo};
+use crate::connection::{Connect, DEV_DIR_DEFAULT, DevInfo};
 use crate::terminal::failure::{ENDED, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::signals::stop_ordered;
 use control::DevControl;
 use directory::DevDirectory;
+use login::DevLogin;
 use nodes::DevNodes;
 use shoal_server::auth::Auth;
 use shoal_server::config::{CELLS_COUNT_MAX, WORKERS_COUNT_MAX};
@@ -35,7 +37,7 @@ use shoal_server::config::{CELLS_COUNT_MAX, WORKERS_COUNT_MAX};
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    command: Option<commands::NodeCommand>,
+    command: Option<commands::DevCommand>,
     /// Directory for data, logs and the cluster secret; created if missing.
     #[arg(long, global = true, value_name = "DIR", default_value = DEV_DIR_DEFAULT)]
     data_dir: PathBuf,
@@ -60,6 +62,12 @@ pub(crate) struct Args {
     /// Whether clients need a token, as they do in every other cluster. Commands in this directory need none.
     #[arg(long, value_name = "on|off", default_value = "off")]
     auth: Auth,
+    /// Apply this policy, also whenever it changes, with a login for development in place of its issuers. Turns --auth on.
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+    /// Port of that login [default: the one before --port-base].
+    #[arg(long, value_name = "PORT", requires = "policy")]
+    login_port: Option<u16>,
     /// Log filter of the nodes, such as `info` or `shoal_core=debug`.
     #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
     log: String,
@@ -73,22 +81,23 @@ struct Restart(Option<Duration>);
 struct Dev {
     nodes: DevNodes,
     control: DevControl,
+    login: Option<DevLogin>,
     restart_after: Option<Duration>,
 }
 
-pub(crate) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     if let Some(command) = args.command {
-        return commands::run(command, &args.data_dir, out).await;
+        return commands::run(command, &args.data_dir, connect, out).await;
     }
     out.never_block();
     let control = DevControl::listen().await?;
     let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
     let nodes = DevNodes::new(directory, args.port_base, args.common());
-    let mut dev = Dev { nodes, control, restart_after: args.restart_after.0 };
+    let mut dev = Dev { nodes, control, login: None, restart_after: args.restart_after.0 };
 
     let mut stop = pin!(stop_ordered());
     let started = tokio::select! {
-        started = dev.start() => started.map(Some),
+        started = dev.start(&args) => started.map(Some),
         ordered = &mut stop => ordered.map(|()| None).map_err(Failure::from),
     };
     let info = match started {
@@ -103,7 +112,7 @@ pub(crate) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     };
 
     // A failed print is ignored: the reader may have gone, and the cluster runs anyway.
-    let _ = greeting::print(&dev.nodes.directory, &info, out);
+    let _ = greeting::print(&dev.nodes.directory, &info, dev.login.as_ref(), out);
     let run = dev.watch(stop).await;
     run.and(dev.nodes.stop_all().await)
 }
@@ -117,7 +126,7 @@ impl Args {
             ("--stores", self.stores.map(|stores| stores.to_string())),
             ("--processors", self.processors.map(|count| count.to_string())),
             ("--web-dir", self.web_dir.as_deref().map(path)),
-            ("--auth", Some(if self.auth == Auth::On { "on" } else { "off" }.to_owned())),
+            ("--auth", Some(if self.auth == Auth::On || self.policy.is_some() { "on" } else { "off" }.to_owned())),
             ("--web-origins", Some(DEVELOPERS_ORIGINS.to_owned())),
         ];
         let given = settings.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
@@ -126,18 +135,21 @@ impl Args {
 }
 
 impl Dev {
-    /// Starts every node, waits until all of them serve, and creates the keyspaces of a new cluster.
-    async fn start(&mut self) -> Result<DevInfo, Failure> {
+    /// Starts every node, waits until all of them serve, applies the policy, and creates the keyspaces of a new cluster.
+    async fn start(&mut self, args: &Args) -> Result<DevInfo, Failure> {
+        let token = self.nodes.directory.token();
+        if let Some(file) = args.policy.clone() {
+            self.login = Some(DevLogin::listen(file, login::address(args.login_port, args.port_base), &token).await?);
+        }
         self.nodes.start_all().await?;
         let url = self.nodes.url()?;
-        let token = self.nodes.directory.token();
         tokio::select! {
             name = self.nodes.any_ended() => {
                 let name = name?;
                 return Err(Failure::new(ENDED, format!("{name} did not start"))
                     .hint(directory::last_lines(self.nodes.directory.path(), &name)));
             }
-            ready = readiness::of_cluster(&url, &token) => ready?,
+            ready = readiness::of_cluster(&url, &token, self.login.as_ref()) => ready?,
         }
         self.announce()
     }
@@ -165,7 +177,8 @@ impl Dev {
 
     fn info(&self) -> Result<DevInfo, Failure> {
         let control = self.control.access().clone();
-        Ok(DevInfo { url: self.nodes.url()?.to_string(), nodes: self.nodes.infos(), control })
+        let login = self.login.as_ref().map(DevLogin::origin);
+        Ok(DevInfo { url: self.nodes.url()?.to_string(), nodes: self.nodes.infos(), control, login })
     }
 
     /// Tells the other commands which nodes there are.

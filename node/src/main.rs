@@ -202,7 +202,7 @@ fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failu
 async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Server(args) => server::run(args).await,
-        Command::Dev(args) => dev::run(args, out).await,
+        Command::Dev(args) => dev::run(args, &connect, out).await,
         Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
         Command::Quota(command) => cluster::quota::run(command, &connect, out).await,
         Command::Get(args) => data::keys::get(args, &connect, out).await,

@@ -44,6 +44,7 @@ export class Cluster {
     for await (const line of createInterface(process.stdout)) {
       const node = line.match(/^\s+n(\d)\s.*pid (\d+)/);
       if (node) cluster.pids[node[1] - 1] = Number(node[2]);
+      if (line.startsWith('Console')) cluster.console = line.split(/\s+/)[1];
       if (line.startsWith('Demo')) cluster.demo = line.split(/\s+/)[1];
       if (line.includes('Clients connect to')) break;
     }
@@ -180,7 +181,7 @@ export async function until(page, look, wanted) {
   }
 }
 
-// Returns the first of three free ports in a row.
+// Returns the first of three free ports in a row. The one before them is free, too, for the development login.
 async function freePorts() {
   for (;;) {
     const base = 20000 + Math.floor(Math.random() * 10000);
@@ -190,6 +191,6 @@ async function freePorts() {
         server.on('error', () => done(false));
         server.listen(port, '127.0.0.1', () => server.close(() => done(true)));
       });
-    if ((await Promise.all([base, base + 1, base + 2].map(isFree))).every(Boolean)) return base;
+    if ((await Promise.all([base - 1, base, base + 1, base + 2].map(isFree))).every(Boolean)) return base;
   }
 }

@@ -25,6 +25,7 @@ mod hinted_handoff;
 mod indexes;
 mod input;
 mod invariants;
+mod issuers;
 mod leases;
 mod lookups;
 mod membership;
@@ -62,6 +63,7 @@ pub use self::config::{NodeConfig, NodeLimits};
 pub use self::effect::Effect;
 use self::gc::GC_BLOB;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
+use self::issuers::ISSUERS_BLOB;
 use self::leases::LEASES_BLOB;
 use self::lookups::Lookups;
 use self::repair::Repairs;
@@ -252,7 +254,7 @@ impl Node {
         let [state, spreading] = [METADATA_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
         let metadata =
             ClusterMetadata::open(metadata_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
-        let [refills, scrub] = [REFILLS_BLOB, SCRUB_BLOB].map(|name| home.blobs.get(name).cloned());
+        let [refills, scrub, keys] = [REFILLS_BLOB, SCRUB_BLOB, ISSUERS_BLOB].map(|name| home.blobs.get(name).cloned());
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
         let record = home.blobs.get(GC_BLOB).map(AsRef::as_ref);
@@ -278,7 +280,7 @@ impl Node {
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
         let budget = Budget::new(config.limits.client_bytes_max);
         let mut node = Self {
-            cluster: ClusterState::new(config.node, metadata, gossip, now),
+            cluster: ClusterState::new(config.node, metadata, gossip, &keys.unwrap_or_default(), now),
             cells: Cells::new(
                 config.boot_nonce,
                 stores,
@@ -368,6 +370,8 @@ impl Node {
                 self.notify_metadata(now, MetadataInput::SeedFound { seed, node }, out);
             }
             Input::DuplicateNode => self.notify_leases(now, crate::cluster::leases::Input::RefusedAsDuplicate, out),
+            Input::IssuerKeys(fetched) => self.take_issuer_keys(fetched, out),
+            Input::IssuerKeyMissing { url } => self.cluster.issuers.fetch_sooner(&url),
             Input::SeedFailed { seed, reason } => {
                 self.cluster.peers.failed_seeds.insert(seed, reason);
             }
@@ -415,6 +419,7 @@ impl Node {
             self.measuring.next_at,
             self.cluster.metadata.next_deadline(),
             self.cluster.peers.gossip.next_deadline(),
+            self.cluster.issuers.next_deadline(),
             self.repairs.next_deadline(),
             self.handoff_deadline(),
             self.leases.next_deadline(),
@@ -455,6 +460,7 @@ impl Node {
             self.run_operator(now, crate::report::Input::Tick, out);
         }
         self.notify_leases(now, crate::cluster::leases::Input::Tick, out);
+        self.fetch_issuer_keys(now, out);
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);
         self.gossip(now, GossipInput::Tick, out);

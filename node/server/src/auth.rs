@@ -1,15 +1,18 @@
 //! Authentication: finds the principal behind an access token.
 //!
-//! Shape: there are three kinds of tokens. An *operator's* token is derived from the cluster secret. For a
+//! Shape: there are four kinds of tokens. An *operator's* token is derived from the cluster secret. For a
 //! *registered* token, the cluster metadata contains its hash. A *signed* token (`signed`) comes from an
-//! application's backend, and the cluster metadata contains the backend's public key. The node checks what each
-//! principal may do.
+//! application's backend, and the cluster metadata contains the backend's public key. An *issued* token (`issued`)
+//! comes from a provider that the policy names. The node checks what each principal may do.
 //! Source: docs/design/security.md#access.
 //! Invariants: tokens are never logged. Without access control a node listens on loopback only. Each
 //! connection's or HTTP request's token is verified at most once (`cache`). A token larger than `TOKEN_BYTES_MAX` is refused
 //! without being verified.
 
 pub(crate) mod cache;
+pub(crate) mod issued;
+pub mod jwks;
+mod jwt;
 pub(crate) mod origins;
 pub mod secret;
 mod signed;
@@ -17,6 +20,7 @@ mod signed;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use constant_time_eq::constant_time_eq_32;
 use ipnet::IpNet;
@@ -30,8 +34,11 @@ use shoal_protocol::id::CredentialId;
 use shoal_protocol::policy::Policy;
 use shoal_protocol::time::WallTime;
 
+use self::issued::IssuerLookup;
+use self::jwt::Jwt;
 use self::secret::{ClusterSecret, ClusterSecrets};
 use crate::limits::connection_limit::{ClientKey, ConnectionPermit, network};
+use crate::limits::time_shares;
 
 /// Whether clients need an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +162,14 @@ impl PresentedCredentials {
         }
     }
 
+    /// Charges the current task for a signature that the event loop will verify. Forged tokens never come from the cache.
+    pub(crate) fn charge_verification(&self) {
+        if self.principal().is_none() && self.shown.token.as_ref().is_some_and(|token| !token.starts_with(TOKEN_PREFIX))
+        {
+            time_shares::spend(VERIFICATION);
+        }
+    }
+
     /// Returns the same credentials with a session.
     pub(crate) fn in_session(&self, session: Option<SessionGrant>) -> Self {
         Self { shown: Arc::clone(&self.shown), session }
@@ -194,17 +209,19 @@ impl Authenticator {
         &self,
         credentials: &PresentedCredentials,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
+        issuers: &mut IssuerLookup<'_>,
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
         let shown = &*credentials.shown;
         let at_address = |principal| Arc::new(Principal { address: shown.address, ..principal });
-        shown.verdict.get_or_init(|| self.verify(shown, credential, now).map(at_address)).clone()
+        shown.verdict.get_or_init(|| self.verify(shown, credential, issuers, now).map(at_address)).clone()
     }
 
     fn verify<'a>(
         &self,
         shown: &PresentedToken,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
+        issuers: &mut IssuerLookup<'_>,
         now: WallTime,
     ) -> Result<Principal, RequestError> {
         let Some(operators) = &self.operators else { return Ok(Principal::operator()) };
@@ -220,9 +237,13 @@ impl Authenticator {
             return Err(refused("the token is longer than 8 KiB"));
         }
 
-        // A token without the prefix is a signed one.
+        // A token without the prefix is an issued or a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
-            let found = signed::recognize(token, credential, self.audience.as_deref(), now);
+            let token = Jwt::read(token, now).map_err(refused)?;
+            if let Some(verdict) = issuers.recognize(&token, now) {
+                return verdict;
+            }
+            let found = signed::recognize(&token, credential, self.audience.as_deref(), now);
             return found.map_err(|reason| refused(&reason));
         }
 
@@ -246,6 +267,8 @@ impl Authenticator {
     }
 }
 
+/// The time that is charged for reading a token and verifying its signature. Guess.
+const VERIFICATION: Duration = Duration::from_micros(200);
 /// Largest token that is verified, in bytes. Most proxies accept headers up to this length.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 
@@ -258,6 +281,17 @@ mod tests {
     use super::*;
 
     const NOW: WallTime = WallTime(1_800_000_000_000);
+
+    impl Authenticator {
+        fn without_issuers<'a>(
+            &self,
+            credentials: &PresentedCredentials,
+            credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
+            now: WallTime,
+        ) -> Result<Arc<Principal>, RequestError> {
+            self.recognize(credentials, credential, &mut IssuerLookup::new(&Arc::default(), &Default::default()), now)
+        }
+    }
 
     fn closed() -> AccessConfig {
         AccessConfig { auth: Auth::On, ..AccessConfig::open() }
@@ -276,7 +310,7 @@ mod tests {
         let known = registered(&text, Some(WallTime(NOW.0 + 1)));
         let credentials = |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true, None);
         let recognize = |token: Option<&str>, now| {
-            keeper.recognize(&credentials(token), |id| Some(&known).filter(|k| k.id() == id), now)
+            keeper.without_issuers(&credentials(token), |id| Some(&known).filter(|k| k.id() == id), now)
         };
 
         assert_eq!(recognize(Some(&text), NOW).unwrap().name, "token reader");
@@ -290,9 +324,11 @@ mod tests {
         }
         assert!(recognize(Some(&text), WallTime(NOW.0 + 1)).unwrap_err().to_string().contains("expired"));
         let overheard = PresentedCredentials::new(Some(text.clone()), false, None);
-        assert!(keeper.recognize(&overheard, |_| Some(&known), NOW).unwrap_err().to_string().contains("encryption"));
+        assert!(
+            keeper.without_issuers(&overheard, |_| Some(&known), NOW).unwrap_err().to_string().contains("encryption")
+        );
         let open = Authenticator::new(&AccessConfig::open(), &secrets);
-        assert_eq!(*open.recognize(&credentials(None), |_| None, NOW).unwrap(), Principal::operator());
+        assert_eq!(*open.without_issuers(&credentials(None), |_| None, NOW).unwrap(), Principal::operator());
     }
 
     #[test]
@@ -301,18 +337,18 @@ mod tests {
         let text = token(&[1; 32]);
         let known = registered(&text, None);
         let credentials = PresentedCredentials::new(Some(text), true, None);
-        let first = keeper.recognize(&credentials, |_| Some(&known), NOW).unwrap();
-        let again = keeper.recognize(&credentials.clone(), |_| panic!("looked up again"), NOW).unwrap();
+        let first = keeper.without_issuers(&credentials, |_| Some(&known), NOW).unwrap();
+        let again = keeper.without_issuers(&credentials.clone(), |_| panic!("looked up again"), NOW).unwrap();
         assert!(Arc::ptr_eq(&first, &again));
 
         let unknown = PresentedCredentials::new(Some(token(&[2; 32])), true, None);
-        assert!(keeper.recognize(&unknown, |_| None, NOW).is_err());
-        assert!(keeper.recognize(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err());
+        assert!(keeper.without_issuers(&unknown, |_| None, NOW).is_err());
+        assert!(keeper.without_issuers(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err());
 
         let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","kid":"{}"}}"#, known.id()));
         let endless =
             PresentedCredentials::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true, None);
-        let refused = keeper.recognize(&endless, |_| panic!("read so far"), NOW).unwrap_err();
+        let refused = keeper.without_issuers(&endless, |_| panic!("read so far"), NOW).unwrap_err();
         assert!(refused.to_string().contains("8 KiB"), "{refused}");
     }
 

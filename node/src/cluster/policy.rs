@@ -11,7 +11,8 @@ use serde_json::json;
 use shoal_client::{Client, KeyspaceLayout, KeyspaceName};
 use shoal_protocol::access::{Action, Grant, Right, Rights, Standing, Verdict};
 use shoal_protocol::address::decode_part;
-use shoal_protocol::policy::{GroupId, PUBLIC_ROLE, Policy};
+use shoal_protocol::policy::{GroupId, PUBLIC_ROLE, Policy, PolicyError};
+use shoal_server::auth::jwks;
 
 use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure};
@@ -86,7 +87,14 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
     let invalid = |error: &dyn std::error::Error| Failure::new(CONFIG, format!("{}: {error}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| Failure::file(path, &error))?;
-    Policy::new(toml::from_str(&text).map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))
+    let policy =
+        Policy::new(toml::from_str(&text).map_err(|error| invalid(&error))?).map_err(|error| invalid(&error))?;
+    for (name, issuer) in &policy.file().issuer {
+        if let Some(Err(reason)) = issuer.jwks.as_ref().map(|text| jwks::parse(text.as_bytes())) {
+            return Err(invalid(&PolicyError { setting: format!("issuer.{name}.jwks"), reason }));
+        }
+    }
+    Ok(policy)
 }
 
 fn to_toml(policy: &Policy) -> Result<String, Failure> {

@@ -10,11 +10,21 @@ use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 
 use super::control::{NodeOrder, give};
-use super::{directory, nodes, readiness};
+use super::{directory, login, nodes, readiness};
 use crate::cluster::layout;
-use crate::connection::{ControlAccess, DevInfo, DevNode, dev_does_not_run};
+use crate::connection::{Connect, ControlAccess, DevInfo, DevNode, dev_does_not_run};
 use crate::terminal::failure::{ENDED, Failure};
 use crate::terminal::output::{Output, note};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum DevCommand {
+    #[command(flatten)]
+    Nodes(NodeCommand),
+    /// Print an access token of a user of the development login. It lasts 24 hours.
+    Token(login::DevTokenArgs),
+    /// Run only the development login, for another cluster on this machine, and apply a policy to that cluster.
+    Login(login::LoginArgs),
+}
 
 /// Change the nodes of the `shoal dev` that runs in another terminal.
 #[derive(Debug, clap::Subcommand)]
@@ -46,8 +56,16 @@ struct RunningDev<'a> {
     access: ControlAccess,
 }
 
-pub(super) async fn run(command: NodeCommand, path: &Path, out: &mut Output) -> Result<(), Failure> {
-    let info = DevInfo::read(path)?.ok_or_else(dev_does_not_run)?;
+pub(super) async fn run(command: DevCommand, path: &Path, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let info = || DevInfo::read(path)?.ok_or_else(dev_does_not_run);
+    match command {
+        DevCommand::Nodes(command) => change_nodes(command, path, info()?, out).await,
+        DevCommand::Token(args) => login::token(args, &info()?, out).await,
+        DevCommand::Login(args) => login::run(args, connect, out).await,
+    }
+}
+
+async fn change_nodes(command: NodeCommand, path: &Path, info: DevInfo, out: &mut Output) -> Result<(), Failure> {
     let access = info.control;
     let dev = RunningDev { path, url: info.url.parse()?, token: directory::token_in(path)?, access };
 

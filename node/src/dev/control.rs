@@ -78,18 +78,7 @@ impl DevControl {
             .route("/", post(respond).options(respond))
             .layer(DefaultBodyLimit::max(ORDER_BYTES_MAX))
             .with_state((access.clone(), sender));
-        tokio::spawn(async move {
-            loop {
-                let Ok((stream, _)) = listener.accept().await else {
-                    tokio::time::sleep(POLL_EVERY).await;
-                    continue;
-                };
-                let service = TowerToHyperService::new(routes.clone());
-                tokio::spawn(
-                    http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service),
-                );
-            }
-        });
+        serve(listener, routes);
         Ok(Self { access, orders })
     }
 
@@ -101,6 +90,22 @@ impl DevControl {
     pub(super) async fn next(&mut self) -> Option<OpenOrder> {
         self.orders.recv().await
     }
+}
+
+/// Serves HTTP until the process ends.
+pub(super) fn serve(listener: TcpListener, routes: Router) {
+    tokio::spawn(async move {
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(POLL_EVERY).await;
+                continue;
+            };
+            let service = TowerToHyperService::new(routes.clone());
+            tokio::spawn(
+                http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service),
+            );
+        }
+    });
 }
 
 /// Gives an order to a running `shoal dev`, and returns its nodes afterwards.

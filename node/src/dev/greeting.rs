@@ -3,12 +3,18 @@
 use serde_json::json;
 
 use super::DevDirectory;
+use super::login::DevLogin;
 use crate::connection::{DEV_DIR_DEFAULT, DevInfo};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
 
 /// Prints the links to the pages, the addresses, and commands to try.
-pub(super) fn print(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn print(
+    directory: &DevDirectory,
+    info: &DevInfo,
+    login: Option<&DevLogin>,
+    out: &mut Output,
+) -> Result<(), Failure> {
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
@@ -17,26 +23,36 @@ pub(super) fn print(directory: &DevDirectory, info: &DevInfo, out: &mut Output) 
             })
         });
         let nodes: Vec<_> = nodes.collect();
-        let [console, demo] = links(info);
+        let [console, demo] = links(directory, info);
         let path = directory.path();
-        out.document(&json!({ "url": info.url, "console": console, "demo": demo, "data_dir": path, "nodes": nodes }))?;
+        out.document(&json!({
+            "url": info.url, "console": console, "demo": demo, "data_dir": path, "nodes": nodes,
+            "login": login.map(DevLogin::urls),
+        }))?;
     } else {
+        for (issuer, url) in login.map(DevLogin::urls).unwrap_or_default() {
+            out.line(format_args!("Login    {url}"))?;
+            out.line(format_args!(
+                "         the OpenID Connect provider for your page, in place of the issuer `{issuer}`"
+            ))?;
+        }
         text(directory, info, out)?;
     }
     out.flush()
 }
 
 /// Returns the links to the console and to the demo. The fragment, which a browser sends to no server, lets the demo
-/// stop and start nodes.
-fn links(info: &DevInfo) -> [String; 2] {
+/// stop and start nodes. With a policy, it also gives both pages the operator's token.
+fn links(directory: &DevDirectory, info: &DevInfo) -> [String; 2] {
     let address = info.nodes.first().map_or("", |node| &node.address);
     let access = format!("#dev={}-{}", info.control.port, super::control::page_secret(&info.control));
-    [format!("http://{address}/console/"), format!("http://{address}/demo/{access}")]
+    let token = |mark| if info.login.is_some() { format!("{mark}token={}", directory.token()) } else { String::new() };
+    [format!("http://{address}/console/{}", token('#')), format!("http://{address}/demo/{access}{}", token('&'))]
 }
 
 fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
     let shoal = std::env::args().next().unwrap_or_else(|| "shoal".to_owned());
-    let [console, demo] = links(info);
+    let [console, demo] = links(directory, info);
     out.line(format_args!("Console  {console}"))?;
     out.line(format_args!("Demo     {demo}"))?;
     out.line("         a shopping list that goes on working while you stop nodes")?;
@@ -56,6 +72,9 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
         out.line("  # in this directory; elsewhere: export SHOAL_URL with the URL above")?;
     } else {
         out.line(format_args!("  export SHOAL_URL='{}'", info.url))?;
+        if info.login.is_some() {
+            out.line(format_args!("  export SHOAL_SECRET_FILE='{}'", directory.secret_file().display()))?;
+        }
     }
     for command in [
         r#"put app/users/ada '{"name":"Ada"}'"#,
@@ -74,7 +93,12 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     let last = info.nodes.last().map_or("", |node| &node.name);
     out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove"))?;
 
-    programs(info, out)?;
+    if let Some(node) = info.nodes.first().filter(|_| info.login.is_some()) {
+        let header = format!("Authorization: Bearer $({shoal} dev token ada{place})");
+        out.line(format_args!("\nAs a user:\n  curl -H \"{header}\" http://{}/v1/me", node.address))?;
+    } else {
+        programs(info, out)?;
+    }
     out.line("\nctrl-C stops the cluster; the data stays.")
 }
 

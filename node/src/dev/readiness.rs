@@ -10,38 +10,55 @@ use shoal_protocol::object::Conflict;
 use tokio::time::{Instant, sleep};
 
 use super::POLL_EVERY;
+use super::login::DevLogin;
 use crate::terminal::failure::{Failure, NOT_SERVING};
 use crate::terminal::output::plural;
 
-/// Waits until every node serves and reaches all others, then creates the missing keyspaces.
-pub(super) async fn of_cluster(url: &ClusterUrl, token: &str) -> Result<(), Failure> {
+/// Waits until every node serves and reaches all others, then creates the missing keyspaces and applies the policy.
+pub(super) async fn of_cluster(url: &ClusterUrl, token: &str, login: Option<&DevLogin>) -> Result<(), Failure> {
     for address in &url.addresses {
         of_node(url, address, token, async || Ok(url.addresses.len())).await?;
     }
 
     let client = Client::builder().access_token(token).connect(&url.to_string()).await?;
-    let class = ReplicationClass { n: 3, r: 0, w: 0 };
     for (name, layout, conflict) in [
-        ("app", KeyspaceLayout::Collection, Conflict::Siblings),
         ("cache", KeyspaceLayout::Key, Conflict::Lww),
         ("core", KeyspaceLayout::Collection, Conflict::Refuse),
         ("docs", KeyspaceLayout::Collection, Conflict::DeleteWins),
     ] {
-        let spec = KeyspaceSpec {
-            class,
-            layout,
-            conflict,
-            quorum: QuorumMode::Strict,
-            ttl_s: None,
-            ttl_max_s: None,
-            no_dictionary: false,
-        };
-        match client.create_keyspace(name, spec).await {
-            Err(error) if error.code() != "keyspace_exists" => return Err(error.into()),
-            Ok(_) | Err(_) => {}
+        ensure_keyspace(&client, name, layout, conflict).await?;
+    }
+
+    if let Some(login) = login {
+        login.follow_file(client.clone()).await?;
+        for address in &url.addresses {
+            login.until_accepted(address).await?;
         }
     }
-    Ok(())
+    // A policy that names `app` has created it for documents.
+    ensure_keyspace(&client, "app", KeyspaceLayout::Collection, Conflict::Siblings).await
+}
+
+/// Creates a keyspace, unless one of this name exists.
+pub(super) async fn ensure_keyspace(
+    client: &Client,
+    name: &str,
+    layout: KeyspaceLayout,
+    conflict: Conflict,
+) -> Result<(), Failure> {
+    let spec = KeyspaceSpec {
+        class: ReplicationClass { n: 3, r: 0, w: 0 },
+        layout,
+        conflict,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+        no_dictionary: false,
+    };
+    match client.create_keyspace(name, spec).await {
+        Err(error) if error.code() != "keyspace_exists" => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Waits until the node at `address` serves and reaches all running nodes. `running_count` is called before each
@@ -80,5 +97,5 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
 }
 
 /// From the start of a process until its node serves.
-const SERVE_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const SERVE_WITHIN: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

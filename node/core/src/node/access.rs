@@ -31,8 +31,8 @@ pub struct Principal {
     /// The party that its work is charged to. The tenant's `Account` has the current weight.
     pub tenant: Tenant,
     pub rights: Rights,
-    /// The credential that grants the rights. `None` for operators, and for all callers while access control
-    /// is off.
+    /// The credential that grants the rights, or the issuer's key that has signed the token. `None` for operators and
+    /// anonymous callers, and while access control is off.
     pub credential: Option<CredentialId>,
     /// When the caller's token expires.
     pub expires_at: Option<WallTime>,
@@ -189,8 +189,8 @@ impl Node {
         {
             return Err(RequestError::NotServing { reason: "the policy has changed: connect again".into() });
         }
-        if principal.credential.is_some_and(|id| self.credential(id).is_none()) {
-            return outdated("the token was revoked");
+        if let Some(id) = principal.credential.filter(|id| self.credential(*id).is_none()) {
+            self.cluster.issuers.check(id, now.wall).unwrap_or_else(|| outdated("the token was revoked"))?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use shoal_protocol::time::{Calendar, Day, Instant, Now, WallTime};
 use shoal_storage::rules::Rule;
 
 use super::clocks::Clocks;
+use crate::cluster::issuers::IssuerKeys;
 use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
@@ -27,6 +28,7 @@ pub(super) struct ClusterState {
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     /// The access policy of the durable cluster metadata.
     pub(super) policy: Arc<Policy>,
+    pub(super) issuers: IssuerKeys,
     pub(super) peers: Membership,
     pub(super) quotas: Quotas,
 }
@@ -51,7 +53,7 @@ pub(super) struct Membership {
 }
 
 impl ClusterState {
-    pub(super) fn new(me: NodeId, metadata: ClusterMetadata, gossip: Gossip, now: Now) -> Self {
+    pub(super) fn new(me: NodeId, metadata: ClusterMetadata, gossip: Gossip, stored_keys: &[u8], now: Now) -> Self {
         let peers = Membership {
             gossip,
             linked: BTreeMap::new(),
@@ -67,6 +69,7 @@ impl ClusterState {
             rings: None,
             replaced: BTreeMap::new(),
             policy: Arc::default(),
+            issuers: IssuerKeys::open(stored_keys),
             peers,
             quotas: Quotas::default(),
         }

@@ -9,6 +9,7 @@ use shoal_storage::{CellId, StoreEffect};
 
 use super::{ConnectionId, LinkId, Parcel, Traced};
 use crate::admission::Reservation;
+use crate::cluster::issuers::KeyFetch;
 
 /// Work for the host.
 #[derive(Debug)]
@@ -54,6 +55,8 @@ pub enum Effect {
     /// End the connections of all clients. They date their writes by the time of their welcome, and this node's time
     /// has jumped since.
     TimeJumped,
+    /// Fetch the keys of an issuer. The outcome comes back as `Input::IssuerKeys`.
+    FetchIssuerKeys(KeyFetch),
     /// News of a request to a replica. Only nodes that are traced report it.
     Traced(Traced),
     /// Work for a storage engine.

@@ -9,6 +9,7 @@ use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
 use shoal_storage::{CellId, StoreDone};
 
 use super::{Caller, WorkerId};
+use crate::cluster::issuers::FetchedKeys;
 
 /// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,6 +88,10 @@ pub enum Input {
         seed: String,
         reason: String,
     },
+    /// An `Effect::FetchIssuerKeys` has ended.
+    IssuerKeys(FetchedKeys),
+    /// A token has named a key that the issuer with this URL may have published since the last fetch.
+    IssuerKeyMissing { url: String },
     /// Another node refuses this process, because another process runs under the same node id.
     DuplicateNode,
     /// Another node has sent a request.

@@ -207,6 +207,7 @@ impl Node {
         self.hold(now, out);
         self.follow_repair_rate(now, out);
         self.follow_quotas(now.instant);
+        self.follow_issuers();
         self.notify_leases(now, leases::Input::MetadataChanged, out);
         self.run_rebalancing(now, rebalancing::Input::Changed, out);
         self.run_gc(now, gc::Input::Changed, out);

@@ -137,6 +137,8 @@ impl Node {
                 clock_step_ms: self.cluster.peers.clocks.large_step_ms(),
                 calendar_ahead_days: self.config.limits.tombstone_gc.days_ahead(today, wall),
                 failed_seeds: &self.cluster.peers.failed_seeds,
+                issuers: &self.cluster.issuers,
+                wall,
             },
             stores: self.cells.metrics(now),
             coordinators: self.workers.iter().map(|(_, worker)| &worker.coordinator).collect(),

@@ -123,6 +123,7 @@ impl Rig {
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }
                 | Effect::TimeJumped
+                | Effect::FetchIssuerKeys(_)
                 | Effect::Traced(_)
                 | Effect::Store { .. } => {}
             }

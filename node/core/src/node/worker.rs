@@ -274,6 +274,8 @@ impl WorkerRun<'_> {
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }
+            | Input::IssuerKeys(_)
+            | Input::IssuerKeyMissing { .. }
             | Input::DuplicateNode => cx.pass(PassedWork::Input(input)),
         }
     }

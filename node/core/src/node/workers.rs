@@ -77,6 +77,8 @@ impl Node {
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }
+            | Input::IssuerKeys(_)
+            | Input::IssuerKeyMissing { .. }
             | Input::DuplicateNode => None,
         }
     }
@@ -101,7 +103,9 @@ impl Node {
                 self.worker_of_request(request_id)
             }
             Effect::Store { cell, .. } => self.cells.worker_of(cell),
-            Effect::Gossip { .. } | Effect::Learn { .. } | Effect::TimeJumped => WorkerId::FIRST,
+            Effect::Gossip { .. } | Effect::Learn { .. } | Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {
+                WorkerId::FIRST
+            }
         };
         Addressed::Effect(to, effect)
     }

@@ -122,6 +122,7 @@ impl<T: Copy> ReportView<'_, T> {
         metrics.extend(self.gc_metrics().map(|(name, metric)| (name.to_owned(), metric)));
         metrics.extend(self.repair_metrics(now, progress));
         metrics.extend(self.quotas.metrics().map(|(name, metric)| (name.to_owned(), metric)));
+        metrics.extend(self.health.issuers.metrics(self.health.wall).map(|(name, metric)| (name.to_owned(), metric)));
         metrics.extend(allocations);
         metrics.extend(self.handoff_metrics(now).map(|(name, metric)| (name.to_owned(), metric)));
         metrics

@@ -53,6 +53,7 @@ impl<T: Copy> ReportView<'_, T> {
     fn shared_warnings(&self, now: Instant, audience: Audience) -> Vec<String> {
         let mut warnings = Vec::from_iter(salvage_warning(self.view.own.name, &self.view.state.salvage));
         warnings.extend(self.stall_warnings(now));
+        warnings.extend(self.health.issuers.warnings(self.view.own.name, self.health.wall));
         warnings.extend(self.collection_warnings(audience));
         warnings
     }

@@ -7,9 +7,11 @@ use shoal_protocol::healing::{Amount, GcReport};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
 use shoal_protocol::member::{Presence, StoreLease};
 use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::time::WallTime;
 use shoal_storage::{DiskSpace, IndexStats, Memory, RowCounts, SizedCollection, WriteVolume};
 
 use crate::admission::Budget;
+use crate::cluster::issuers::IssuerKeys;
 use crate::cluster::metadata::ClusterMetadata;
 use crate::cluster::rebalancing::Rebalancing;
 use crate::cluster::ring::Rings;
@@ -101,6 +103,9 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) calendar_ahead_days: Option<u16>,
     /// Configured seeds that could not be reached, each with the last error.
     pub(crate) failed_seeds: &'a BTreeMap<String, String>,
+    pub(crate) issuers: &'a IssuerKeys,
+    /// The node's time, by which the keys of issuers age.
+    pub(crate) wall: WallTime,
 }
 
 /// The metrics of all stores and their replicas together.

@@ -62,6 +62,7 @@ where
 
         let features = hello.features;
         let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
+        credentials.charge_verification();
         let arrival = Rc::clone(&outbox);
         let verdict = sender
             .request(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })

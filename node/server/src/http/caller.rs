@@ -46,6 +46,7 @@ impl HttpCaller {
         let credentials =
             PresentedCredentials::on(Some(Arc::clone(&link.permit)), bearer_token(headers), link.is_private);
         site.web.cache.recall(&credentials, site.web.time.now());
+        credentials.charge_verification();
         Self { site: Arc::clone(site), credentials, name, held: RequestMemory::default() }
     }
 

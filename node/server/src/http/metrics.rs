@@ -309,6 +309,8 @@ const FAMILIES: &[Family] = &[
         "Partitions that were fully verified",
         &[(&[], "scrub_partitions")],
     ),
+    family("issuer_fetches", MetricKind::Counter, "Fetches of an issuer's keys", &[(&[], "issuer_fetches")]),
+    family("issuer_fetch_failures", MetricKind::Counter, "Failed fetches of keys", &[(&[], "issuer_fetch_failures")]),
     family("log_dropped_lines", MetricKind::Counter, "Lines that the log has dropped", &[(&[], "log_dropped_lines")]),
     family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
 ];

@@ -215,6 +215,12 @@ pub(crate) fn poll_step() -> Poll<()> {
     if poll.is_stopped { Poll::Pending } else { Poll::Ready(()) }
 }
 
+/// Charges the current task for work that it causes in the event loop.
+pub(crate) fn spend(time: Duration) {
+    let count = time.subsec_nanos() / STEP.subsec_nanos();
+    CURRENT.set(CURRENT.get().map(|poll| TimedPoll { steps_count: poll.steps_count + count, ..poll }));
+}
+
 /// Waits until the current task may take a step.
 pub(crate) async fn step() {
     poll_fn(|_| poll_step()).await;

@@ -419,6 +419,7 @@ impl EventLoop<'_> {
                 self.connections.drop_peer_call(link, request);
             }
             Effect::TimeJumped => self.order(LoopOrder::DismissClients),
+            Effect::FetchIssuerKeys(fetch) => self.fetch_issuer_keys(fetch),
             Effect::Traced(traced) => self.tracer.traced(traced, self.common.node.clock.now().instant),
             Effect::Gossip { to, parcel } => self.gossip(to, parcel),
             Effect::Learn { member } => self.learn(member, None),

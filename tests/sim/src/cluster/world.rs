@@ -427,7 +427,7 @@ impl World {
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
                 // Simulated clients keep their own clocks.
-                Effect::TimeJumped => {}
+                Effect::TimeJumped | Effect::FetchIssuerKeys(_) => {}
                 Effect::Store { cell, effect } => self.store(node, cell, effect),
             }
         }

@@ -8,6 +8,13 @@ export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const logIn = (token) => sessionStorage.setItem(TOKEN, token);
 export const logOut = () => sessionStorage.removeItem(TOKEN);
 
+// The link that `shoal dev --policy` prints brings a token.
+const linked = globalThis.location?.hostname === '127.0.0.1' && location.hash.match(/^#token=([\w-]+)$/);
+if (linked) {
+  logIn(linked[1]);
+  history.replaceState(null, '', location.pathname);
+}
+
 // A request that failed. The status is 0 if the node did not respond. That for an absent key can have a context.
 export class Refusal extends Error {
   constructor(status, { code, detail, command }, context) {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use shoal_core::admission::Account;
+use shoal_core::cluster::issuers::KeyFetch;
 use shoal_core::node::{Caller, ConnectionId, Input, LinkId, Principal};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientHello, ClientRequest, ClientResponse, KeyspaceRequest, SessionGrant, Welcome};
@@ -16,10 +17,13 @@ use shoal_protocol::id::{Actor, NodeId, RequestId, Tenant};
 use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::{Instant, Now};
+use tokio::task::spawn_local;
 use tracing::{debug, info, warn};
 
 use super::{EventLoop, StopStage, stopping};
-use crate::auth::PresentedCredentials;
+use crate::auth::issued::IssuerLookup;
+use crate::auth::{PresentedCredentials, jwks};
+use crate::connection::event::Event;
 use crate::connection::gossip::GossipLink;
 use crate::connection::outbox::Outbox;
 use crate::runtime::mail::LoopOrder;
@@ -77,6 +81,7 @@ impl EventLoop<'_> {
         let is_new = credentials.principal().is_none();
         self.common.authenticator.admit_anonymous(credentials, self.node.read().policy());
         let mut is_unknown = false;
+        let mut issuers = IssuerLookup::new(self.node.read().policy(), self.node.read().issuer_keys());
         let found = self.common.authenticator.recognize(
             credentials,
             |id| {
@@ -84,8 +89,13 @@ impl EventLoop<'_> {
                 is_unknown = known.is_none();
                 known
             },
+            &mut issuers,
             now.wall,
         );
+        is_unknown |= issuers.has_used_policy && found.is_err();
+        if let Some(url) = issuers.to_fetch {
+            self.node.handle(Input::IssuerKeyMissing { url });
+        }
         if is_new {
             self.common.web.cache.keep_principal(credentials);
         }
@@ -104,6 +114,13 @@ impl EventLoop<'_> {
     pub(super) fn check_tokens(&mut self, began: Instant) {
         let node = self.node.read();
         self.token_checks.run_if_due(began, node.policy(), |principal| node.check_proof(self.node.now(), principal));
+    }
+
+    pub(super) fn fetch_issuer_keys(&self, fetch: KeyFetch) {
+        let sender = self.sender.clone();
+        spawn_local(
+            async move { sender.send(Event::Input(Input::IssuerKeys(jwks::fetch(fetch).await))).await.is_ok() },
+        );
     }
 
     /// Counts an action that is no request, such as a hello, for the rate of a credential.

@@ -1,0 +1,17 @@
+# Adds the development login, and applies a policy (docs/login.md#the-development-login):
+#
+#   SHOAL_POLICY=./policy.toml docker compose -f docker-compose.yml -f docker-compose.login.yml up --build
+#
+# Every program of this machine can then log in as any user. A real provider needs only `shoal policy apply`.
+
+services:
+  login:
+    build: { context: ., target: "${SHOAL_BUILD_TARGET:-runtime}" }
+    image: "shoal:${SHOAL_TAG:-dev}"
+    command: [dev, login, --policy, /policy.toml, --listen, "0.0.0.0:7399", --via, "n1:7400"]
+    restart: unless-stopped
+    depends_on: { n1: { condition: service_healthy } }
+    healthcheck: { disable: true }
+    ports: ["127.0.0.1:7399:7399"]
+    volumes: ["secret:/secret:ro", "${SHOAL_POLICY:?the path of a policy, such as ./policy.toml}:/policy.toml:ro"]
+    networks: [edge]
