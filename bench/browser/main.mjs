@@ -8,6 +8,7 @@ import { readdirSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { browser } from '../../client-wasm/npm/test/cluster.mjs';
+import { large } from './large.mjs';
 import { Pouch } from './pouchdb.mjs';
 import { Shoal } from './shoal.mjs';
 import { sizes } from './sizes.mjs';
@@ -16,13 +17,14 @@ const { positionals, values } = parseArgs({
   allowPositionals: true,
   options: {
     rounds: { type: 'string', default: '5' },
-    documents: { type: 'string', default: '18000' },
+    documents: { type: 'string' },
     changes: { type: 'string', default: '100' },
     seconds: { type: 'string', default: '2' },
   },
 });
+values.documents ??= positionals[0] === 'large' ? 50_000 : 18_000;
 const [rounds, documents, changes, seconds] = ['rounds', 'documents', 'changes', 'seconds'].map((name) => Number(values[name]));
-const COMMANDS = { sizes, sync, operations };
+const COMMANDS = { sizes, sync, operations, large: () => large({ rounds, documents, changes }, median) };
 
 // Returns documents of a task list, each with about 250 bytes of JSON.
 function written(count, version) {

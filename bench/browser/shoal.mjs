@@ -24,34 +24,36 @@ export class Shoal {
 
   async first() {
     const began = performance.now();
-    const { connect } = await import('/shoal/index.js');
-    const shoal = await connect();
-    const app = await shoal.keyspace('app');
-    const docs = await app.collection('docs').sync();
-    const { length } = docs.scan();
+    const { open } = await import('/shoal/index.js');
+    const shoal = open();
+    const docs = await shoal.collection('app/docs').loaded();
+    const all = docs.live();
+    await all.until(() => all.isSettled);
+    const { length } = all.value;
     const shown = performance.now() - began;
     // Writes are stored in order. When this one is durable, all earlier ones are, too.
-    await app.collection('marks').flag('kept').enable();
+    await shoal.collection('app/marks').flag('kept').enable();
     return { count: length, shown, kept: performance.now() - began };
   }
 
   async again({ keys, version }) {
     const began = performance.now();
-    const { connect } = await import('/shoal/index.js');
-    const shoal = await connect();
-    const app = await shoal.keyspace('app');
-    const docs = await app.collection('docs').sync();
-    const { length } = docs.scan();
+    const { open } = await import('/shoal/index.js');
+    const shoal = open();
+    const docs = await shoal.collection('app/docs').loaded();
+    const all = docs.live();
+    await all.until(() => all.isSettled);
+    const { length } = all.value;
     const shown = performance.now() - began;
     const changed = keys.map((key) => docs.register(key));
-    await docs.live().until(() => changed.every(({ value }) => value.version === version));
+    await docs.until(() => changed.every(({ value }) => value.version === version));
     return { count: length, shown, current: performance.now() - began };
   }
 
   async operations() {
-    const { connect } = await import('/shoal/index.js');
-    const app = await (await connect()).keyspace('app');
-    const [held, distant] = [await app.collection('held').sync(), app.collection('distant')];
+    const { open } = await import('/shoal/index.js');
+    const shoal = open();
+    const [held, distant] = [await shoal.collection('app/held').loaded(), shoal.collection('app/distant', { keep: false })];
     globalThis.operations = {
       keep: (key, value) => held.register(key).put(value),
       write: (key, value) => distant.register(key).put(value).acked,

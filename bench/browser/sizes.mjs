@@ -12,7 +12,7 @@ import { brotliCompressSync } from 'node:zlib';
 import { build } from 'esbuild';
 
 const packages = createRequire(import.meta.url);
-const CLIENT = new URL('../../client-wasm/npm/dist/', import.meta.url).pathname;
+export const CLIENT = new URL('../../client-wasm/npm/dist/', import.meta.url).pathname;
 
 const CLIENTS = [
   { name: 'Shoal', entry: `export * from '${CLIENT}index.js'`, wasm: `${CLIENT}engine_bg.wasm` },
@@ -56,7 +56,7 @@ export async function sizes() {
   return lines;
 }
 
-async function bundle(contents) {
+export async function bundle(contents) {
   const { outputFiles } = await build({
     stdin: { contents, resolveDir: import.meta.dirname },
     bundle: true,

@@ -21,6 +21,7 @@ mod held;
 mod journal;
 mod minting;
 mod outbox;
+mod pages;
 mod reading;
 mod responses;
 mod seen;
@@ -31,10 +32,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceInfo, SessionGrant};
+use shoal_protocol::client::{ClientResponse, DataRequest, KeyspaceInfo, Row, SessionGrant};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, RequestId};
-use shoal_protocol::object::{Object, Operation, ValidationError};
+use shoal_protocol::object::{Operation, ValidationError};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Day, Hlc, Instant, Now, WallTime};
 
@@ -47,6 +48,7 @@ use minting::Minter;
 pub use minting::Witness;
 use outbox::Outbox;
 pub use outbox::{EntryId, Failure};
+pub use pages::Blob;
 pub use reading::{GivenUp, NotAvailableOffline, Reading};
 pub use store::StoreError;
 
@@ -109,7 +111,7 @@ pub enum Input {
         request: RequestId,
         response: Result<ClientResponse, RequestError>,
     },
-    /// A subscription sent the state of one key.
+    /// A node sent the states of some keys.
     Told(Told),
     /// A subscription has sent the whole collection.
     CaughtUp {
@@ -130,7 +132,8 @@ pub enum Input {
 }
 
 /// One task for the host. Effects must be performed in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(PartialEq, Eq))]
 pub enum Effect {
     /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until then
     /// there is no other commit.
@@ -154,9 +157,11 @@ pub enum Effect {
     Unwatch(Collection),
     /// Close the connection and open another one, with the session that `Replica::session` returns now.
     Reconnect,
-    /// A read of this place may give another result than before.
+    /// A place that has or had open writes may show another state than before.
     Changed(Place),
-    /// The collection became complete, or is no longer held.
+    /// The page with this start was written or removed.
+    PageChanged(Place),
+    /// The collection became held or complete, or is no longer held.
     CollectionChanged(Collection),
     /// The state of a local write changed.
     Resolved {
@@ -189,18 +194,26 @@ pub enum Basis {
     Document(Option<Context>),
 }
 
-/// The state of one key, as a node sent it.
+/// The states of some keys of a collection, as a node sent them.
 #[derive(Clone, Debug)]
 pub struct Told {
-    pub place: Place,
-    /// The object; vacant if the key was deleted.
-    pub object: Object,
-    /// The object's sealed context.
-    pub context: EncodedContext,
-    /// The object has all that is left of the actors that ended by this day.
+    pub collection: Collection,
+    /// The object of a deleted key is vacant.
+    pub rows: Vec<Row>,
+    /// The objects have all that is left of the actors that ended by this day.
     pub horizon: Day,
-    /// Where the subscription continues after this key; `None` if the node has not said so yet.
+    /// Where the subscription continues after these keys; `None` if the node has not said so yet.
     pub cursor: Option<Bytes>,
+}
+
+impl Told {
+    /// Returns the state of one key.
+    #[must_use]
+    pub fn one(place: &Place, object: Bytes, context: EncodedContext, horizon: Day) -> Self {
+        let Place { collection, key, .. } = place.clone();
+        let rows = vec![Row { collection, key, object, context: Some(context) }];
+        Self { collection: Collection::of(place), rows, horizon, cursor: None }
+    }
 }
 
 /// Outcome of a local write. `Durable` is followed by an acknowledgement or by `GivenUp`; the other outcomes are final.
@@ -288,6 +301,10 @@ impl Replica {
             Input::Tick => self.delivery.tick(now.instant),
         }
 
+        for start in self.held.pages.take_changed() {
+            self.journal.note(Record::Page(start.clone()));
+            out.push(Effect::PageChanged(start));
+        }
         self.bind_waiting(now, out);
         self.commit(now.instant, out);
         self.send(out);

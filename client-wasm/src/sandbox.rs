@@ -28,9 +28,6 @@ use shoal_protocol::object::{Conflict, Limits, Object, floors_known, validate};
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 
-use crate::plain::{self, Plain};
-use crate::replica::Reading;
-
 /// A cluster of one node without a disk.
 #[derive(Debug)]
 pub struct Sandbox {
@@ -137,17 +134,11 @@ impl Sandbox {
     }
 
     /// Returns the readings of all keys of a keyspace, on which the package evaluates queries.
-    pub fn readings(&self, keyspace: &str, wall: WallTime) -> impl Iterator<Item = (&Place, Plain)> {
+    pub fn readings(&self, keyspace: &str) -> impl Iterator<Item = (&Place, &Object, Conflict)> {
         let info = self.keyspaces.values().find(|info| info.name.as_str() == keyspace);
         self.objects.iter().filter_map(move |(place, object)| {
             let conflict = info.filter(|info| info.id == place.keyspace)?.spec.conflict;
-            let reading = Reading {
-                object: object.clone(),
-                context: Context::default(),
-                is_pending: false,
-                last_writes: Vec::new(),
-            };
-            Some((place, plain::reading(&reading, conflict, wall)))
+            Some((place, object, conflict))
         })
     }
 
@@ -346,6 +337,7 @@ mod tests {
                     | Action::HangUp(_)
                     | Action::Welcomed(_)
                     | Action::Changed(_)
+                    | Action::PageChanged(_)
                     | Action::CollectionChanged(_)
                     | Action::Subscription(..)
                     | Action::CheckToken(_)

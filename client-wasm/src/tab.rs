@@ -44,7 +44,8 @@ pub struct Tab {
 }
 
 /// One task for the host. Actions must be performed in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(PartialEq, Eq))]
 pub enum Action {
     /// Write all records in one durable transaction, then report `Input::Committed` or `Input::CommitFailed`.
     Commit(Vec<StoredRecord>),
@@ -57,9 +58,11 @@ pub enum Action {
     HangUp(Option<RequestError>),
     /// This node accepted the connection.
     Welcomed(NodeId),
-    /// A read of this place may give another result than before.
+    /// A place that has or had open writes may show another state than before.
     Changed(Place),
-    /// The collection became complete, or is no longer held.
+    /// The page with this start was written or removed.
+    PageChanged(Place),
+    /// The collection became held or complete, or is no longer held.
     CollectionChanged(Collection),
     /// The state of a held collection's subscription.
     Subscription(Collection, SubscriptionState),
@@ -327,6 +330,7 @@ impl Tab {
                 Effect::Unwatch(collection) => self.unsubscribe(&collection),
                 Effect::Reconnect => self.hang_up(now, None, out),
                 Effect::Changed(place) => out.push(Action::Changed(place)),
+                Effect::PageChanged(start) => out.push(Action::PageChanged(start)),
                 Effect::CollectionChanged(collection) => out.push(Action::CollectionChanged(collection)),
                 Effect::Resolved { write, outcome } => out.push(Action::Resolved { write, outcome }),
             }
@@ -395,11 +399,10 @@ impl Tab {
                 (query, Ok(QueryResult::Keyspace))
             }
             (RequestPurpose::Object(query, place), Ok(ClientResponse::Got(got))) => {
-                let Ok(object) = Object::decode_shared(&got.object) else {
+                if Object::decode_shared(&got.object).is_err() {
                     return out.push(Action::Responded { query, response: Err(QueryError::Senseless) });
-                };
-                let told =
-                    Told { place: place.clone(), object, context: got.context, horizon: got.horizon, cursor: None };
+                }
+                let told = Told::one(&place, got.object, got.context, got.horizon);
                 self.handle(now, Input::Told(told), out);
                 let reading = self.replica.fetched(&place);
                 (query, Ok(QueryResult::Object(place, Box::new(reading))))

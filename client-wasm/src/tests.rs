@@ -10,7 +10,7 @@ const COLLECTION: &str = include_str!("../npm/src/collection.js");
 const DECLARATIONS: &str = include_str!("../npm/src/index.d.ts");
 const HANDLES: &str = include_str!("../npm/src/handles.js");
 const PREVIEW: &str = include_str!("../npm/src/preview.js");
-const VIEWS: &str = include_str!("../npm/src/views.js");
+const VIEWS: &str = include_str!("../npm/src/object.js");
 
 /// Returns the text between the first `start` and the next `end`.
 fn between<'a>(source: &'a str, start: &str, end: &str) -> &'a str {

@@ -3,14 +3,17 @@
 //! Shape: three writers apply operations of every type to their own copies, and sometimes merge another copy. At
 //! the end all copies are merged. The digests of a hundred histories are added up to one number. `traces.txt` lists
 //! these numbers. Tests compare them with the results of native code and of the module.
+//! `sample` has the same purpose for the views that JavaScript reads from these bytes.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use shoal_client::value::latest_expiry;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::object::{Conflict, ContentType, Patch, View};
 use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Object, Operation, Value, bind, merge, own_total};
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Hlc, WallTime};
 
 /// Returns the sum of the digests of a group of histories.
 #[must_use]
@@ -19,7 +22,70 @@ pub fn group(number: u64) -> u128 {
     seeds.fold(0, |sum: u128, seed| sum.wrapping_add(history(seed).0))
 }
 
+/// Returns a random object with conflicts, bases and expiries, and its view at the time 2 as JSON.
+#[must_use]
+pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
+    let object = merged(seed, &|below| {
+        let bytes = SAMPLE_VALUES[below(SAMPLE_VALUES.len() as u64) as usize];
+        let content_type = if below(9) == 0 { ContentType::new("a/b").unwrap_or_default() } else { ContentType::Json };
+        let expires_at = Some(WallTime(below(12))).filter(|at| at.0 < 5);
+        let value = Value { content_type, bytes: bytes.into(), expires_at };
+        let number = below(u64::MAX) as i64 >> (8 * below(8));
+        let field = ["", "a", "b", "__proto__", "é"][below(5) as usize].to_owned();
+        let inner = match below(9) {
+            0 => return operation(below, 0),
+            1 => {
+                let whole = Patch::whole(vec![(vec![field], Operation::Put { value })]);
+                let mut whole = whole.map_or(Operation::Delete, Operation::Patch);
+                whole.expire_by_default(expires_at);
+                return whole;
+            }
+            2 => operation(below, 1),
+            3 | 4 => Operation::CounterAdd { by: number },
+            5 => Operation::SetAdd { element: Element::Int(number) },
+            _ => Operation::Put { value },
+        };
+        Operation::MapUpdate { field, operation: Box::new(inner) }
+    });
+    let view = json(&object.view(conflict, WallTime(2)));
+    (object, format!("[{view}]"))
+}
+
+/// Writes a pair of type and content for each type of a view.
+fn json(view: &View) -> String {
+    fn list<T>(items: impl IntoIterator<Item = T>, write: impl Fn(T) -> String) -> String {
+        items.into_iter().map(write).collect::<Vec<_>>().join(",")
+    }
+    let value = |value: &Value| format!("[{:?},{:?}]", value.content_type.name(), &value.bytes[..]);
+    let element = |element: &Element| match element {
+        Element::Text(text) => format!("{text:?}"),
+        Element::Int(number) => number.to_string(),
+        Element::Bytes(bytes) => format!("{:?}", &bytes[..]),
+    };
+    let field = |(name, views): (&String, &Vec<View>)| format!("[{name:?},[{}]]", list(views, json));
+    match view {
+        View::Absent => String::new(),
+        View::Register { values } => {
+            format!("[\"register\",[{}],{}]", list(values, value), latest_expiry(values).unwrap_or_default().0)
+        }
+        View::Flag(is_on) => format!("[\"flag\",{is_on}]"),
+        View::Set(elements) => format!("[\"set\",[{}]]", list(elements, element)),
+        View::Counter(sum) => format!("[\"counter\",{sum}]"),
+        View::Map(fields) => format!("[\"map\",[{}]]", list(fields, field)),
+        View::Conflict(views) => list(views, json),
+    }
+}
+
 fn history(seed: u64) -> Digest {
+    let joined = merged(seed, &|below| operation(below, 0));
+    let place = Place { keyspace: KeyspaceId(seed), collection: "".into(), key: "".into() };
+    Digest::of_encoded(&DigestKey([1; 32]), &place, &joined.encode())
+}
+
+/// Returns a random number below its argument.
+type Below<'a> = &'a mut dyn FnMut(u64) -> u64;
+
+fn merged(seed: u64, operation: &dyn Fn(Below<'_>) -> Operation) -> Object {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut below = move |end: u64| rng.next_u64() % end;
     let mut writers: [(Object, u64); 3] = Default::default();
@@ -32,7 +98,7 @@ fn history(seed: u64) -> Digest {
             continue;
         }
 
-        let operation = operation(&mut below, 0);
+        let operation = operation(&mut below);
         let (object, last) = &mut writers[writer];
         let actor = Actor::session(20_000, writer as u64 + 1);
         let own = operation.counter_path().map(|path| own_total(object, actor, &path));
@@ -45,12 +111,10 @@ fn history(seed: u64) -> Digest {
         }
     }
 
-    let joined = writers.iter().fold(Object::default(), |joined, (object, _)| merge(&joined, object));
-    let place = Place { keyspace: KeyspaceId(seed), collection: "".into(), key: "".into() };
-    Digest::of_encoded(&DigestKey([1; 32]), &place, &joined.encode())
+    writers.iter().fold(Object::default(), |joined, (object, _)| merge(&joined, object))
 }
 
-fn operation(below: &mut impl FnMut(u64) -> u64, depth: u8) -> Operation {
+fn operation(below: Below<'_>, depth: u8) -> Operation {
     let value = Value::json(below(1_000).to_string());
     let element = match below(3) {
         0 => Element::Int(below(5) as i64 - 2),
@@ -81,6 +145,20 @@ fn operation(below: &mut impl FnMut(u64) -> u64, depth: u8) -> Operation {
 /// Number of histories in a group.
 const GROUP_SEEDS: u64 = 100;
 const STEPS: u32 = 40;
+const SAMPLE_VALUES: [&[u8]; 12] = [
+    b"7",
+    b" -7 ",
+    b"7.0",
+    b"9223372036854775807",
+    b"9223372036854775808",
+    br#"["e.", 1, 1]"#,
+    b"[1e1]",
+    br#"["\ud83d"]"#,
+    b"[]",
+    b"\"\xff\"",
+    br#"{"a": null}"#,
+    &[b'x'; 300],
+];
 
 #[cfg(test)]
 mod tests {

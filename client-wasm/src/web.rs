@@ -3,7 +3,7 @@
 //! Shape: JavaScript calls a method for each event, and gets the actions to perform. They are an array of
 //! arrays, each with an action's name and its arguments. Rust never calls JavaScript back.
 //! Bytes are `Uint8Array`s. All other values are JavaScript strings, which need less code on both sides than
-//! `str`. A reading is an array of JSON text and the bytes that the text refers to (`plain`). A place is an
+//! `str`. Objects cross in their canonical encoding, which `npm/src/object.js` reads. A place is an
 //! array of keyspace, collection and key. Keyspaces are identified by name, so a page continues with the new
 //! one if a keyspace is dropped and created again.
 //! Source: docs/decisions/0024. `npm/src/leader.js` performs the actions.
@@ -14,12 +14,14 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout};
 use shoal_protocol::codec;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::object::{Conflict, ContentType, DEPTH_MAX, Element, Operation, OperationKind, Patch, Value};
+use shoal_protocol::object::{
+    Conflict, ContentType, DEPTH_MAX, Element, Object, Operation, OperationKind, Patch, Value,
+};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::*;
 
-use crate::plain::{self, Plain, unhex};
+use crate::plain::{self, Plain};
 use crate::replica::{
     Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table,
     WriteError, WriteId,
@@ -175,9 +177,9 @@ impl Engine {
             let field = path.get(at).as_string().unwrap_or_default();
             operation = Operation::MapUpdate { field, operation: Box::new(operation) };
         }
-        // An empty text is the context of a reading without an object, which has seen nothing.
-        let seen = |context: String| unhex(&context).and_then(|context| codec::decode(&context).ok());
-        let context = change.get(3).as_string().map(|context| seen(context).unwrap_or_default());
+        // A context is the beginning of an object. That of a reading without an object is empty, and has seen nothing.
+        let context = Some(change.get(3)).filter(|context| !context.is_undefined());
+        let context = context.map(|head| Object::context_in(&Uint8Array::new(&head).to_vec()).unwrap_or_default());
         let basis = if is_patch || form == "document" {
             Basis::Document(context)
         } else {
@@ -197,23 +199,33 @@ impl Engine {
         self.act(|tab, now, out| tab.handle(now, Input::Discard(EntryId(entry.into())), out))
     }
 
-    /// Returns the state of a key (`plain::reading`), or `undefined` if this replica does not know it.
+    /// Returns the reading of a held key that has open writes, otherwise `undefined`.
     #[must_use]
     pub fn read(&self, place: Array) -> JsValue {
         let read = || {
             let place = self.place(&place).ok()?;
-            let reading = self.tab.replica().read(&place).ok()?;
+            let reading = self.tab.replica().read_pending(&place)?;
             Some(self.shown(place.keyspace, &reading))
         };
         read().into()
     }
 
-    /// Returns the keys of a collection, or nothing if the collection was never complete here.
+    /// Describes a collection: whether it is complete, and the number of its `Conflict`. With `is_whole`, also its pages
+    /// as pairs of start and bytes, and the keys that have open writes. Returns nothing for an unknown keyspace.
     #[must_use]
-    pub fn keys(&self, place: Array) -> Option<Array> {
-        let collection = Collection::of(&self.place(&place).ok()?);
-        let keys = self.tab.replica().keys(&collection).ok()?;
-        Some(keys.iter().filter_map(|key| utf8(key)).map(JsValue::from).collect())
+    pub fn collection(&self, place: Array, is_whole: bool) -> Option<Array> {
+        let (replica, collection) = (self.tab.replica(), Collection::of(&self.place(&place).ok()?));
+        let (pages, keys) = (Array::new(), Array::new());
+        if is_whole {
+            for (start, page) in replica.pages(&collection) {
+                pages.push(&array(&[bytes(&start.key), page.into()]));
+            }
+            for place in replica.pending_in(&collection) {
+                keys.push(&utf8(&place.key)?.into());
+            }
+        }
+        let conflict = self.conflict(collection.keyspace) as u8;
+        Some(array(&[replica.is_complete(&collection).into(), conflict.into(), pages.into(), keys.into()]))
     }
 
     /// Returns the known keyspaces as JSON, with `name`, `layout`, and `conflict` if that is `delete_wins`.
@@ -280,9 +292,20 @@ impl Engine {
         self.keyspace(keyspace).map(|info| info.name.as_str())
     }
 
-    /// Returns a reading as the page sees it now.
+    /// Converts a reading: its object, the number of its `Conflict`, the time, its context, whether it is pending, and then
+    /// its last writes.
     fn shown(&self, keyspace: KeyspaceId, reading: &Reading) -> Array {
-        plain_array(plain::reading(reading, self.conflict(keyspace), self.tab.replica().time(now().wall)))
+        let shown = array(&[
+            bytes(&reading.object.encode()),
+            (self.conflict(keyspace) as u8).into(),
+            self.time().into(),
+            bytes(&Object::of_context(reading.context.clone()).encode()),
+            reading.is_pending.into(),
+        ]);
+        for write in &reading.last_writes {
+            shown.push(&(write.0 as f64).into());
+        }
+        shown
     }
 
     fn conflict(&self, keyspace: KeyspaceId) -> Conflict {
@@ -312,6 +335,11 @@ impl Engine {
             Action::Changed(place) => {
                 let (collection, key) = (utf8(&place.collection)?, utf8(&place.key)?);
                 array(&[text("changed"), text(self.name(place.keyspace)?), text(&collection), text(&key)])
+            }
+            Action::PageChanged(start) => {
+                let (keyspace, name) = (self.name(start.keyspace)?, utf8(&start.collection)?);
+                let page = self.tab.replica().page(&start).into();
+                array(&[text("page"), text(keyspace), text(&name), bytes(&start.key), page])
             }
             Action::CollectionChanged(collection) => {
                 let name = utf8(&collection.name)?;
@@ -423,14 +451,13 @@ fn failure(failure: &Failure) -> (&'static str, String) {
 fn stored(record: &Array) -> Option<StoredRecord> {
     let name = record.get(0).as_string()?;
     let table = TABLES.into_iter().find(|(known, _)| *known == name)?.1;
-    let part = |at| Bytes::from(Uint8Array::new(&record.get(at)).to_vec());
-    Some(StoredRecord { table, key: part(1), value: Some(part(2)) })
+    let key = Uint8Array::new(&record.get(1)).to_vec().into();
+    Some(StoredRecord { table, key, value: Some(record.get(2).unchecked_into()) })
 }
 
 fn record(StoredRecord { table, key, value }: &StoredRecord) -> Array {
     let name = TABLES.into_iter().find(|(_, known)| known == table).map_or("", |(name, _)| name);
-    let value = value.as_ref().map_or(JsValue::UNDEFINED, |value| bytes(value));
-    array(&[JsValue::from_str(name), bytes(key), value])
+    array(&[JsValue::from_str(name), bytes(key), value.as_ref().into()])
 }
 
 fn array(parts: &[JsValue]) -> Array {

@@ -1,6 +1,6 @@
 // Typed handles for an object, or for one field of a map. Reads are served from this tab's memory, and writes
 // show at once.
-// To add a data type: its handle and `TYPES` here, `VALUES` in `views.js`, `CHANGES` in `preview.js`, and the
+// To add a data type: its handle and `TYPES` here, `VALUES` in `object.js`, `CHANGES` in `preview.js`, and the
 // operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
 
 import { ShoalError } from './errors.js';

@@ -38,3 +38,29 @@ export const utf8 = (text) => (/[^\0-\x7f]/.test(text) ? binary(new TextEncoder(
 
 // Returns 128 random bits. Pages without https have no `randomUUID`.
 export const randomHex = () => crypto.getRandomValues(new Uint8Array(16)).reduce((text, byte) => text + (256 + byte).toString(16).slice(1), '');
+
+// Compares some bytes with a binary string. Returns a negative number, 0 or a positive one.
+export function compareBytes(bytes, start, end, text) {
+  for (let at = 0; at < text.length && start + at < end; at++) {
+    const difference = bytes[start + at] - text.charCodeAt(at);
+    if (difference) return difference;
+  }
+  return end - start - text.length;
+}
+
+const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
+// Up to this length, a loop is faster than a call of the decoder.
+const SHORT_BYTES = 48;
+
+// Returns the text of some bytes; nothing if they are not UTF-8.
+export function textOf(bytes, start, end) {
+  if (end - start <= SHORT_BYTES) {
+    const codes = new Array(end - start);
+    let bits = 0;
+    for (let at = start; at < end; at++) bits |= codes[at - start] = bytes[at];
+    if (bits < 128) return String.fromCharCode(...codes);
+  }
+  try {
+    return decoder.decode(bytes.subarray(start, end));
+  } catch {}
+}

@@ -5,14 +5,16 @@
 // performed here in order. All tabs speak to the leader in messages, also the leading one. After each call, the
 // leader reports all changes at once.
 
-import { Connection, TIMER_MAX_MS } from './connection.js';
+import { Connection } from './connection.js';
+import { binary } from './json.js';
+import { nextTask } from './observable.js';
 import { Parking } from './parking.js';
 
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
 const INBOX_PAUSE_MS = 1000;
-// A reading begins with the time at which one of its values expires; 0 if none does.
-const ENDS = /^{"ends":(\d+)/;
+// Bytes of pages in one message to another tab. Copying them takes a few milliseconds.
+const SLICE_BYTES = 1 << 20;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
@@ -27,8 +29,6 @@ export class Leader {
   #timer;
   // By collection: its keyspace, its name, and `live`, `behind`, or the code and message of an error.
   #subscriptions = new Map();
-  // By place: the timer that reads a place again when a value there expires.
-  #ends = new Map();
   // Writes of this tab that no commit includes yet.
   #unstored = [];
   // Resolves at the end of the last commit, to the writes of this tab that it has failed to store.
@@ -56,7 +56,7 @@ export class Leader {
   #changed = unchanged();
   status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
 
-  // `term` has its `number`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
+  // `term` has its `number`, its `tab`, `tell(message)`, which reaches all tabs, `post(write)` and `resign()`. `options`: urls, transport, token.
   constructor(engine, store, cluster, options, term) {
     this.#engine = engine;
     this.#store = store;
@@ -88,7 +88,7 @@ export class Leader {
   // fails, and the later ones. `mayDrain`: the caller keeps the lock until that promise resolves.
   stop(mayDrain) {
     this.#isStopped = true;
-    for (const timer of [this.#timer, ...this.#ends.values()]) clearTimeout(timer);
+    clearTimeout(this.#timer);
     this.#connection.stop();
     this.#parking.stop();
     const later = [...this.#unstored.splice(0), ...(this.#early?.splice(0) ?? [])];
@@ -235,50 +235,59 @@ export class Leader {
 
   // Reports everything that has changed since the last report.
   #report(status = {}) {
-    const { rows, collections, subscriptions } = this.#changed;
+    const { collections, subscriptions } = this.#changed;
     const pending = this.#engine.pending() + this.#parking.pending;
     if (pending < this.status.pending) this.#problems.write = null;
     const { storage, slow, inbox, connection, write } = this.#problems;
     const now = { ...this.status, ...status, pending, storage: storage ? 'failing' : 'ok', problem: storage ?? slow ?? inbox ?? connection ?? write ?? null };
     const isNew = this.#isOutboxNew() || Object.keys(now).some((name) => now[name] !== this.status[name]);
-    if (!isNew && rows.size + collections.size + subscriptions.length === 0) return;
+    if (!isNew && collections.size + subscriptions.length === 0) return;
     // Send waiting data first. Then the node can work while this tab reports thousands of rows.
     this.#connection.link?.flush();
     this.status = now;
     this.#changed = unchanged();
-    this.#tellOf({ type: 'changes', subscriptions, rows: [...rows.values()].map((place) => [...place, this.#read(place)]) }, [...collections.values()]);
+    this.#tellOf({ type: 'changes', subscriptions }, [...collections.values()].map((change) => this.#describe(change)));
   }
 
-  // `collections`: the collections whose rows are all sent.
   #tellOf(message, collections) {
-    const all = ([keyspace, name]) => {
-      const keys = this.#engine.keys([keyspace, name]);
-      return { keyspace, name, rows: keys?.map((key) => [key, this.#read([keyspace, name, key])]) };
-    };
-    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections: collections.map(all), outbox: this.#outbox(message.type === 'state'), status: this.status });
+    const skew = this.#engine.time() - Date.now();
+    this.#term.tell({ ...message, protocol: TAB_PROTOCOL, collections, skew, outbox: this.#outbox(message.type === 'state'), status: this.status });
   }
 
-  // Returns the reading of a place. When a value there expires, the place is reported again.
-  #read(place) {
-    // A value can expire while the engine reads.
-    const now = this.#engine.time();
-    const told = this.#engine.read(place);
-    const id = JSON.stringify(place);
-    clearTimeout(this.#ends.get(id));
-    this.#ends.delete(id);
-    const left = ENDS.exec(told?.[0])?.[1] - now;
-    if (left >= 0) {
-      const look = () => (this.changed(...place), this.#report());
-      this.#ends.set(id, setTimeout(look, Math.min(left + 1, TIMER_MAX_MS)));
-    }
-    return told;
+  // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
+  #describe({ place, isWhole, pages, keys }) {
+    const [isComplete, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
+    if (isWhole) [pages, keys] = [allPages.map(([start, bytes]) => [binary(start), bytes]), allKeys];
+    const pending = [...keys].map((key) => [key, this.#engine.read([...place, key])]);
+    return { keyspace: place[0], name: place[1], isWhole, isComplete, conflict, pages: [...pages], pending };
   }
 
   // Sends the current state to a tab that asks for some collections, and the outcomes of its open `writes`.
-  #welcome({ tab, collections, writes = [] }) {
+  // Another tab gets copies of the pages. Most go ahead in slices, and the state refers to them by number.
+  async #welcome({ tab, collections, writes = [] }) {
+    const describe = () => collections.map((place) => this.#describe({ place, isWhole: true }));
+    const numbers = new Map();
+    let [slice, size] = [[], 0];
+    for (const [, bytes] of tab === this.#term.tab ? [] : describe().flatMap(({ pages }) => pages)) {
+      slice.push([Math.random(), bytes]);
+      if ((size += bytes.length) < SLICE_BYTES) continue;
+      for (const [number, bytes] of slice) numbers.set(bytes, number);
+      this.#term.tell({ type: 'pages', tab, pages: slice });
+      [slice, size] = [[], 0];
+      await nextTask();
+      if (this.#isStopped) return;
+    }
+
     for (const id of writes) if (this.#outcomes.has(id)) this.#term.tell(this.#outcomes.get(id));
     const subscriptions = collections.map((one) => this.#subscriptions.get(JSON.stringify(one))).filter(Boolean);
-    this.#tellOf({ type: 'state', tab, subscriptions, keyspaces: JSON.parse(this.#engine.keyspaces()), rows: [] }, collections);
+    const all = describe().map((one) => ({ ...one, pages: one.pages.map(([start, bytes]) => [start, numbers.get(bytes) ?? bytes]) }));
+    this.#tellOf({ type: 'state', tab, subscriptions, keyspaces: JSON.parse(this.#engine.keyspaces()), staged: [...numbers.values()] }, all);
+  }
+
+  #changeOf(...place) {
+    const [{ collections }, id] = [this.#changed, JSON.stringify(place)];
+    if (!collections.has(id)) collections.set(id, { place, isWhole: false, pages: new Map(), keys: new Set() });
+    return collections.get(id);
   }
 
   #isOutboxNew() {
@@ -361,12 +370,17 @@ export class Leader {
     if (CUT_OFF.includes(code)) this.#connection.troubled();
   }
 
-  changed(...place) {
-    this.#changed.rows.set(JSON.stringify(place), place);
+  changed(keyspace, name, key) {
+    this.#changeOf(keyspace, name).keys.add(key);
   }
 
-  collection(...collection) {
-    this.#changed.collections.set(JSON.stringify(collection), collection);
+  page(keyspace, name, start, bytes) {
+    this.#changeOf(keyspace, name).pages.set(binary(start), bytes);
+  }
+
+  // A collection that is not complete now has begun again. The tabs already have the pages of a complete one.
+  collection(...place) {
+    this.#changeOf(...place).isWhole ||= !this.#engine.collection(place, false)[0];
   }
 
   subscription(...state) {
@@ -404,4 +418,4 @@ export class Leader {
   }
 }
 
-const unchanged = () => ({ rows: new Map(), collections: new Map(), subscriptions: [] });
+const unchanged = () => ({ collections: new Map(), subscriptions: [] });

@@ -1,37 +1,74 @@
-// Evaluates queries on the rows of this tab. `shape(key, reading)` returns an element of the result, or nothing.
+// Evaluates queries on the rows of this tab, in slices that let the page respond.
+//
+// Shape: a live query keeps its first matches in order (top-k), with some to spare. A change costs a binary search.
+// The collection is scanned again only when the spare matches are used up. `shape(key, reading)` returns an element
+// of the result, or nothing to leave the row out.
+// Invariant: after a scan, `#top` has all matches before `#bound`.
 
-import { Observable } from './observable.js';
+import { Observable, nextTask } from './observable.js';
+import { bisect } from './pages.js';
+import { PAGE_ROWS } from './query.js';
+import { cursorOf } from './terms.js';
 import { rowOf } from './views.js';
 
-function pageOf(query, matches, shape, limit) {
-  const valid = matches.filter(({ key, reading }) => shape(key, reading));
-  const { rows, cursor } = query.page(valid, limit);
-  return { rows: rows.map((_, at) => shape(valid[at].key, valid[at].reading)), cursor };
+const SLICE_MS = 8;
+// Rows that the first slice reads however long it takes, so that small collections always have their result at once.
+const AT_ONCE_ROWS = 1000;
+const SPARE_ROWS = 100;
+// Up to this limit, rows are decoded only when they are shown. With a higher one, the scan decodes them.
+const LAZY_ROWS_MAX = 500;
+
+// Runs the steps of a scan, each of which yields its number of rows.
+async function inSlices(steps) {
+  let [count, end] = [0, performance.now() + SLICE_MS];
+  for (const rows of steps) {
+    if ((count += rows) <= AT_ONCE_ROWS || performance.now() < end) continue;
+    await nextTask();
+    end = performance.now() + SLICE_MS;
+  }
 }
 
-export const select = async (name, rows, query, shape = rowOf) => pageOf(query, query.matches(name, rows.entries()), shape);
-export const countOf = async (name, rows, query, shape = rowOf) => query.matches(name, rows.entries()).filter(({ key, reading }) => shape(key, reading)).length;
+// Returns one page of results.
+export async function select(name, rows, query, shape) {
+  const live = new Live(name, rows, query, shape, PAGE_ROWS);
+  await live.until(() => live.isSettled);
+  return { rows: [...live.value], cursor: live.value.cursor };
+}
+
+export async function countOf(name, rows, query, shape) {
+  let count = 0;
+  await inSlices(rows.scan(query, (key, glance) => {
+    const reading = query.match(name, key, glance) && (shape ? rows.peek(key) : glance);
+    if (reading?.view.length && (!shape || shape(key, reading))) count++;
+  }));
+  return count;
+}
 
 export class Live extends Observable {
-  #rows;
   #name;
+  #rows;
   #query;
-  // All matches in order and by key, as of the first `#seenCount` of the changes `#seen`.
-  #matches;
-  #byKey;
-  #seen;
-  #seenCount;
+  #shape;
+  #limit;
+  #capacity;
+  // The matches in order and by key, as of the rows' `#version`.
+  #top = [];
+  #byKey = new Map();
+  #bound;
+  #version;
+  // The running scan, with the keys that have changed since its start.
+  #scan;
+  #isOutdated = true;
   #value = [];
 
-  #shape;
-  isSettled = true;
-
-  constructor(name, rows, query, shape = rowOf) {
+  constructor(name, rows, query, shape = rowOf, defaultLimit = Infinity) {
     super();
-    this.#shape = shape;
     this.#name = name;
     this.#rows = this.source = rows;
     this.#query = query;
+    this.#shape = shape;
+    this.#limit = query.limit ?? defaultLimit;
+    this.#capacity = this.#limit + SPARE_ROWS;
     const subscribe = this.subscribe;
     // Subscribers of the query also listen to the rows of the collection.
     this.subscribe = (listener) => {
@@ -40,43 +77,95 @@ export class Live extends Observable {
     };
   }
 
-  get value() {
-    const { changes } = this.#rows;
-    if (changes !== this.#seen) {
-      this.#matches = this.#query.matches(this.#name, this.#rows.entries());
-      this.#byKey = null;
-    } else if (changes.length === this.#seenCount) {
-      return this.#value;
-    } else {
-      for (const key of new Set(changes.slice(this.#seenCount))) this.#update(key);
-    }
-    [this.#seen, this.#seenCount] = [changes, changes.length];
+  // Whether `value` covers all rows that are here.
+  get isSettled() {
+    return this.value && !this.#scan;
+  }
 
-    // Return the same array as long as it has the same rows, so that React does not render again.
-    const { rows, cursor } = pageOf(this.#query, this.#matches, this.#shape, Infinity);
-    const isSame = cursor === this.#value.cursor && rows.length === this.#value.length && rows.every((row, at) => row === this.#value[at]);
-    if (!isSame) this.#value = Object.defineProperty(rows, 'cursor', { value: cursor });
+  get value() {
+    if (this.#version !== this.#rows.version) {
+      const keys = this.#rows.changesSince(this.#version);
+      this.#version = this.#rows.version;
+      for (const key of keys ?? [...this.#byKey.keys()]) this.#update(key);
+      if (!keys) this.#startScan();
+    }
+    while (this.#isOutdated) this.#show();
     return this.#value;
   }
 
   getSnapshot = () => this.value;
 
   #update(key) {
-    this.#byKey ??= new Map(this.#matches.map((match) => [match.key, match]));
-    const [before, after] = [this.#byKey.get(key), this.#query.match(this.#name, key, this.#rows.get(key))];
-    if (before) this.#matches.splice(this.#indexOf(before), 1);
-    if (after) this.#matches.splice(this.#indexOf(after), 0, after);
-    this.#byKey.set(key, after);
+    const before = this.#byKey.get(key);
+    if (before) this.#remove(this.#indexOf(before));
+    this.#scan?.changed.add(key);
+    this.#offer(key, this.#rows.glance(key, this.#query), true);
   }
 
-  // Returns the number of matches before this one.
+  // `isKnown`: the match may be shown while a scan runs.
+  #offer(key, glance, isKnown) {
+    const match = this.#query.match(this.#name, key, glance);
+    if (!match || (this.#bound && this.#query.compare(match, this.#bound) >= 0)) return;
+    if (this.#limit > LAZY_ROWS_MAX && !this.#rowOf(match)) return;
+    match.scan = isKnown ? null : this.#scan;
+    this.#top.splice(this.#indexOf(match), 0, match);
+    this.#byKey.set(key, match);
+    if (this.#top.length > this.#capacity) this.#bound = this.#remove(this.#capacity);
+    this.#isOutdated = true;
+  }
+
+  #remove(at) {
+    const [match] = this.#top.splice(at, 1);
+    this.#byKey.delete(match.key);
+    this.#isOutdated = true;
+    return match;
+  }
+
   #indexOf(match) {
-    let [low, high] = [0, this.#matches.length];
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if (this.#query.compare(this.#matches[middle], match) < 0) low = middle + 1;
-      else high = middle;
+    return bisect(this.#top, (other) => this.#query.compare(other, match) < 0);
+  }
+
+  #rowOf(match) {
+    const reading = match.row ? null : this.#rows.get(match.key);
+    return reading?.view.length ? (match.row = this.#shape(match.key, reading)) : match.row;
+  }
+
+  #startScan() {
+    this.#bound = null;
+    inSlices(this.#steps((this.#scan = { changed: new Set() })));
+  }
+
+  *#steps(scan) {
+    const visit = (key, glance) => scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, glance);
+    for (const count of this.#rows.scan(this.#query, visit, () => this.#bound)) {
+      yield count;
+      if (this.#scan !== scan) return;
     }
-    return low;
+    this.#scan = null;
+    this.#isOutdated = true;
+    this.changed();
+  }
+
+  #show() {
+    const shown = [];
+    let hasLeftOut = false;
+    for (let at = 0; at < this.#top.length && shown.length <= this.#limit; at++) {
+      const match = this.#top[at];
+      // A later slice may find better matches, and the result must not flicker.
+      if (this.#scan && match.scan === this.#scan) continue;
+      this.#rowOf(match) ? shown.push(match) : (hasLeftOut = true);
+    }
+    this.#isOutdated = false;
+    if (shown.length <= this.#limit && this.#bound && !this.#scan) {
+      // Rows that are left out take up capacity.
+      if (hasLeftOut) this.#capacity = Math.max(this.#capacity, 2 * this.#top.length);
+      this.#isOutdated = true;
+      return this.#startScan();
+    }
+
+    // Keep the same array as long as it has the same rows, so that React does not render again.
+    const cursor = shown.length > this.#limit ? (shown.pop(), cursorOf(shown.at(-1).position)) : undefined;
+    const isSame = cursor === this.#value.cursor && shown.length === this.#value.length && shown.every(({ row }, at) => row === this.#value[at]);
+    if (!isSame) this.#value = Object.defineProperty(shown.map(({ row }) => row), 'cursor', { value: cursor });
   }
 }

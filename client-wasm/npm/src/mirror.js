@@ -1,17 +1,27 @@
-// This tab's copy of the collections that the page uses: the readings from the leading tab, with this tab's latest
-// writes on top.
+// This tab's copy of the collections that the page uses.
+//
+// Shape: three layers. Pages have the server's state, encoded; in the leading tab they are the engine's own. Above them
+// are the engine's readings of the keys with open writes, and above those this tab's latest writes.
+// Source: docs/decisions/0089.
 
+import { TIMER_MAX_MS } from './connection.js';
 import { ShoalError } from './errors.js';
+import { project } from './object.js';
 import { Observable } from './observable.js';
+import { eachDifference, findRow, objectOf, rowCount, rowsOf, withPages } from './pages.js';
 import { preview } from './preview.js';
 import { NOTHING, Reading } from './views.js';
 
-// Most changes that live queries apply one by one. After more of them, sorting again is cheaper.
-const CHANGES_MAX = 1000;
+// Most changes that live queries apply one by one. After more of them, they scan again.
+const CHANGES_MAX = 2000;
 
 export class Mirror {
   #collections = new Map();
   #request;
+  // The pages of a state that is still arriving, by their numbers.
+  #staged = new Map();
+  // By how many milliseconds the cluster's clock is ahead.
+  skew = 0;
   isOver = false;
 
   // `request(collections)` asks the leading tab for collections, each as [keyspace, name].
@@ -34,7 +44,7 @@ export class Mirror {
 
   // Asks for all collections again, because another tab leads now.
   requestAgain() {
-    for (const rows of this.#collections.values()) rows.included = new WeakSet();
+    for (const rows of this.#collections.values()) rows.outdate();
     this.#request([...this.#collections.keys()].map((id) => JSON.parse(id)));
   }
 
@@ -43,15 +53,24 @@ export class Mirror {
     for (const rows of this.#collections.values()) if (!rows.error) rows.subscription('behind');
   }
 
-  change({ rows, collections, subscriptions }) {
+  stage(pages) {
+    for (const [number, bytes] of pages) this.#staged.set(number, bytes);
+  }
+
+  change({ collections, subscriptions, skew, staged = [] }) {
+    this.skew = skew;
     for (const [keyspace, name, code, text] of subscriptions) this.known(keyspace, name)?.subscription(code, text);
-    for (const { keyspace, name, rows } of collections) this.known(keyspace, name)?.replace(rows);
-    for (const [keyspace, name, key, told] of rows) this.known(keyspace, name)?.set(key, told);
+    for (const change of collections) {
+      const pages = change.pages.map(([start, bytes]) => [start, typeof bytes === 'number' ? this.#staged.get(bytes) : bytes]);
+      // If a message was lost, the tab has already asked again.
+      if (!change.isWhole || pages.every(([, bytes]) => bytes)) this.known(change.keyspace, change.name)?.change({ ...change, pages });
+    }
+    for (const number of staged) this.#staged.delete(number);
   }
 
   end() {
     this.isOver = true;
-    for (const rows of this.#collections.values()) rows.changed();
+    for (const rows of this.#collections.values()) rows.end();
     this.unsubscribed();
   }
 }
@@ -73,21 +92,36 @@ function previewed(told, writes) {
 
 // The rows of one collection.
 class Rows extends Observable {
-  #rows = new Map();
+  #pages = [];
+  #storedCount = 0;
+  #conflict;
+  // Whether the pages may be of another leading tab, which has divided the keys differently.
+  #isOutdated = true;
+  // What the engine has reported of the keys with open writes.
+  #pending = new Map();
+  // The readings that were asked for.
+  #readings = new Map();
+  // The rows that have arrived last, which live queries are about to read.
+  #arrived = new Map();
+  // By key: when a value expires that was read. The timer is set for the earliest one.
+  #ends = new Map();
+  #nextEnd = Infinity;
+  #timer;
   // Writes of this tab that are not durable yet, by key. They show on top of the reading until it includes them.
   #own = new Map();
   // Those of them that a reading of the leading tab has included. A reading no longer names a write once a node has
   // acknowledged it, and the news that the write is durable may have been lost with an earlier leading tab.
-  included = new WeakSet();
-  // The keys that have changed, in order. A new array means that any row may have changed.
-  changes = [];
+  #included = new WeakSet();
+  // The keys that have changed last, and the number of all changes.
+  #changes = [];
+  version = 0;
   // Readings that nodes returned for single keys, while the collection was not kept here.
   fetched = new Map();
   // Whether the leading tab has reported the collection.
   isTold = false;
   // Whether the whole collection has arrived once. Then a key without a row does not exist.
   isComplete = false;
-  // Whether this tab keeps the collection. Then its writes show before the collection has arrived.
+  // Whether this tab keeps the collection. Then its writes show before the collection is complete.
   isKept = false;
   // The error with which nodes have refused the collection since the last call of `loaded`.
   refusal;
@@ -115,60 +149,57 @@ class Rows extends Observable {
     this.changed();
   }
 
+  // The number of keys, including deleted ones.
   get size() {
-    return this.#rows.size;
+    return this.#storedCount + [...this.#written()].filter((key) => !findRow(this.#pages, key)).length;
   }
 
+  // Returns the reading of a key: the same object until the key changes.
   get(key) {
-    return this.#rows.get(key);
+    const reading = this.peek(key);
+    if (reading) this.#readings.set(key, reading);
+    return reading;
   }
 
-  set(key, told) {
-    this.#show(key, told && new Reading(told));
+  // Does the same without keeping the reading in memory.
+  peek(key) {
+    return this.#readings.get(key) ?? this.#withOwn(key, this.#told(key));
   }
 
-  // Shows a write. Returns a function that ends this, to be called when the write is durable or refused.
-  write(write) {
-    const { key } = write;
-    this.#change(key, (own) => [...own, write]);
-    return () => this.#change(key, (own) => own.filter((one) => one !== write));
+  // Returns something whose `view` has at least the fields that a query reads.
+  glance(key, query) {
+    if (this.#pending.has(key) || this.#own.has(key)) return this.get(key);
+    const row = this.#row(key);
+    return row && this.#project(row, query, this.#rules());
   }
 
-  #change(key, change) {
-    const own = change(this.#own.get(key) ?? []);
-    own.length > 0 ? this.#own.set(key, own) : this.#own.delete(key);
-    this.#show(key, this.#rows.get(key)?.told);
+  // Calls `visit` with each key that may match before `bound()`, and with its glance. Yields the number of rows after
+  // each step. It may miss changes after its start.
+  *scan(query, visit, bound) {
+    const [pages, written] = [this.#pages, this.#written()];
+    for (const key of written) {
+      visit(key, this.get(key));
+      yield 1;
+    }
+    for (let step = 0; step < pages.length; step++) {
+      const at = query.reverse ? pages.length - 1 - step : step;
+      if (!query.reaches(pages[at][0], pages[at + 1]?.[0], bound?.())) continue;
+      const [rows, rules] = [rowsOf(pages[at]).filter(({ key }) => !written.has(key)), this.#rules()];
+      for (const row of query.reverse ? rows.reverse() : rows) visit(row.key, this.#project(row, query, rules));
+      yield rows.length;
+    }
   }
 
-  #show(key, told) {
-    const own = this.#own.get(key) ?? [];
-    // A reading names the last writes that it includes. It also includes all earlier writes of this tab.
-    const last = own.findLastIndex((write) => this.included.has(write) || told?.writes.includes(write.id));
-    for (let at = last; at >= 0 && !this.included.has(own[at]); at--) this.included.add(own[at]);
-    const later = own.slice(last + 1);
-    const shown = later.length > 0 && (told || this.isComplete || this.isKept) ? previewed(told, later) : told;
-    if (shown === this.#rows.get(key)) return;
-    shown ? this.#rows.set(key, shown) : this.#rows.delete(key);
-    for (const onKey of this.#followers) onKey(key);
-    if (this.changes.push(key) > CHANGES_MAX) this.changes = [];
-    this.changed();
+  *keys() {
+    const written = this.#written();
+    for (const page of this.#pages) for (const { key } of rowsOf(page)) written.delete(key), yield key;
+    yield* written;
   }
 
-  refuse(error) {
-    this.refusal = error;
-    this.changed();
-  }
-
-  // Replaces all rows; `undefined` if the collection is not complete.
-  replace(rows) {
-    this.isTold = true;
-    this.isComplete = rows !== undefined;
-    const before = this.#rows;
-    this.#rows = new Map(rows?.map(([key, told]) => [key, new Reading(told)]));
-    for (const key of this.#own.keys()) this.#show(key, this.#rows.get(key));
-    for (const onKey of this.#followers) for (const key of [...before.keys(), ...this.keys()]) onKey(key);
-    this.changes = [];
-    this.changed();
+  // Returns the keys that have changed since a version; nothing if they are too many.
+  changesSince(version) {
+    const count = this.version - version;
+    if (count <= Math.min(this.#changes.length, CHANGES_MAX)) return new Set(this.#changes.slice(-count));
   }
 
   // Calls `onKey` with each key whose reading changes. Returns a function that ends this.
@@ -177,12 +208,142 @@ class Rows extends Observable {
     return () => this.#followers.delete(onKey);
   }
 
-  keys() {
-    return this.#rows.keys();
+  // Shows a write. Returns a function that ends this, to be called when the write is durable or refused.
+  write(write) {
+    const { key } = write;
+    this.#changeOwn(key, (own) => [...own, write]);
+    return () => this.#own.get(key)?.includes(write) && this.#changeOwn(key, (own) => own.filter((one) => one !== write));
   }
 
-  // Returns pairs of key and reading, in no particular order.
-  entries() {
-    return this.#rows.entries();
+  refuse(error) {
+    this.refusal = error;
+    this.changed();
+  }
+
+  // Notes that changes may have been missed. Pages stay as they are until all of them arrive.
+  outdate() {
+    this.#included = new WeakSet();
+    this.#isOutdated = true;
+  }
+
+  // Takes a report of the leading tab: changed `pages` and `pending` keys, or with `isWhole` all of them.
+  change({ isWhole, isComplete = false, conflict, pages, pending }) {
+    if (isWhole) {
+      pages = new Map([...this.#pages.map(([start]) => [start]), ...pages]);
+      pending = new Map([...[...this.#written()].map((key) => [key]), ...pending]);
+      this.#isOutdated = false;
+    }
+    this.#conflict = conflict;
+    if (!this.#isOutdated) {
+      this.#changePages(pages);
+      if (isComplete !== this.isComplete) {
+        // Most rows that a query showed while the collection arrived were soon displaced.
+        this.#readings.clear();
+        for (const key of this.#own.keys()) this.#touch(key);
+      }
+      [this.isTold, this.isComplete] = [true, isComplete];
+    }
+    for (const [key, told] of pending) if (told || !this.#isOutdated) this.#setPending(key, told);
+    this.changed();
+  }
+
+  end() {
+    clearTimeout(this.#timer);
+    super.end();
+  }
+
+  #changePages(changed) {
+    const [pages, left, entered] = withPages(this.#pages, changed);
+    this.#pages = pages;
+    for (const page of left) this.#storedCount -= rowCount(page);
+    for (const page of entered) this.#storedCount += rowCount(page);
+    this.#arrived.clear();
+    if (this.isTold || this.#followers.size > 0) {
+      eachDifference(left, entered, (key, row) => {
+        if (this.#arrived.size < CHANGES_MAX) this.#arrived.set(key, row);
+        this.#touch(key);
+      });
+    } else {
+      this.version += CHANGES_MAX + 1;
+    }
+  }
+
+  #setPending(key, told) {
+    told ? this.#pending.set(key, told) : this.#pending.delete(key);
+    // A reading names the last writes that it includes. It also includes all earlier writes of this tab.
+    const [own, writes] = [this.#own.get(key) ?? [], told && new Reading(told).writes];
+    const last = own.findLastIndex((write) => writes?.includes(write.id));
+    for (let at = last; at >= 0 && !this.#included.has(own[at]); at--) this.#included.add(own[at]);
+    this.#touch(key);
+  }
+
+  #changeOwn(key, change) {
+    const [before, own] = [this.#readings.get(key), change(this.#own.get(key) ?? [])];
+    own.length > 0 ? this.#own.set(key, own) : this.#own.delete(key);
+    const after = before?.told && this.#withOwn(key, before.told);
+    if (!after || after !== before) this.#touch(key, after);
+  }
+
+  #withOwn(key, told) {
+    const own = this.#own.get(key);
+    const later = own?.slice(own.findLastIndex((write) => this.#included.has(write) || told?.writes.includes(write.id)) + 1);
+    return later?.length && (told || this.isComplete || this.isKept) ? previewed(told, later) : told;
+  }
+
+  #told(key) {
+    const pending = this.#pending.get(key);
+    const row = pending ? null : this.#row(key);
+    if (!pending && !row) return;
+    // A copy, so that the reading does not keep an old page in memory.
+    const [object, , , ...more] = pending ?? [objectOf(row).slice()];
+    return new Reading([object, this.#conflict, this.#rules().time, ...more], (ends) => this.#expireAt(key, ends));
+  }
+
+  #row(key) {
+    return this.#arrived.get(key) ?? findRow(this.#pages, key);
+  }
+
+  #written() {
+    return new Set([...this.#pending.keys(), ...this.#own.keys()]);
+  }
+
+  #rules() {
+    return { conflict: this.#conflict, time: Date.now() + this.source.skew };
+  }
+
+  #project({ key, bytes, start }, { fields }, rules) {
+    const glance = project(bytes, start, rules, fields);
+    this.#expireAt(key, glance.ends);
+    return glance;
+  }
+
+  #touch(key, reading) {
+    reading ? this.#readings.set(key, reading) : this.#readings.delete(key);
+    this.version++;
+    if (this.#changes.push(key) > 2 * CHANGES_MAX) this.#changes.splice(0, CHANGES_MAX);
+    for (const onKey of this.#followers) onKey(key);
+    this.changed();
+  }
+
+  #expireAt(key, time) {
+    if (time === Infinity || time >= this.#ends.get(key) || this.isOver) return;
+    this.#ends.set(key, time);
+    if (time < this.#nextEnd) this.#wakeAt(time);
+  }
+
+  #wakeAt(time) {
+    clearTimeout(this.#timer);
+    this.#nextEnd = time;
+    if (time < Infinity) this.#timer = setTimeout(() => this.#expire(), Math.min(time - this.#rules().time + 1, TIMER_MAX_MS));
+  }
+
+  #expire() {
+    let [{ time }, next] = [this.#rules(), Infinity];
+    this.#ends.forEach((end, key) => {
+      if (end > time) return (next = Math.min(next, end));
+      this.#ends.delete(key);
+      this.#touch(key);
+    });
+    this.#wakeAt(next);
   }
 }

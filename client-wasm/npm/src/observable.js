@@ -35,6 +35,14 @@ function notify() {
   isNotifying = false;
 }
 
+// Resolves in a later task. A timer would be slowed down in a hidden tab.
+export const nextTask = () =>
+  new Promise((resolve) => {
+    const { port1, port2 } = new MessageChannel();
+    port1.onmessage = () => resolve(port1.close());
+    port2.postMessage(0);
+  });
+
 export class Observable {
   #listeners = new Set();
   // The object of which this one is a part. Both end together.

@@ -1,8 +1,8 @@
 // Computes the effect of this tab's write on a view. It is shown until the leading tab reports or refuses the
 // write.
 
-import { binary, isText, number } from './json.js';
-import { order, termOf } from './terms.js';
+import { isText, number } from './json.js';
+import { inOrder } from './terms.js';
 import { argument, at, pick } from './views.js';
 
 export function preview(view, write) {
@@ -39,8 +39,6 @@ function patched(view, parts, { form: isWhole }) {
 
 const BASED = { add: 'counter', setAdd: 'set', setRemove: 'set', setClear: 'set' };
 const isInteger = (value) => typeof value === 'bigint' || Number.isInteger(value);
-// Elements sort as texts, integers, bytes.
-const rank = (element) => (isText(element) ? '\0' : '') + (termOf(element) ?? `\xff${binary(element)}`);
 
 const CHANGES = {
   put: (_, value, { expiresAt }) => [{ type: 'register', value: [value], expiresAt }],
@@ -50,7 +48,7 @@ const CHANGES = {
   disable: (view) => changed(view, 'flag'),
   add: (view, by) => changed(view, 'counter', number(BigInt(pick(view, [], 'counter') ?? 0) + BigInt(by))),
   reset: (view) => changed(view, 'counter'),
-  setAdd: (view, element) => changed(view, 'set', new Set([...others(view, element), element].sort((a, b) => order(rank(a), rank(b))))),
+  setAdd: (view, element) => changed(view, 'set', inOrder([...others(view, element), element])),
   setRemove: (view, element) => changed(view, 'set', new Set(others(view, element))),
   setClear: (view) => changed(view, 'set'),
 };

@@ -5,8 +5,7 @@
 
 import { ShoalError } from './errors.js';
 import { isObject, isText, utf8 } from './json.js';
-import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from './terms.js';
-import { rowOf } from './views.js';
+import { compare, positionOf, sortKey, termOf, valuesAt } from './terms.js';
 
 export const PAGE_ROWS = 100;
 const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
@@ -32,7 +31,6 @@ export class Query {
   // By the text of a path: that text in UTF-8, its fields, its comparisons, and the operands of `ne` and `exists`.
   #fields = new Map();
   #order;
-  #reverse;
   #keys;
   #after;
 
@@ -49,18 +47,20 @@ export class Query {
     check(count <= 16, 'where', 'too many conditions; use at most 16');
     const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
     this.#order = order != null ? this.#field(order, 'order') : ranged.length === 1 && ranged[0];
-    this.#reverse = reverse;
+    this.reverse = reverse;
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
     this.#after = cursor && positionOf(cursor, this.#order ? 4 : 2);
     const fits = this.#after && (this.#order ? this.#after[3] === this.#order.text : !collection || this.#after[0] === utf8(collection));
     if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
     this.limit = limit;
+    // The top-level fields that `match` reads.
+    this.fields = [...this.#fields.values()].map(({ path }) => utf8(path[0])).sort();
   }
 
-  compare = (a, b) => (this.#reverse ? -1 : 1) * compare(a.position, b.position);
+  compare = (a, b) => (this.reverse ? -1 : 1) * compare(a.position, b.position);
 
-  // Returns the row's `position`, `key` and `reading` if it is among the results.
+  // Returns the row's `position` and `key` if it is among the results.
   match(collection, key, reading) {
     const [from, to, prefix] = this.#keys;
     const bytes = utf8(key);
@@ -70,26 +70,27 @@ export class Query {
     for (const field of this.#fields.values()) {
       const { path, comparisons, ne, exists } = field;
       const values = valuesAt(reading.view, path);
-      const terms = values.flat().map(termOf).filter(Boolean);
-      const matching = terms.filter((term) => comparisons.every((admits) => admits(term)));
-      const needsTerm = comparisons.length > 0 || field === this.#order;
-      if (exists === (values.length === 0) || terms.includes(ne) || (needsTerm && matching.length === 0)) return;
-      if (field === this.#order) position.push(sortKey(matching.sort().at(this.#reverse ? -1 : 0)), field.text);
+      if (exists === (values.length === 0)) return;
+      let first;
+      for (const value of values.some(Array.isArray) ? values.flat() : values) {
+        const term = termOf(value);
+        if (!term) continue;
+        if (term === ne) return;
+        if (comparisons.every((admits) => admits(term)) && (!first || (this.reverse ? term > first : term < first))) first = term;
+      }
+      if (!first && (comparisons.length > 0 || field === this.#order)) return;
+      if (field === this.#order) position.push(sortKey(first), field.text);
     }
-    const match = { position, key, reading };
+    const match = { position, key };
     if (!this.#after || this.compare(match, { position: this.#after }) > 0) return match;
   }
 
-  // Returns the matches among pairs of key and reading, in order.
-  matches(collection, rows) {
-    return Array.from(rows, ([key, reading]) => this.match(collection, key, reading)).filter(Boolean).sort(this.compare);
-  }
-
-  // Returns the first `rows` of sorted matches, and the `cursor` if there are more.
-  page(matches, defaultLimit = PAGE_ROWS) {
-    const limit = this.limit ?? defaultLimit;
-    const rows = matches.slice(0, limit).map(({ key, reading }) => rowOf(key, reading));
-    return { rows, cursor: matches[limit] && cursorOf(matches[limit - 1].position) };
+  // Returns whether a key from `low` up to `high` may match, and come before the match `bound`.
+  reaches(low, high, bound) {
+    const [from, to, prefix] = this.#keys;
+    const ends = this.#order ? [] : [this.#after?.[1], bound?.position[1]];
+    const [least, greatest] = this.reverse ? ends.reverse() : ends;
+    return !(high <= from || high <= prefix || high <= least || low >= to || low > `${prefix}\xff` || low > greatest);
   }
 
   // Adds the conditions on one path, and returns their number.

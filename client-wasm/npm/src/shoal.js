@@ -172,7 +172,7 @@ export class Shoal extends Observable {
       },
       read: async (key, signal) => {
         await until(() => rows.isTold, signal);
-        if (rows.isComplete || reading(key)?.pending === false) return reading(key);
+        if (rows.isComplete) return reading(key);
         if (!this.#keyspaces.has(keyspace)) await this.#request('lookUp', [keyspace], signal);
         const fetched = new Reading(await this.#request('fetch', [keyspace, name, key], signal));
         rows.fetched.set(key, fetched);
@@ -368,6 +368,8 @@ export class Shoal extends Observable {
       this.#pending = message.status.pending;
       this.#tell(message.status);
       if (isAll && !this.#isTold) this.#repeatRequests();
+    } else if (type === 'pages') {
+      if (tab === this.#tabs.tab) this.#mirror.stage(message.pages);
     } else if (type === 'pong') {
       this.#offerToken();
     } else if (type === 'dismissed') {

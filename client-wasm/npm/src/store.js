@@ -12,6 +12,8 @@ import { ShoalError, within } from './errors.js';
 
 const TABLES = ['state', 'outbox', 'meta'];
 const INBOX = 'inbox';
+// Pages that one request reads. Each result is copied in one task.
+const SLICE_PAGES = 64;
 const OPEN_MS = 30_000;
 const BLOCKED = 'the stored data does not open: close the other tabs';
 
@@ -61,9 +63,17 @@ class BrowserStore {
     database.onclose = () => this.onlost?.();
   }
 
+  // Returns all records, as one transaction sees them.
   async records() {
-    const found = await this.#transact(TABLES, 'readonly', (table) => TABLES.flatMap((name) => [table(name).getAllKeys(), table(name).getAll()]));
-    return TABLES.flatMap((name, index) => found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]));
+    const [keys] = await this.#transact(['state'], 'readonly', (table) => [table('state').getAllKeys()]);
+    // Numbers sort before all bytes, and arrays after them.
+    const bounds = [0, ...keys.filter((_, at) => at % SLICE_PAGES === 0), []];
+    const slices = [['outbox'], ['meta'], ...bounds.slice(1).map((high, at) => ['state', IDBKeyRange.bound(bounds[at], high, false, true)])];
+    // Browsers copy a result when it is first used.
+    const copied = (request) => Object.assign(request, { onsuccess: () => request.result });
+    const read = (table) => slices.flatMap(([name, range]) => [table(name).getAllKeys(range), copied(table(name).getAll(range))]);
+    const found = await this.#transact(TABLES, 'readonly', read);
+    return slices.flatMap(([name], index) => found[2 * index].map((key, at) => [name, new Uint8Array(key), found[2 * index + 1][at]]));
   }
 
   // Writes records, and removes the writes in `taken` from the inbox, in one transaction. Fails with `deposed` if the

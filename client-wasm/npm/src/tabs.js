@@ -185,9 +185,14 @@ export class Tabs {
 
   async #take(signal) {
     const number = this.#term;
-    const tell = (message) => (this.#post({ ...message, term: number }), this.#hear(message));
+    const tell = (message) => {
+      // Posting copies the pages, even if no tab listens. A tab that needs changes has asked for the state before.
+      const isForOthers = message.type === 'changes' ? this.#expected.size > 0 : message.tab !== this.tab;
+      if (isForOthers) this.#post({ ...message, term: number });
+      this.#hear(message);
+    };
     await this.#handover?.done;
-    const leader = signal.aborted || (await this.#lead({ number, tell, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
+    const leader = signal.aborted || (await this.#lead({ number, tab: this.tab, tell, post: (write) => this.#toInbox(write), resign: () => this.#standAgain() }));
     if (signal.aborted) return;
     this.#leader = leader;
     // This tab must not lead, so it releases the lock for good. Otherwise no other tab could lead.

@@ -4,7 +4,6 @@
 // Source: `protocol/src/query/{field,term}.rs`. Cursors have the same bytes as those of nodes.
 
 import { binary, isObject, isText, utf8 } from './json.js';
-import { at } from './views.js';
 
 const SORTED_BYTES_MAX = 128;
 const bytes = new Uint8Array(10);
@@ -24,22 +23,27 @@ export function termOf(value) {
   if (nearest < 0) digits.setBigInt64(0, ~digits.getBigInt64(0));
   else bytes[0] |= 0x80;
   digits.setUint16(8, 0x8000 + (isInteger ? Number(value - BigInt(nearest)) : 0));
-  return String.fromCharCode(3, ...bytes);
+  return `\x03${String.fromCharCode.apply(null, bytes)}`;
 }
 
-// Returns the bytes by which a term sorts rows.
-export function sortKey(term) {
-  if (term[0] !== '\x04') return term;
-  return `\x04${term.slice(1, 1 + SORTED_BYTES_MAX).replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) + 1))}\0`;
+// Returns the part of a term by which it sorts rows.
+export const sortKey = (term) => term.slice(0, 1 + SORTED_BYTES_MAX);
+
+// Returns a set in the order of nodes: texts, integers, bytes.
+export function inOrder(elements) {
+  const rank = (element) => (isText(element) ? '\0' : '') + (termOf(element) ?? `\xff${binary(element)}`);
+  return new Set(elements.sort((a, b) => order(rank(a), rank(b))));
 }
 
 // Returns the values at a path of a view. An array or a set is one value, and a map is an object.
-export function valuesAt(view, path) {
-  return view.flatMap(({ type, value }) => {
-    if (type === 'register') return path.reduce(members, value);
-    if (path.length === 0) return [type === 'set' ? [...value] : value];
-    return type === 'map' ? valuesAt(at(view, [path[0]]), path.slice(1)) : [];
-  });
+export function valuesAt(view, path, depth = 0, found = []) {
+  const isEnd = depth === path.length;
+  for (const { type, value } of view) {
+    if (type === 'register') for (const one of isEnd ? value : path.slice(depth).reduce(members, value)) found.push(one);
+    else if (isEnd) found.push(type === 'set' ? [...value] : value);
+    else if (type === 'map' && Object.hasOwn(value, path[depth])) valuesAt(value[path[depth]], path, depth + 1, found);
+  }
+  return found;
 }
 
 const members = (values, name) => values.flat().filter((one) => isObject(one) && Object.hasOwn(one, name)).map((one) => one[name]);
@@ -48,10 +52,15 @@ const members = (values, name) => values.flat().filter((one) => isObject(one) &&
 export const compare = (a, b) => order(a[2], b[2]) || order(a[0], b[0]) || order(a[1], b[1]);
 export const order = (a, b) => (a === b ? 0 : a < b ? -1 : 1);
 
+// In a cursor, the bytes of a text's sort key are raised by one, and end with a zero.
+const isTextKey = (part, at) => at === 2 && part[0] === '\x04';
+const shifted = (text, by) => `\x04${text.replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) + by))}`;
+
 // Returns a position as a MessagePack array of bytes, in base64url.
 export function cursorOf(position) {
   const head = ({ length }) => binary(length < 256 ? [0xc4, length] : [0xc5, length >> 8, length & 255]);
-  const packed = binary([0x90 + position.length]) + position.map((part) => head(part) + part).join('');
+  const parts = position.map((part, at) => (isTextKey(part, at) ? `${shifted(part.slice(1), 1)}\0` : part));
+  const packed = binary([0x90 + parts.length]) + parts.map((part) => head(part) + part).join('');
   return btoa(packed).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 }
 
@@ -61,9 +70,10 @@ export function positionOf(cursor, count) {
     const packed = atob(cursor.replaceAll('-', '+').replaceAll('_', '/'));
     let offset = 1;
     const next = () => packed.charCodeAt(offset++);
-    const position = Array.from({ length: count }, () => {
+    const position = Array.from({ length: count }, (_, at) => {
       const length = next() === 0xc4 ? next() : next() * 256 + next();
-      return packed.slice(offset, (offset += length));
+      const part = packed.slice(offset, (offset += length));
+      return isTextKey(part, at) ? shifted(part.slice(1, -1), -1) : part;
     });
     if (cursorOf(position) === cursor) return position;
   } catch {}

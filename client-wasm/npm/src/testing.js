@@ -6,11 +6,12 @@
 import { ShoalError } from './errors.js';
 import { Link } from './link.js';
 import { load } from './module.js';
-import { Query } from './query.js';
+import { PAGE_ROWS, Query } from './query.js';
 import init, { Sandbox } from './sandbox.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore } from './store.js';
-import { Reading } from './views.js';
+import { cursorOf } from './terms.js';
+import { Reading, rowOf } from './views.js';
 
 // How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;
@@ -86,10 +87,15 @@ class Node {
   query(keyspace, scope, { count, ...form }) {
     const query = new Query(form);
     const all = this.#sandbox.readings(keyspace, Date.now()).filter(([collection]) => !scope || collection === scope);
-    const matches = all.map(([collection, key, ...told]) => ({ collection, ...query.match(collection, key, new Reading(told)) }));
-    const sorted = matches.filter(({ position }) => position).sort(query.compare);
-    const { rows, cursor } = query.page(sorted);
-    const found = count ? { count: rows.length } : { rows: rows.map((row, at) => ({ collection: sorted[at].collection, ...row })) };
+    const matches = all.flatMap(([collection, key, ...told]) => {
+      const reading = new Reading(told);
+      const match = query.match(collection, key, reading);
+      return match ? [{ ...match, row: { collection, ...rowOf(key, reading) } }] : [];
+    });
+    const limit = query.limit ?? PAGE_ROWS;
+    const rows = matches.sort(query.compare).slice(0, limit).map(({ row }) => row);
+    const cursor = matches[limit] && cursorOf(matches[limit - 1].position);
+    const found = count ? { count: rows.length } : { rows };
     return { ...found, cursor, complete: true, index: null, examined: all.length };
   }
 

@@ -1,19 +1,30 @@
-// Converts the engine's readings of keys (`client-wasm/src/plain.rs`) to JavaScript values.
+// Readings of keys, and their conversion to plain values.
 
 import { binary, number, parse, stringify } from './json.js';
+import { bodyOffset, contentTypes, project } from './object.js';
 
 const CONFLICTS_MAX = 256;
-// The media types of the values that are bytes.
-const contentTypes = new WeakMap();
 const rows = new WeakMap();
 
-// One reading. `view` is decoded once, so all its users get the same objects.
+// The state of one key. `view` is decoded on first use, so all its users get the same objects.
 export class Reading {
-  // `told`: a JSON text, and the bytes to which it refers by their positions.
-  constructor(told) {
-    const [text, ...bytes] = told;
-    const { view, pending, writes, context } = JSON.parse(text);
-    Object.assign(this, { view: decoded(view, bytes), pending, writes, context, told: this });
+  #decode;
+  #view;
+  told = this;
+
+  // Takes the parts of `Engine::shown`, of which the first three suffice. `onEnd` gets the time at which the view expires.
+  constructor([object, conflict, time, context = object.slice(0, bodyOffset(object, 0)), pending = false, ...writes], onEnd) {
+    Object.assign(this, { context, pending, writes });
+    this.#decode = () => {
+      const { view, ends } = project(object, 0, { conflict, time });
+      this.#decode = null;
+      onEnd?.(ends);
+      return view;
+    };
+  }
+
+  get view() {
+    return (this.#view ??= this.#decode());
   }
 }
 
@@ -53,22 +64,6 @@ function plain(view, path, conflicts) {
   if (values.length > 1 && new Set(values.map(stringify)).size > 1) conflicts.push([path.join('.'), values]);
   return values.at(-1);
 }
-
-// Returns the live content by type: usually one type, several after concurrent writes of different types.
-function decoded(view, bytes) {
-  if (view === null) return [];
-  if (view.conflict) return view.conflict.flatMap((view) => decoded(view, bytes));
-  const [[type, value]] = Object.entries(view);
-  return [{ type, value: VALUES[type](value, bytes), expiresAt: view.expires }];
-}
-
-const VALUES = {
-  register: (values, bytes) => values.map((value) => argument(value, bytes)),
-  flag: (isOn) => isOn,
-  set: (elements, bytes) => new Set(elements.map((element) => argument(element, bytes))),
-  counter: number,
-  map: (fields, bytes) => Object.fromEntries(Object.entries(fields).map(([field, view]) => [field, decoded(view, bytes)])),
-};
 
 // Returns the value of a register, the element of a set, or the amount of an addition;
 // `undefined` if there is none.

@@ -7,23 +7,6 @@ import { MemoryStore, openStore } from '../src/store.js';
 import { Tabs } from '../src/tabs.js';
 import { tokensOf } from '../src/token.js';
 
-test('a value that expires while the engine reads it is reported again', (t) => {
-  let now = 1000;
-  t.mock.timers.enable({ apis: ['setTimeout'] });
-  const read = () => {
-    const ends = now <= 1001 ? 1001 : 0;
-    now += 5;
-    return [JSON.stringify({ ends })];
-  };
-  const engine = { read, time: () => now, keys: () => ['k'], keyspaces: () => '[]', pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
-  const told = [];
-  const leader = new Leader(engine, null, null, {}, { tell: (message) => told.push(message) });
-
-  leader.receive({ type: 'join', tab: 1, collections: [['app', 'c']] });
-  t.mock.timers.tick(5);
-  assert.deepEqual(told.at(-1).rows, [['app', 'c', 'k', ['{"ends":0}']]]);
-});
-
 // Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0. `pass` moves the clock.
 function start(t, token) {
   let now = 0;

@@ -40,17 +40,17 @@ impl Replica {
     }
 
     /// Returns the server's state of `place` that views show.
-    pub(super) fn server_state(&self, place: &Place) -> Option<&Seen> {
-        self.outbox.frozen(place).or_else(|| self.held.seen(place))
+    pub(super) fn server_state(&self, place: &Place) -> Option<Seen> {
+        self.outbox.frozen(place).cloned().or_else(|| self.held.seen(place))
     }
 
     /// Keeps the server's state of `place` in the views as it is, until its first entry has a response. A subscription
     /// may bring the effect of that entry earlier, under an actor that this replica cannot recognize. It would show
     /// twice.
     pub(super) fn freeze(&mut self, place: &Place) {
-        let is_partial = self.held.rows.contains_key(place) && self.held.told(place).is_none();
+        let is_partial = self.held.is_told(place).is_some() && !self.held.knows(place);
         if let Some(seen) = self.held.seen(place).filter(|_| !is_partial) {
-            self.outbox.freeze(place, seen);
+            self.outbox.freeze(place, &seen);
         }
     }
 }

@@ -83,8 +83,8 @@ impl Replica {
 
     /// Lets the unread entries of `place` replace its newest state in views, as they will after their reads.
     pub(super) fn preview_unread(&mut self, place: &Place) {
-        if let Some(state) = self.outbox.is_open(place).then(|| self.held.seen(place)).flatten() {
-            self.outbox.base_unread_on(place, state);
+        if let Some(state) = self.held.seen(place) {
+            self.outbox.base_unread_on(place, &state);
         }
     }
 }

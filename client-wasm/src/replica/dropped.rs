@@ -28,9 +28,7 @@ impl Replica {
             self.journal.note(Record::Keyspace(before));
             for collection in self.held_of(before) {
                 self.release(&collection, out);
-                let successor = Collection { keyspace: id, ..collection };
-                self.hold(successor.clone(), out);
-                out.push(Effect::CollectionChanged(successor));
+                self.hold(Collection { keyspace: id, ..collection }, out);
             }
         }
     }

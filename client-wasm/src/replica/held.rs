@@ -2,25 +2,28 @@
 //! collection is.
 //!
 //! Shape: a row is the merge of all states and acknowledged deltas of one key that reached this replica. A row
-//! that comes only from the replica's own writes lacks what others wrote. It is not *told*, and is not shown
-//! until the collection is complete. Objects that the application read one by one, from collections that are
+//! that comes only from the replica's own writes lacks what others wrote. It is not *told*, and counts as the
+//! key's state only when the collection is complete. Rows stay encoded (`pages`) until a write or a merge needs
+//! them. Objects that the application read one by one, from collections that are
 //! not held, are kept apart: they only serve later writes that replace them.
 //! Invariant: a key is reported as absent only if its collection is complete, or if a node has sent the key's
 //! empty state.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::codec;
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::Object;
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Day, Instant};
 
-use super::Told;
-use super::seen::Seen;
+use super::pages::Pages;
+use super::seen::{Proofs, Seen};
 
 /// The id of a collection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,11 +39,11 @@ impl Collection {
         Self { keyspace: place.keyspace, name: place.collection.clone() }
     }
 
-    fn has(&self, place: &Place) -> bool {
+    pub(super) fn has(&self, place: &Place) -> bool {
         place.keyspace == self.keyspace && place.collection == self.name
     }
 
-    fn start(&self) -> Place {
+    pub(super) fn start(&self) -> Place {
         Place { keyspace: self.keyspace, collection: self.name.clone(), key: Bytes::new() }
     }
 }
@@ -60,91 +63,111 @@ pub(super) struct Progress {
     pub(super) again_at: Option<Instant>,
 }
 
-/// The server's state of one key, as far as it reached this replica.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Row {
-    pub(super) seen: Seen,
-    /// Whether a node has sent the key's state.
-    pub(super) is_told: bool,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Held {
     pub(super) collections: SortedMap<Collection, Progress>,
-    pub(super) rows: SortedMap<Place, Row>,
+    pub(super) pages: Pages,
     /// Objects of collections that are not held, the oldest first.
     fetched: Vec<(Place, Seen)>,
+    /// The last object that was decoded, with its bytes. One write needs its row several times.
+    decoded: RefCell<(Bytes, Object)>,
 }
 
 impl Held {
-    /// Returns the server's state at `place`: `None` if this replica does not know it, `Some(None)` if the key
-    /// is absent.
-    pub(super) fn told(&self, place: &Place) -> Option<Option<&Row>> {
-        let progress = self.collections.get(&Collection::of(place))?;
-        let row = self.rows.get(place);
-        (progress.is_complete || row.is_some_and(|row| row.is_told)).then_some(row)
+    /// Returns whether the collection of `place` is held.
+    pub(super) fn holds(&self, place: &Place) -> bool {
+        self.collections.contains_key(&Collection::of(place))
+    }
+
+    /// Returns whether this replica knows the server's state at `place`, which may be that the key is absent.
+    pub(super) fn knows(&self, place: &Place) -> bool {
+        self.is_complete(&Collection::of(place)) || self.is_told(place) == Some(true)
+    }
+
+    /// Returns whether a node has sent the state of a key; `None` if it has no row.
+    pub(super) fn is_told(&self, place: &Place) -> Option<bool> {
+        self.pages.get(place).map(|(_, proofs)| proofs.last() != Some(&UNTOLD))
+    }
+
+    /// Returns the keys of a collection whose state a node has sent.
+    pub(super) fn told_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
+        let mut keys = SortedSet::new();
+        self.pages.each_row(collection, |[key, _, proofs]| {
+            if proofs.last() != Some(&UNTOLD) {
+                keys.insert(Bytes::copy_from_slice(key));
+            }
+        });
+        keys
     }
 
     /// Returns all that this replica has of `place`, whether it may be shown or not.
-    pub(super) fn seen(&self, place: &Place) -> Option<&Seen> {
-        let fetched = || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen);
-        self.rows.get(place).map(|row| &row.seen).or_else(fetched)
+    pub(super) fn seen(&self, place: &Place) -> Option<Seen> {
+        let fetched = || self.fetched.iter().find(|(known, _)| known == place).map(|(_, seen)| seen.clone());
+        self.row(place).or_else(fetched)
     }
 
-    /// Returns the rows of a collection, in key order.
-    pub(super) fn rows_of<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = (&'a Place, &'a Row)> {
-        self.rows.starting_at(&collection.start()).take_while(|(place, _)| collection.has(place))
+    /// Decodes a row. An unreadable one counts as absent, so the next state of its key replaces it.
+    fn row(&self, place: &Place) -> Option<Seen> {
+        let (object, proofs) = self.pages.get(place)?;
+        let mut decoded = self.decoded.borrow_mut();
+        if decoded.0 != object {
+            decoded.1 = Object::decode_shared(&object).ok()?;
+            decoded.0 = object;
+        }
+        let mut seen = Seen { object: decoded.1.clone(), proofs: Proofs::default() };
+        match proofs.split_last()? {
+            (&VERBATIM, sealed) => {
+                seen.proofs.add(seen.object.context(), &EncodedContext(Bytes::copy_from_slice(sealed)));
+            }
+            (_, proofs) => seen.proofs = codec::decode(proofs).ok()?,
+        }
+        Some(seen)
     }
 
-    /// Merges the state of a key that a node sent. Returns whether its collection is held.
-    pub(super) fn learn(&mut self, Told { place, object, context, horizon, .. }: &Told) -> bool {
-        if self.seen(place).is_none() && !self.collections.contains_key(&Collection::of(place)) {
+    /// Merges the state of a key that a node sent. It is not decoded if there is nothing to merge it with.
+    pub(super) fn learn(&mut self, place: &Place, object: &Bytes, proof: &EncodedContext, horizon: Day) {
+        let is_held = self.holds(place);
+        if is_held && self.pages.get(place).is_none_or(|(known, _)| known == object) {
+            return self.store(place, object, &proof.0, VERBATIM);
+        }
+        let Ok(object) = Object::decode_shared(object) else { return };
+        if !is_held && self.seen(place).is_none() {
             if self.fetched.len() >= FETCHED_MAX {
                 self.fetched.remove(0);
             }
             self.fetched.push((place.clone(), Seen::default()));
         }
-        let is_held = self.merge(place, object, context, *horizon);
-        if let Some(row) = self.rows.get_mut(place) {
-            row.is_told = true;
-        }
-        is_held
+        self.merge(place, &object, proof, Some(horizon));
     }
 
-    /// Merges newer server state into the state that is already here. Returns whether the collection is held.
-    pub(super) fn join(&mut self, place: &Place, state: &Object, proof: &EncodedContext) -> bool {
-        self.merge(place, state, proof, Day::NONE)
-    }
-
-    fn merge(&mut self, place: &Place, state: &Object, proof: &EncodedContext, horizon: Day) -> bool {
-        let is_held = self.collections.contains_key(&Collection::of(place));
-        let seen = if is_held {
-            Some(&mut self.rows.or_default(place).seen)
-        } else {
-            self.fetched.iter_mut().find(|(known, _)| known == place).map(|(_, seen)| seen)
-        };
-        if let Some(seen) = seen {
-            seen.object.drop_purged(state, horizon);
+    /// Merges newer server state into the state that is already here. A whole state has a `horizon`, a delta has none.
+    pub(super) fn merge(&mut self, place: &Place, state: &Object, proof: &EncodedContext, horizon: Option<Day>) {
+        let merge = |seen: &mut Seen| {
+            seen.object.drop_purged(state, horizon.unwrap_or(Day::NONE));
             seen.object.merge_into(state);
             seen.proofs.add(state.context(), proof);
+        };
+        if self.holds(place) {
+            let mut seen = self.row(place).unwrap_or_default();
+            merge(&mut seen);
+            let kind = if horizon.is_some() || self.is_told(place) == Some(true) { TOLD } else { UNTOLD };
+            self.store(place, &seen.object.encode(), &codec::encode(&seen.proofs), kind);
+        } else if let Some((_, seen)) = self.fetched.iter_mut().find(|(known, _)| known == place) {
+            merge(seen);
         }
-        is_held
     }
 
-    /// Drops a collection. Returns the places of its rows.
-    pub(super) fn release(&mut self, collection: &Collection) -> Vec<Place> {
+    fn store(&mut self, place: &Place, object: &[u8], proofs: &[u8], kind: u8) {
+        let mut tagged = Vec::with_capacity(proofs.len() + 1);
+        tagged.extend_from_slice(proofs);
+        tagged.push(kind);
+        self.pages.set(place, Some([&place.key, object, &tagged]));
+    }
+
+    /// Drops a collection.
+    pub(super) fn release(&mut self, collection: &Collection) {
         self.collections.remove(collection);
-        let places: Vec<Place> = self.rows_of(collection).map(|(place, _)| place.clone()).collect();
-        places.iter().for_each(|place| {
-            self.rows.remove(place);
-        });
-        places
-    }
-
-    /// Drops some keys of a collection. Returns the places of the dropped rows.
-    pub(super) fn forget(&mut self, collection: &Collection, keys: SortedSet<Bytes>) -> Vec<Place> {
-        let places = keys.into_iter().map(|key| Place { key, ..collection.start() });
-        places.filter(|place| self.rows.remove(place).is_some()).collect()
+        self.pages.clear(collection);
     }
 
     /// Notes how far a subscription has come.
@@ -183,6 +206,13 @@ impl Held {
         }
     }
 }
+
+/// The last byte of a row: it has only this replica's own writes, and `Proofs`.
+const UNTOLD: u8 = 0;
+/// The row includes a state from a node, and has `Proofs`.
+const TOLD: u8 = 1;
+/// The row is one state from a node, and has the sealed context of that state.
+const VERBATIM: u8 = 2;
 
 /// Most objects kept from collections that are not held: as many as a large page reads.
 const FETCHED_MAX: usize = 1_000;

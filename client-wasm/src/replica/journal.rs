@@ -17,12 +17,12 @@ use shoal_protocol::time::Instant;
 
 use super::held::Collection;
 use super::outbox::EntryId;
-use super::{Outcome, StoreError, WriteId};
+use super::{Blob, Outcome, StoreError, WriteId};
 
 /// A table of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
-    /// Rows, by place.
+    /// Pages of rows, by their start.
     State,
     /// Entries, by id.
     Outbox,
@@ -31,12 +31,13 @@ pub enum Table {
 }
 
 /// One record of the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(PartialEq, Eq))]
 pub struct StoredRecord {
     pub table: Table,
     pub key: Bytes,
     /// The value. In a commit, `None` deletes the record.
-    pub value: Option<Bytes>,
+    pub value: Option<Blob>,
 }
 
 /// Identifies a record by its content.
@@ -46,14 +47,14 @@ pub(super) enum Record {
     Identity,
     Keyspace(KeyspaceId),
     Collection(Collection),
-    Row(Place),
+    Page(Place),
     Entry(EntryId),
 }
 
 impl Record {
     pub(super) fn key(&self) -> (Table, Bytes) {
         match self {
-            Self::Row(place) => (Table::State, codec::encode(place).freeze()),
+            Self::Page(place) => (Table::State, codec::encode(place).freeze()),
             Self::Entry(id) => (Table::Outbox, Bytes::copy_from_slice(&id.0.to_be_bytes())),
             Self::Format | Self::Identity | Self::Keyspace(_) | Self::Collection(_) => {
                 (Table::Meta, codec::encode(self).freeze())
@@ -64,7 +65,7 @@ impl Record {
     pub(super) fn of(table: Table, key: &[u8]) -> Result<Self, StoreError> {
         let damaged = StoreError::Damaged { table };
         match table {
-            Table::State => codec::decode(key).map(Self::Row).map_err(|_| damaged),
+            Table::State => codec::decode(key).map(Self::Page).map_err(|_| damaged),
             Table::Outbox => {
                 let id = key.try_into().map_err(|_| damaged)?;
                 Ok(Self::Entry(EntryId(u64::from_be_bytes(id))))

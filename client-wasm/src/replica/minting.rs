@@ -12,7 +12,6 @@ use shoal_client::session::{BindError, BoundOperation, Intent, Observed, Session
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::Object;
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::outbox::{Entry, EntryId, delta};
@@ -110,10 +109,10 @@ impl Minter {
         self.is_full = false;
     }
 
-    /// Returns whether `object` has seen dots of this session that this replica never minted. Then a copy of
+    /// Returns whether `context` has dots of this session that this replica never minted. Then a copy of
     /// the replica uses the same session.
-    pub(super) fn is_doubled_in(&self, object: &Object) -> bool {
-        self.session.as_ref().is_some_and(|session| object.context().max(session.grant().actor) > session.last_dot())
+    pub(super) fn is_doubled_in(&self, context: &Context) -> bool {
+        self.session.as_ref().is_some_and(|session| context.max(session.grant().actor) > session.last_dot())
     }
 
     /// Binds an entry. `before` is the joint effect of the earlier entries on its place.

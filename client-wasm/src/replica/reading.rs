@@ -1,17 +1,16 @@
 //! Reads: they show the server's state, as far as it is held here, merged with the effects of the open writes.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{KeyspaceInfo, SessionGrant};
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::object::{Object, Operation, merge};
+use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::WallTime;
 
-use super::{Collection, EntryId, Failure, Replica, WriteId};
+use super::seen::Seen;
+use super::{Blob, Collection, EntryId, Failure, Replica, WriteId};
 
 /// This replica does not know the key: its collection is not held, or has not arrived completely. Ask a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,30 +49,41 @@ impl Replica {
     /// # Errors
     /// `NotAvailableOffline`.
     pub fn read(&self, place: &Place) -> Result<Reading, NotAvailableOffline> {
-        self.held.told(place).ok_or(NotAvailableOffline)?;
-        Ok(self.fetched(place))
+        self.held.knows(place).then(|| self.fetched(place)).ok_or(NotAvailableOffline)
     }
 
-    /// Returns the keys of a collection that have content, in order.
-    ///
-    /// # Errors
-    /// `NotAvailableOffline` if the collection has never been complete here.
-    pub fn keys(&self, collection: &Collection) -> Result<Vec<Bytes>, NotAvailableOffline> {
-        if !self.held.is_complete(collection) {
-            return Err(NotAvailableOffline);
-        }
-        let held = self.held.rows_of(collection).map(|(place, _)| place);
-        let open = self.outbox.places().filter(|place| Collection::of(place) == *collection);
-        let shown = held.chain(open).filter(|place| !self.shown(place).is_vacant());
-        let keys: SortedSet<Bytes> = shown.map(|place| place.key.clone()).collect();
-        Ok(keys.into_iter().collect())
+    /// Reads a key of a held collection if it has open writes. All other keys show what their page has.
+    #[must_use]
+    pub fn read_pending(&self, place: &Place) -> Option<Reading> {
+        (self.outbox.is_open(place) && self.held.holds(place)).then(|| self.fetched(place))
+    }
+
+    /// Returns the places of a collection that have open writes.
+    pub fn pending_in<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = &'a Place> {
+        self.outbox.places().filter(|place| collection.has(place))
+    }
+
+    /// Returns the pages of a collection with their starts, in order.
+    pub fn pages<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = (&'a Place, &'a Blob)> {
+        self.held.pages.of(collection)
+    }
+
+    /// Returns the page with this start.
+    #[must_use]
+    pub fn page(&self, start: &Place) -> Option<&Blob> {
+        self.held.pages.by_start.get(start)
+    }
+
+    /// Returns whether all of a collection has arrived once.
+    #[must_use]
+    pub fn is_complete(&self, collection: &Collection) -> bool {
+        self.held.is_complete(collection)
     }
 
     /// Returns the keys of a collection whose state a node has sent.
     #[must_use]
     pub fn told_keys(&self, collection: &Collection) -> SortedSet<Bytes> {
-        let told = self.held.rows_of(collection).filter(|(_, row)| row.is_told);
-        told.map(|(place, _)| place.key.clone()).collect()
+        self.held.told_keys(collection)
     }
 
     /// Returns the keyspaces that were looked up.
@@ -122,9 +132,10 @@ impl Replica {
     /// Returns the state of a key that a node has just sent, whether its collection is held or not.
     #[must_use]
     pub fn fetched(&self, place: &Place) -> Reading {
+        let held = self.server_state(place);
         Reading {
-            object: self.shown(place).into_owned(),
-            context: self.server_state(place).map(|seen| seen.object.context().clone()).unwrap_or_default(),
+            context: held.as_ref().map(|seen| seen.object.context().clone()).unwrap_or_default(),
+            object: self.shown(place, held),
             is_pending: self.outbox.is_open(place),
             last_writes: self.outbox.last_writes(place),
         }
@@ -138,13 +149,12 @@ impl Replica {
         self.minter.grant().filter(|_| is_needed)
     }
 
-    /// Returns the merged state of `place`, also if `read` must not show it yet.
-    pub(super) fn shown(&self, place: &Place) -> Cow<'_, Object> {
-        match (self.server_state(place), self.outbox.overlay(place)) {
-            (Some(seen), Some(overlay)) => Cow::Owned(merge(&seen.object, overlay)),
-            (Some(seen), None) => Cow::Borrowed(&seen.object),
-            (None, Some(overlay)) => Cow::Borrowed(overlay),
-            (None, None) => Cow::default(),
+    /// Merges the open writes of `place` into its server state.
+    pub(super) fn shown(&self, place: &Place, held: Option<Seen>) -> Object {
+        let mut object = held.unwrap_or_default().object;
+        if let Some(overlay) = self.outbox.overlay(place) {
+            object.merge_into(overlay);
         }
+        object
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_client::session::Verdict;
-use shoal_protocol::client::{ClientResponse, DataRequest, Get, SessionGrant, Written};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Row, SessionGrant, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::object::Object;
@@ -103,9 +104,7 @@ impl Replica {
         }
         let Ok(delta) = Object::decode_shared(delta) else { return self.give_up(id, Failure::Uncertain, out) };
 
-        if self.held.join(&place, &delta, &written.context) {
-            self.journal.note(Record::Row(place.clone()));
-        }
+        self.held.merge(&place, &delta, &written.context, None);
         self.journal.note(Record::Entry(id));
         self.journal.note(Record::Identity);
         self.delivery.forget(id);
@@ -218,27 +217,30 @@ impl Replica {
         }
     }
 
-    /// Handles a key's state from a subscription.
-    pub(super) fn told(&mut self, told: Told, out: &mut Vec<Effect>) {
-        // A copy of this replica has used the same session. All writes up to the last one in the loaded store may
-        // have been sent by both.
-        if self.minter.is_doubled_in(&told.object) {
-            self.lose_session(self.loaded, out);
-            self.disconnected();
-            out.push(Effect::Reconnect);
+    /// Handles the states of keys from a node.
+    pub(super) fn told(&mut self, Told { collection, rows, horizon, cursor }: Told, out: &mut Vec<Effect>) {
+        let mut place = collection.start();
+        for Row { key, object, context: proof, .. } in rows {
+            // An unreadable row is skipped. Otherwise it would end the subscription again and again.
+            let (Ok(context), Some(proof)) = (Object::context_in(&object), proof) else { continue };
+            // A copy of this replica has used the same session. All writes up to the last one in the loaded store may
+            // have been sent by both.
+            if self.minter.is_doubled_in(&context) {
+                self.lose_session(self.loaded, out);
+                self.disconnected();
+                out.push(Effect::Reconnect);
+            }
+            place.key = key;
+            self.held.learn(&place, &object, &proof, horizon);
+            if self.outbox.is_open(&place) {
+                self.preview_unread(&place);
+                out.push(Effect::Changed(place.clone()));
+            }
         }
-        let is_held = self.held.learn(&told);
-        self.preview_unread(&told.place);
-        if !is_held {
-            return;
-        }
-        self.journal.note(Record::Row(told.place.clone()));
-        if let Some(cursor) = told.cursor {
-            let collection = Collection::of(&told.place);
+        if let Some(cursor) = cursor {
             self.held.move_on(&collection, cursor);
             self.journal.note(Record::Collection(collection));
         }
-        out.push(Effect::Changed(told.place));
     }
 
     /// Handles the end of a first listing: `gone` are the held keys that the server no longer has.
@@ -249,8 +251,9 @@ impl Replica {
         gone: SortedSet<Bytes>,
         out: &mut Vec<Effect>,
     ) {
-        for place in self.held.forget(&collection, gone) {
-            self.journal.note(Record::Row(place.clone()));
+        for key in gone {
+            let place = Place { key, ..collection.start() };
+            self.held.pages.set(&place, None);
             out.push(Effect::Changed(place));
         }
         let was_complete = self.held.is_complete(&collection);
@@ -271,7 +274,7 @@ impl Replica {
 
     /// Deletes the rows and the cursor of a collection that stays held.
     pub(super) fn empty(&mut self, collection: &Collection, out: &mut Vec<Effect>) {
-        if self.held.is_complete(collection) || self.held.rows_of(collection).next().is_some() {
+        if self.held.is_complete(collection) || self.held.pages.of(collection).next().is_some() {
             self.release(collection, out);
             self.held.collections.insert(collection.clone(), Default::default());
         }
@@ -283,14 +286,14 @@ impl Replica {
         }
         self.held.collections.insert(collection.clone(), Default::default());
         self.journal.note(Record::Collection(collection.clone()));
+        out.push(Effect::CollectionChanged(collection.clone()));
         if self.delivery.is_connected() {
             out.push(Effect::Watch { collection, cursor: None });
         }
     }
 
     pub(super) fn release(&mut self, collection: &Collection, out: &mut Vec<Effect>) {
-        let places = self.held.release(collection);
-        places.into_iter().for_each(|place| self.journal.note(Record::Row(place)));
+        self.held.release(collection);
         self.journal.note(Record::Collection(collection.clone()));
         out.push(Effect::CollectionChanged(collection.clone()));
         if self.delivery.is_connected() {

@@ -1,10 +1,9 @@
 //! Loads a replica from the records of its store, and writes these records.
 //!
-//! Shape: every value is MessagePack, and `Record::Format` has the version of all values. A store with another
+//! Shape: every value but a page is MessagePack, and `Record::Format` has the version of all values. A store with another
 //! version is not changed. The values contain the session's proof, so the store must be as private as the browser's
 //! profile.
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::codec;
@@ -17,7 +16,8 @@ use super::held::Held;
 use super::journal::{Journal, Record};
 use super::minting::{Minter, StoredIdentity};
 use super::outbox::{Entry, Outbox};
-use super::{Effect, EntryId, Outcome, Replica, StoredRecord, Table, Witness};
+use super::pages::blob;
+use super::{Blob, Effect, EntryId, Outcome, Replica, StoredRecord, Table, Witness};
 
 /// Why a store cannot be loaded. Nothing was written to it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +60,7 @@ impl Replica {
         // Find the format first, because the records of another one cannot be read.
         let (table, key) = Record::Format.key();
         let stored = records.iter().find(|record| record.table == table && record.key == key);
-        let format = stored.map(|record| read(table, record.value.as_deref().unwrap_or_default())).transpose()?;
+        let format = stored.and_then(|record| record.value.as_ref()).map(|value| read(table, value)).transpose()?;
         match format {
             None | Some(FORMAT) => {}
             Some(found @ ..FORMAT) => return Err(StoreError::Older { found }),
@@ -68,13 +68,13 @@ impl Replica {
         }
 
         for StoredRecord { table, key, value } in records {
-            let value = value.unwrap_or_default();
+            let value = value.ok_or(StoreError::Damaged { table })?;
             match Record::of(table, &key)? {
                 Record::Format => {}
                 Record::Identity => identity = read(table, &value)?,
                 Record::Keyspace(_) => keyspaces.push(read(table, &value)?),
                 Record::Collection(collection) => drop(held.collections.insert(collection, read(table, &value)?)),
-                Record::Row(place) => drop(held.rows.insert(place, read(table, &value)?)),
+                Record::Page(start) => drop(held.pages.by_start.insert(start, value)),
                 Record::Entry(id) => drop(entries.insert(id, entry(table, &value)?)),
             }
         }
@@ -123,7 +123,7 @@ impl Replica {
             Record::Identity => Some(written(&self.minter.stored())),
             Record::Keyspace(id) => self.keyspace(*id).map(written),
             Record::Collection(collection) => self.held.collections.get(collection).map(written),
-            Record::Row(place) => self.held.rows.get(place).map(written),
+            Record::Page(start) => self.held.pages.by_start.get(start).cloned(),
             Record::Entry(id) => self.outbox.entry(*id).map(written),
         };
         let (table, key) = record.key();
@@ -131,15 +131,16 @@ impl Replica {
     }
 }
 
-fn written<T: Serialize>(value: &T) -> Bytes {
-    codec::encode(value).freeze()
+fn written<T: Serialize>(value: &T) -> Blob {
+    blob(&codec::encode(value))
 }
 
-fn read<T: DeserializeOwned>(table: Table, value: &[u8]) -> Result<T, StoreError> {
-    codec::decode(value).map_err(|_| StoreError::Damaged { table })
+fn read<T: DeserializeOwned>(table: Table, value: &Blob) -> Result<T, StoreError> {
+    let bytes = value.to_vec();
+    codec::decode(&bytes).map_err(|_| StoreError::Damaged { table })
 }
 
-fn entry(table: Table, value: &[u8]) -> Result<Entry, StoreError> {
+fn entry(table: Table, value: &Blob) -> Result<Entry, StoreError> {
     let entry: Entry = read(table, value)?;
     if let Some(bound) = entry.bound() {
         Object::decode(&bound.delta).map_err(|_| StoreError::Damaged { table })?;

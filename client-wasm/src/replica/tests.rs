@@ -9,7 +9,7 @@ mod store;
 
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::ReplicationClass;
-use shoal_protocol::object::{Conflict, Element, Patch, Value, View, merge};
+use shoal_protocol::object::{Conflict, Element, Object, Patch, Value, View, merge};
 use shoal_protocol::time::{Day, WallTime};
 
 use super::journal::Record;

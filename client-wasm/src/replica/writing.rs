@@ -1,7 +1,5 @@
 //! Local writes: they enter the outbox at once, and are bound when a session can send them.
 
-use std::borrow::Cow;
-
 use shoal_client::session::BindError;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
@@ -14,7 +12,7 @@ use shoal_protocol::time::{Instant, Now};
 use super::documents::Reads;
 use super::journal::Record;
 use super::outbox::{Entry, Left, Stage, delta};
-use super::seen::{Proofs, Seen};
+use super::seen::Seen;
 use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, WriteError, WriteId};
 
 impl Replica {
@@ -63,27 +61,33 @@ impl Replica {
         spec.prepare(&mut operation, now.wall).map_err(|error| WriteError::Invalid { reason: error.to_string() })?;
         self.clock = self.clock.next_write(now.wall);
 
-        let is_told = self.held.told(&place).is_some();
+        let is_told = self.held.knows(&place);
+        let held = self.server_state(&place);
         let (reading, reads) = match basis {
             Basis::Now => (None, None),
             Basis::Reading(context) => (Some(context), None),
             Basis::Document(context) => (context.filter(|_| is_told), Some(Reads { is_due: !is_told, count: 0 })),
         };
         // A state that was fetched once may be outdated, and must not refuse a write that reads first.
-        let shown = if reads.is_some() && !is_told { Cow::default() } else { self.shown(&place) };
+        let shown = if reads.is_some() && !is_told { Object::default() } else { self.shown(&place, held.clone()) };
         if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict)) {
             shown.check_target(&operation, spec.conflict, now.wall).map_err(WriteError::Unmet)?;
         }
 
         let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
-        let is_reading = reading.is_some();
-        let (base, proofs) = self.base(&place, reading);
-        if is_reading
-            && self.server_state(&place).is_some_and(|held| held.object.resets_unseen(&operation, base.context()))
-        {
-            return Err(WriteError::Unmet(RequestError::CounterChanged));
+        let mut base = Seen::default();
+        if let Some(held) = held.filter(|_| is_told || reading.is_some()) {
+            base = held;
+            if let Some(context) = reading {
+                let own = self.minter.grant().map(|grant| grant.actor);
+                let context = with_all_of(context, base.object.context(), own);
+                if base.object.resets_unseen(&operation, &context) {
+                    return Err(WriteError::Unmet(RequestError::CounterChanged));
+                }
+                base.object = base.object.as_seen_by(&context);
+            }
         }
-        let seen = Seen::by(&operation, hlc, &base, &proofs).map_err(invalid)?;
+        let seen = Seen::by(&operation, hlc, &base.object, &base.proofs).map_err(invalid)?;
         let entry = Entry {
             place,
             operation,
@@ -101,22 +105,6 @@ impl Replica {
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
         validate(&shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
         self.outbox.push(entry)
-    }
-
-    /// Returns the server's state that the writer had read, with its proofs.
-    fn base(&self, place: &Place, reading: Option<Context>) -> (Cow<'_, Object>, Proofs) {
-        match reading {
-            None => self
-                .held
-                .told(place)
-                .and_then(|_| self.server_state(place))
-                .map_or_else(Default::default, |seen| (Cow::Borrowed(&seen.object), seen.proofs.clone())),
-            Some(context) => self.server_state(place).map_or_else(Default::default, |seen| {
-                let own = self.minter.grant().map(|grant| grant.actor);
-                let context = with_all_of(context, seen.object.context(), own);
-                (Cow::Owned(seen.object.as_seen_by(&context)), seen.proofs.clone())
-            }),
-        }
     }
 
     /// Binds every waiting operation that may be sent, in the order in which they were written.

@@ -23,10 +23,10 @@ impl WebSandbox {
     /// Returns an array for each key of a keyspace: its collection, its name, and the parts of its reading.
     #[must_use]
     pub fn readings(&self, keyspace: &str, wall: f64) -> Array {
-        let rows = self.0.readings(keyspace, WallTime(wall as u64)).map(|(place, plain)| {
-            let texts = [&place.collection[..], &place.key[..], plain.text.as_bytes()];
-            let texts = texts.into_iter().map(|text| JsValue::from_str(&String::from_utf8_lossy(text)));
-            texts.chain(plain.bytes.iter().map(|bytes| Uint8Array::from(&bytes[..]).into())).collect::<Array>()
+        let rows = self.0.readings(keyspace).map(|(place, object, conflict)| {
+            let text = |text| JsValue::from_str(&String::from_utf8_lossy(text));
+            let object = Uint8Array::from(&object.encode()[..]);
+            Array::of5(&text(&place.collection), &text(&place.key), &object, &(conflict as u8).into(), &wall.into())
         });
         rows.collect()
     }
@@ -62,4 +62,13 @@ impl WebSandbox {
 #[must_use]
 pub fn traces(group: u32) -> String {
     format!("{:032x}", crate::traces::group(group.into()))
+}
+
+/// Returns the bytes of a random object, the number of a `Conflict`, and the view as JSON.
+#[wasm_bindgen]
+#[must_use]
+pub fn sample(seed: u32) -> Array {
+    let conflict = [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins][seed as usize % 3];
+    let (object, view) = crate::traces::sample(seed.into(), conflict);
+    Array::of3(&Uint8Array::from(&object.encode()[..]), &(conflict as u8).into(), &view.into())
 }

@@ -8,13 +8,12 @@
 use bytes::Bytes;
 use shoal_client::watching::{WatchEvent, Watching};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::client::ClientResponse;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
-use shoal_protocol::object::Object;
 use shoal_protocol::sorted::SortedSet;
-use shoal_protocol::time::{Day, Now};
+use shoal_protocol::time::Now;
 
 use super::{Action, DEADLINE_MS, QueryError, RequestPurpose, Tab};
 use crate::conversation::BrowserRequest;
@@ -127,22 +126,28 @@ impl Tab {
         // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
         // stored either.
         let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
-        let last = events.len().saturating_sub(1);
-        for (at, event) in events.into_iter().enumerate() {
-            match event {
-                WatchEvent::Changed(row) => {
-                    if let Some(told) = self.read_row(collection, row, cursor.clone().filter(|_| at == last)) {
-                        self.handle(now, Input::Told(Told { horizon, ..told }), out);
-                    }
-                }
-                WatchEvent::CaughtUp => self.caught_up(now, collection, out),
-                WatchEvent::Restarted => {
-                    let unnamed = Some(self.replica.told_keys(collection));
-                    if let Some(subscription) = self.subscription(collection) {
-                        subscription.unnamed = unnamed;
-                    }
+        let (mut rows, mut end) = (Vec::with_capacity(events.len()), None);
+        for event in events {
+            if let WatchEvent::Changed(row) = event {
+                subscription.unnamed.as_mut().map(|unnamed| unnamed.remove(&row.key));
+                rows.push(row);
+            } else {
+                end = Some(event);
+            }
+        }
+        if !rows.is_empty() {
+            let cursor = cursor.filter(|_| end.is_none());
+            self.handle(now, Input::Told(Told { collection: collection.clone(), rows, horizon, cursor }), out);
+        }
+        match end {
+            Some(WatchEvent::CaughtUp) => self.caught_up(now, collection, out),
+            Some(WatchEvent::Restarted) => {
+                let unnamed = Some(self.replica.told_keys(collection));
+                if let Some(subscription) = self.subscription(collection) {
+                    subscription.unnamed = unnamed;
                 }
             }
+            Some(WatchEvent::Changed(_)) | None => {}
         }
 
         self.continue_subscription(collection.clone(), out);
@@ -160,16 +165,6 @@ impl Tab {
         if !matches!(error, QueryError::Refused(RequestError::KeyspaceGone { .. })) {
             out.push(Action::Subscription(collection.clone(), SubscriptionState::Failed(error)));
         }
-    }
-
-    /// Notes that a row of a subscription has arrived, and decodes it.
-    fn read_row(&mut self, collection: &Collection, row: Row, cursor: Option<Bytes>) -> Option<Told> {
-        let unnamed = self.subscription(collection).and_then(|open| open.unnamed.as_mut());
-        unnamed.map(|unnamed| unnamed.remove(&row.key));
-        let place = Place { keyspace: collection.keyspace, collection: row.collection, key: row.key };
-        // An unreadable row is skipped. Otherwise it would end the subscription again and again.
-        let object = Object::decode_shared(&row.object).ok()?;
-        Some(Told { place, object, context: row.context?, horizon: Day::NONE, cursor })
     }
 
     fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {

@@ -73,6 +73,7 @@ impl Rig {
                 | Action::HangUp(_)
                 | Action::Welcomed(_)
                 | Action::Changed(_)
+                | Action::PageChanged(_)
                 | Action::CollectionChanged(_)
                 | Action::Subscription(..)
                 | Action::CheckToken(_)

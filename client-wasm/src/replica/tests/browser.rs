@@ -79,7 +79,7 @@ impl Browser {
                 Effect::Unwatch(collection) => drop(self.watches.remove(&collection)),
                 Effect::Reconnect => self.cut(),
                 Effect::Changed(place) => drop(self.changed.insert(place)),
-                Effect::CollectionChanged(_) => {}
+                Effect::CollectionChanged(_) | Effect::PageChanged(_) => {}
                 Effect::Resolved { write, outcome } => self.outcomes.entry(write).or_default().push(outcome),
             }
         }
@@ -220,7 +220,7 @@ impl Watch {
             if Collection::of(place) == *collection {
                 let (object, context) = server.told(node, place);
                 let cursor = Some(Bytes::from(self.position.to_string()));
-                return Some(Input::Told(Told { place: place.clone(), object, context, horizon: Day::NONE, cursor }));
+                return Some(Input::Told(Told { cursor, ..Told::one(place, object.encode(), context, Day::NONE) }));
             }
         }
         if self.has_caught_up {
