@@ -68,17 +68,6 @@ for (const names of [PANIC, UNUSED]) {
   if (found.length === 0) throw new Error(`no function matches ${names}`);
   for (const one of found) binaryen.Function.setBody(one, module.unreachable());
 }
-// Similar functions compress better side by side: instances of one generic function, by size.
-const own = functions.filter((one) => binaryen.getFunctionInfo(one).module === '');
-const kinds = own.map((one) => {
-  const { name, params, results, vars, body } = binaryen.getFunctionInfo(one);
-  return { kind: name.replace(/::h[0-9a-f]{16}$/, ''), size: vars.length, about: [name, params, results, vars, body] };
-});
-kinds.sort((one, other) => (one.kind === other.kind ? one.size - other.size : one.kind < other.kind ? -1 : 1));
-for (const { about } of kinds) {
-  module.removeFunction(about[0]);
-  module.addFunction(...about);
-}
 const shrunk = SCRIPT.reduce((text, [what, instead]) => {
   if (!what.test(text)) throw new Error(`the script does not match ${what}`);
   return text.replace(what, instead);
