@@ -28,7 +28,7 @@ export class Shoal {
     const shoal = open();
     const docs = await shoal.collection('app/docs').loaded();
     const all = docs.live();
-    await all.until(() => all.isSettled);
+    await all.until(() => all.value.complete);
     const { length } = all.value;
     const shown = performance.now() - began;
     // Writes are stored in order. When this one is durable, all earlier ones are, too.
@@ -42,7 +42,7 @@ export class Shoal {
     const shoal = open();
     const docs = await shoal.collection('app/docs').loaded();
     const all = docs.live();
-    await all.until(() => all.isSettled);
+    await all.until(() => all.value.complete);
     const { length } = all.value;
     const shown = performance.now() - began;
     const changed = keys.map((key) => docs.register(key));

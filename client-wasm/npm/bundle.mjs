@@ -20,4 +20,4 @@ const { output } = await bundle.generate({
   codeSplitting: { groups: [{ name: 'shared', test: IN_PAGES, minShareCount: 2 }] },
 });
 for (const name of readdirSync(directory).filter((name) => name.endsWith('.js'))) rmSync(join(directory, name));
-for (const { fileName, code } of output) writeFileSync(join(directory, fileName), code.replaceAll('/* @__PURE__ */ ', ''));
+for (const { fileName, code } of output) writeFileSync(join(directory, fileName), code.replaceAll('/* @__PURE__ */ ', ' '));

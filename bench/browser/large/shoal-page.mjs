@@ -9,7 +9,7 @@ export async function show({ url, count }) {
   // As a component does, also while the documents arrive.
   live.subscribe(() => live.value);
   await tasks.loaded();
-  await live.until(() => live.isSettled);
+  await live.until(() => live.value.complete);
   return {
     rows: live.value,
     // Commits are in order. When this write is durable, all rows are.

@@ -300,8 +300,11 @@ export interface Page<R> {
   readonly fromCache: boolean;
 }
 
-/** Rows in order. `cursor` leads to those that `limit` has cut off. */
-export type Rows<R> = readonly R[] & { readonly cursor?: string };
+/**
+ * Rows in order. `cursor` leads to those that `limit` has cut off. While `complete` is false, rows may be missing: the collection is
+ * loading, or it has more than 1,000 keys and is still being searched, in slices that let the page respond.
+ */
+export type Rows<R> = readonly R[] & { readonly cursor?: string; readonly complete: boolean };
 
 /** The values that concurrent writes have left, by path; `''` is the whole key. The last one is shown. */
 export type Conflicts = { readonly [path: string]: readonly Json[] };

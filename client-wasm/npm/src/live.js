@@ -89,11 +89,15 @@ export class Live extends Observable {
       for (const key of keys ?? [...this.#byKey.keys()]) this.#update(key);
       if (!keys) this.#startScan();
     }
-    while (this.#isOutdated) this.#show();
+    while (this.#isOutdated || this.#value.complete !== this.#isComplete()) this.#show();
     return this.#value;
   }
 
   getSnapshot = () => this.value;
+
+  #isComplete() {
+    return this.#rows.isComplete && !this.#scan;
+  }
 
   #update(key) {
     const before = this.#byKey.get(key);
@@ -133,6 +137,7 @@ export class Live extends Observable {
   #startScan() {
     this.#bound = null;
     inSlices(this.#steps((this.#scan = { changed: new Set() })));
+    if (this.#scan) this.#scan.isSliced = true;
   }
 
   *#steps(scan) {
@@ -143,7 +148,7 @@ export class Live extends Observable {
     }
     this.#scan = null;
     this.#isOutdated = true;
-    this.changed();
+    if (scan.isSliced) this.changed();
   }
 
   #show() {
@@ -165,7 +170,8 @@ export class Live extends Observable {
 
     // Keep the same array as long as it has the same rows, so that React does not render again.
     const cursor = shown.length > this.#limit ? (shown.pop(), cursorOf(shown.at(-1).position)) : undefined;
-    const isSame = cursor === this.#value.cursor && shown.length === this.#value.length && shown.every(({ row }, at) => row === this.#value[at]);
-    if (!isSame) this.#value = Object.defineProperty(shown.map(({ row }) => row), 'cursor', { value: cursor });
+    const [before, complete, rows] = [this.#value, this.#isComplete(), shown.map(({ row }) => row)];
+    const isSame = cursor === before.cursor && complete === before.complete && rows.length === before.length && rows.every((row, at) => row === before[at]);
+    if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete } });
   }
 }

@@ -82,7 +82,7 @@ test('live queries agree with sorting everything, while rows change during their
   const shape = (key, reading) => (rowOf(key, reading).value.n < 40 ? undefined : rowOf(key, reading));
   const queries = [{ order: 'n', limit: 5 }, { order: 'n', reverse: true, limit: 70 }, { order: 'n' }, { limit: 9 }, { reverse: true, prefix: '00', limit: 9 }];
   const lives = queries.map((query) => new Live('list', rows, new Query(query, 'list'), shape));
-  assert.deepEqual([lives[0].isSettled, lives[0].value], [false, []]);
+  assert.deepEqual([lives[0].value.complete, lives[0].value], [false, []]);
 
   for (let round = 0; round < 5; round++) {
     for (let step = 0; step < 120; step++) {
@@ -95,7 +95,7 @@ test('live queries agree with sorting everything, while rows change during their
     assert.equal(await countOf('list', rows, new Query(), shape), valid.length);
     for (const [at, { order, reverse, prefix = '', limit }] of queries.entries()) {
       const all = valid.filter(([key]) => key.startsWith(prefix)).sort((a, b) => (order ? a[1] - b[1] : 0));
-      await lives[at].until(() => lives[at].isSettled);
+      await lives[at].until(() => lives[at].value.complete);
       assert.deepEqual(lives[at].value.map(({ key, value }) => [key, value.n]), (reverse ? all.reverse() : all).slice(0, limit));
     }
   }
