@@ -31,8 +31,6 @@ pub(super) struct KeyQueue<T> {
     /// No request expires before this.
     first_deadline: Option<Instant>,
     pub(super) permit: RoundPermit,
-    /// The bytes with which the running round counts in the share of its tenant.
-    carried_bytes: usize,
     /// The tenants in whose queues the key stands, in order of their ids.
     queues: SmallVec<[Tenant; 2]>,
     pub(super) poll: Option<Poll>,
@@ -93,12 +91,17 @@ pub(super) struct ProposerShares {
 #[derive(Debug, Default)]
 struct ProposerShare {
     /// The largest value of its recent rounds, in bytes. A round carries the whole value, however small its requests
-    /// are. It counts with this size until its own value is known.
+    /// are.
     value_bytes: usize,
-    /// The bytes of the values in its running rounds.
-    carried_bytes: usize,
     /// Keys that wait for a permit.
     ready: VecDeque<Place>,
+}
+
+impl ProposerShare {
+    /// Returns whether the values of this many rounds may be in flight at a time.
+    const fn carries(&self, rounds_count: usize) -> bool {
+        rounds_count * self.value_bytes <= VALUES_BYTES_MAX
+    }
 }
 
 impl<T> Waiter<T> {
@@ -118,7 +121,6 @@ impl<T> KeyQueue<T> {
             batch: Vec::new(),
             first_deadline: None,
             permit: RoundPermit::None,
-            carried_bytes: 0,
             queues: SmallVec::new(),
             poll: None,
             paused_until: None,
@@ -226,11 +228,10 @@ impl<T> KeyQueue<T> {
     pub(super) fn take_permit(&mut self, tenant: Tenant, shares: &mut ProposerShares) -> bool {
         self.queues.retain(|queue| *queue != tenant);
         let is_awaited = self.permit == RoundPermit::Awaited;
-        let bytes = shares.tenants.get(&tenant).map_or(0, |share| share.value_bytes);
         if is_awaited {
-            (self.permit, self.carried_bytes) = (RoundPermit::Running(tenant), bytes);
+            self.permit = RoundPermit::Running(tenant);
         } else {
-            shares.end_round(tenant, bytes);
+            shares.end_round(tenant);
         }
         is_awaited
     }
@@ -239,7 +240,7 @@ impl<T> KeyQueue<T> {
     pub(super) fn release_permit(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
         if let RoundPermit::Running(tenant) = std::mem::replace(&mut self.permit, RoundPermit::None) {
-            shares.end_round(tenant, self.carried_bytes);
+            shares.end_round(tenant);
         }
     }
 
@@ -301,7 +302,7 @@ impl ProposerShares {
         self.ready_count += 1;
     }
 
-    /// Returns a tenant and a key that may begin a round now, and counts that round. `take_permit` must follow.
+    /// Returns a tenant and a key that may begin a round now, and counts that round.
     pub(super) fn next_permit(&mut self) -> Option<(Tenant, Place)> {
         if self.ready_count == 0 {
             return None;
@@ -311,33 +312,26 @@ impl ProposerShares {
         let (_, tenant, share) = waiting
             .map(|(tenant, share)| (self.rounds.of(*tenant), tenant, share))
             .filter(|(own, _, share)| {
-                share.carried_bytes + share.value_bytes <= VALUES_BYTES_MAX
-                    && own.admits(ROUNDS_COUNT_MAX, self.rounds.total(), 1)
+                share.carries(own.subject + 1) && own.admits(ROUNDS_COUNT_MAX, self.rounds.total(), 1)
             })
             .min_by_key(|(own, ..)| *own)?;
 
         self.ready_count -= 1;
-        share.carried_bytes += share.value_bytes;
         self.rounds.add(*tenant, 1);
         self.bytes.remove(*tenant, QUEUE_BYTES);
         Some((*tenant, share.ready.pop_front()?))
     }
 
-    fn end_round(&mut self, tenant: Tenant, bytes: usize) {
-        self.tenants.entry(tenant).and_modify(|share| share.carried_bytes -= bytes);
+    fn end_round(&mut self, tenant: Tenant) {
         self.rounds.remove(tenant, 1);
         self.forget_if_idle(tenant);
     }
 
-    /// Notes the length of a value in a round. Returns whether the round may go on.
-    pub(super) fn note_value<T>(&mut self, queue: &mut KeyQueue<T>, bytes: usize) -> bool {
-        let RoundPermit::Running(tenant) = queue.permit else { return true };
+    /// Notes the length of a value in a round. Returns whether all running rounds of the tenant may go on.
+    pub(super) fn note_value(&mut self, tenant: Tenant, bytes: usize) -> bool {
         let Some(share) = self.tenants.get_mut(&tenant) else { return true };
-        // Small rounds take time, too, so a tenant cannot have both limits in full.
-        let bytes = bytes.max(VALUES_BYTES_MAX / ROUNDS_COUNT_MAX);
         share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
-        share.carried_bytes = share.carried_bytes + bytes - std::mem::replace(&mut queue.carried_bytes, bytes);
-        share.carried_bytes <= VALUES_BYTES_MAX
+        share.carries(self.rounds.of(tenant).subject)
     }
 
     fn forget_if_idle(&mut self, tenant: Tenant) {
@@ -359,14 +353,14 @@ impl ProposerShares {
             }
             if let RoundPermit::Running(tenant) = queue.permit {
                 found.rounds.add(tenant, 1);
-                found.tenants.entry(tenant).or_default().carried_bytes += queue.carried_bytes;
+                found.tenants.entry(tenant).or_default();
             }
         }
 
         ensure("bytes of the proposer", self.bytes == found.bytes)?;
         ensure("rounds in progress", self.rounds == found.rounds)?;
         ensure_count("keys that wait for a round", self.ready_count, found.ready_count)?;
-        let counts = |(id, share): (&Tenant, &ProposerShare)| (*id, share.ready.len(), share.carried_bytes);
+        let counts = |(id, share): (&Tenant, &ProposerShare)| (*id, share.ready.len());
         ensure(
             "the shares of the proposer add up",
             self.tenants.iter().map(counts).eq(found.tenants.iter().map(counts)),
@@ -455,18 +449,13 @@ mod tests {
     #[test]
     fn a_principal_with_large_values_gets_few_rounds_and_others_get_theirs() {
         let mut shares = ProposerShares::default();
-        let mut queues: Vec<_> = (0..300).map(|key| queue_of(&mut shares, key, &[1 + key / 100])).collect();
-        let mut counts = [0; 3];
-        while let Some((tenant, place)) = shares.next_permit() {
-            // Of the three tenants' values, all, none and a tenth are large.
-            let key = place.keyspace.0 as usize;
-            let is_large = key < 100 || (key >= 200 && key % 10 == 9);
-            assert!(queues[key].take_permit(tenant, &mut shares));
-            assert!(shares.note_value(&mut queues[key], if is_large { VERSIONED_BYTES_MAX } else { 0 }));
-            counts[key / 100] += 1;
-        }
-        assert_eq!(counts, [8, 100, 60]);
-        assert!(!shares.note_value(&mut queues[200], VERSIONED_BYTES_MAX), "the value is larger than expected");
+        let wait = |shares: &mut ProposerShares, tenant| _ = queue_of(shares, tenant, &[tenant]);
+        (0..100).for_each(|_| [1, 2].into_iter().for_each(|tenant| wait(&mut shares, tenant)));
+        assert!(shares.note_value(Tenant::of(1), VERSIONED_BYTES_MAX) && shares.note_value(Tenant::of(2), 100));
+
+        let order: Vec<_> = std::iter::from_fn(|| shares.next_permit()).map(|(_, place)| place.keyspace.0).collect();
+        assert_eq!([1, 2].map(|tenant| order.iter().filter(|of| **of == tenant).count()), [8, 100]);
+        assert!(!shares.note_value(Tenant::of(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
     }
 
     #[test]

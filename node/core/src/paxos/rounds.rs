@@ -169,7 +169,7 @@ impl<T> Proposer<T> {
                 self.prepare(at, queue, poll.newest);
             }
             RoundPhase::Read => {
-                self.shares.note_value(queue, value_bytes(&poll.newest));
+                self.shares.note_value(tenant, value_bytes(&poll.newest));
                 self.finish(at, queue, &poll.newest);
             }
             RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
@@ -192,7 +192,7 @@ impl<T> Proposer<T> {
             }
         }
         // If the values are larger than expected, the key waits for another permit.
-        let may_go_on = self.shares.note_value(queue, value_bytes(&newest));
+        let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
         if queue.has_writes() && may_go_on {
             self.prepare(at, queue, newest)
         } else {
@@ -212,7 +212,7 @@ impl<T> Proposer<T> {
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
-        let now = at.around.now;
+        let (now, tenant) = (at.around.now, queue.payer());
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
@@ -239,7 +239,7 @@ impl<T> Proposer<T> {
         }
 
         let state = draft.finish();
-        self.shares.note_value(queue, value_bytes(&state));
+        self.shares.note_value(tenant, value_bytes(&state));
         // The age of a lease begins here.
         self.remembered.has_lease_ended(now.instant, queue, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
