@@ -91,22 +91,16 @@ impl<S: Copy + PartialEq> CpuQueue<S> {
                 && now < self.cautious_until
                 && Duration::from_nanos(self.tickets.debt(next)) >= SLICE
         };
-        // Other nodes also wait for the messages of the same tenant's last module.
-        let has_ended_turn = || self.turn_of(next).is_some_and(|source| !self.has(next, source));
-        self.iteration.now != now || spent < SLICE && started_count < STARTS_MAX && !holds_back() && !has_ended_turn()
-    }
-
-    /// Returns the module that keeps a tenant's turn in this iteration, while items run singly. Otherwise each of its cheap
-    /// items would wait for a long step of another module.
-    fn turn_of(&self, tenant: Tenant) -> Option<S> {
-        let (at, last, source) = self.served?;
-        (at == self.iteration.now && last == tenant && at < self.cautious_until).then_some(source)
+        self.iteration.now != now || spent < SLICE && started_count < STARTS_MAX && !holds_back()
     }
 
     /// Gives the current input to the next ticket. Returns that with its quantum in bytes.
     pub(crate) fn pop(&mut self) -> Option<(Tenant, S, usize)> {
+        // A module whose items run singly keeps its tenant's turn within an iteration. Otherwise each of its cheap items would
+        // wait for a long step of another module.
         let (now, (next, _)) = (self.iteration.now, self.tickets.peek()?);
-        let kept = self.turn_of(next).and_then(|source| self.tickets.remove(next, |ticket| *ticket == source));
+        let kept = self.served.filter(|(at, tenant, _)| (*at, *tenant) == (now, next) && now < self.cautious_until);
+        let kept = kept.and_then(|(.., source)| self.tickets.remove(next, |ticket| *ticket == source));
         let (tenant, source) = kept.map(|source| (next, source)).or_else(|| self.tickets.pop())?;
         self.served = Some((now, tenant, source));
         self.has_quantum = true;
@@ -227,11 +221,10 @@ impl<T> Backlog<T> {
         self.len += 1;
     }
 
-    /// Fills the queue of a tenant from the front until it has `len` items, unless it is empty.
-    pub(crate) fn pad(&mut self, tenant: Tenant, len: usize, item: impl Fn() -> T) {
-        let Some(queue) = self.queues.get_mut(&tenant) else { return };
-        while queue.len() < len {
-            queue.push_front(item());
+    /// Puts an item before the others of its tenant, if there are any.
+    pub(crate) fn interpose(&mut self, tenant: Tenant, item: T) {
+        if let Some(queue) = self.queues.get_mut(&tenant) {
+            queue.push_front(item);
             self.len += 1;
         }
     }
@@ -339,7 +332,6 @@ mod tests {
             queue.pop().unwrap().1
         });
         assert_eq!(String::from_iter(sources), "aaaba");
-        assert!(!queue.may_pop(Instant(3)) && queue.may_pop(Instant(4)));
     }
 
     #[test]

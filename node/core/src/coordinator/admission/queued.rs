@@ -1,7 +1,7 @@
 //! The coordinator's side of the CPU queue: requests that have not started, and costly steps of those in flight.
 //!
-//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Before their steps run
-//! out, further requests start, so that other nodes work meanwhile. A query that yields can go on
+//! Shape: a tenant's quantum goes to its operations in flight first, because they hold memory. Each one that responds lets
+//! a request start, so that other nodes work meanwhile. A query that yields can go on
 //! for long, so its steps alternate with the start of requests.
 //! Invariants: the requests of one tenant start in order. Each waiting item counts in the share of its tenant. A tick that
 //! comes `SWEEP_EVERY` after the deadline of a request leaves that request in no queue.
@@ -70,7 +70,7 @@ impl<T: Copy> Coordinator<T> {
     /// Does the waiting work of a tenant until the quantum ends.
     pub(crate) fn resume(&mut self, around: ClusterView<'_>, tenant: Tenant, out: &mut Vec<Effect<T>>) {
         while let Some(step) = self.queued.steps.pop(tenant, &mut self.quantum) {
-            let is_start = matches!(step, PendingStep::Start);
+            let known_count = out.len();
             match step {
                 PendingStep::Start => {
                     if let Some(pending) = self.queued.calls.pop(tenant, &mut self.quantum) {
@@ -89,8 +89,8 @@ impl<T: Copy> Coordinator<T> {
                     }
                 }
             }
-            if !is_start && self.queued.calls.len() > 0 {
-                self.queued.steps.pad(tenant, STEPS_AHEAD, || PendingStep::Start);
+            if out[known_count..].iter().any(|effect| matches!(effect, Effect::Respond { result: Ok(_), .. })) {
+                self.queued.steps.interpose(tenant, PendingStep::Start);
             }
         }
         while let Some(turn) = self.queued.turns.pop(tenant, &mut self.quantum) {
@@ -181,7 +181,5 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// While fewer steps of a tenant wait, requests start between them. A response takes a few long steps of another node.
-const STEPS_AHEAD: usize = 8;
 /// Responses up to this size never wait. Their number is limited by the requests that have started.
 const CHEAP_BYTES: usize = QUANTUM_BYTES / 64;
