@@ -7,8 +7,9 @@ use shoal_testkit::tier;
 
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
 const FIRST: [&str; 7] = ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches"];
-/// These workloads keep no single device busy for 95 % of the time; see docs/decisions/0083.
-const UNSATURATED: [&str; 4] = ["merges", "amplified-deletes", "cold-patches", "conditional"];
+/// The most idle time of the workloads that keep no single device 95 % busy; see docs/decisions/0083.
+const UNSATURATED: [(&str, f64); 4] =
+    [("merges", 0.2), ("amplified-deletes", 0.15), ("cold-patches", 0.2), ("conditional", 0.2)];
 
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {
@@ -17,7 +18,8 @@ fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lo
         let figures = Workload::named(name).unwrap().measure();
         assert!(figures.findings.is_empty() && figures.share >= 0.5, "{figures:#?}");
         assert!(figures.beside_light.honest.latency_max < Duration::from_millis(150), "{figures:#?}");
-        let idle_max = if UNSATURATED.contains(&name) { 0.4 } else { 0.05 };
+        assert!(figures.beside_light.honest.latency_median < Duration::from_millis(70), "{figures:#?}");
+        let idle_max = UNSATURATED.iter().find(|(other, _)| *other == name).map_or(0.05, |(_, idle)| *idle);
         assert!(figures.alone.idle.max(figures.beside_light.idle) <= idle_max, "{figures:#?}");
     }
 }
