@@ -5,7 +5,7 @@ import { COUNTER, FLAG, Handle, MAP, REGISTER, SET, checkKey } from './handles.j
 import { count, find } from './http.js';
 import { stringify } from './json.js';
 import { Live, countOf, select } from './live.js';
-import { Observable } from './observable.js';
+import { Observable, nextTask } from './observable.js';
 import { Query } from './query.js';
 import { rowOf } from './views.js';
 
@@ -119,35 +119,40 @@ export class Collection extends Source {
 
 // Calls `listener` with `convert(key, reading)` of all rows, and then of those that change. Returns a function that ends this.
 export function feed(rows, convert, listener, prefix = '') {
-  const [due, shown] = [new Set(), new Map()];
-  let timer, wasComplete = false, isStopped;
+  const [due, shown] = [new Set(), new Set()];
+  // `keys` lists the rows that were there at the start.
+  let keys, isListed, isScheduled, isStopped, wasComplete = false;
   const note = (key) => key.startsWith(prefix) && due.add(key);
 
   const emit = () => {
-    clearTimeout(timer);
-    for (const end = performance.now() + FEED_MS; !isStopped && !rows.isOver; ) {
+    for (const end = performance.now() + FEED_MS; rows.isTold && !isStopped && !rows.isOver; ) {
+      keys ??= (stops.push(rows.follow(note)), rows.keys());
+      for (let count = 0; count < FEED_ROWS && !isListed; count++) {
+        const { value, done } = keys.next();
+        done ? (isListed = true) : note(value);
+      }
+
       const changes = [];
       let count = 0;
       for (const key of due) {
         due.delete(key);
-        const reading = rows.get(key);
+        const reading = rows.peek(key);
         const change = reading?.view.length > 0 && convert(key, reading);
-        if (change && shown.get(key) !== reading) changes.push(change), shown.set(key, reading);
-        if (!change && shown.delete(key)) changes.push({ key, value: undefined, pending: reading?.pending ?? false });
+        if (change) changes.push(change), shown.add(key);
+        else if (shown.delete(key)) changes.push({ key, value: undefined, pending: reading?.pending ?? false });
         if (++count === FEED_ROWS) break;
       }
 
-      const isComplete = rows.isComplete && (wasComplete || due.size === 0);
+      const hasMore = !isListed || due.size > 0;
+      const isComplete = rows.isComplete && (wasComplete || !hasMore);
       // Before the call, so that a listener that throws still gets the other rows.
-      clearTimeout(timer);
-      if (due.size > 0) timer = setTimeout(emit);
+      if (hasMore) isScheduled ||= nextTask().then(() => ((isScheduled = false), emit()));
       if (changes.length > 0 || isComplete !== wasComplete) listener(changes, (wasComplete = isComplete));
-      if (due.size === 0 || performance.now() > end) return;
+      if (!hasMore || performance.now() > end) return;
     }
   };
 
-  for (const key of rows.keys()) note(key);
-  const stops = [rows.follow(note), rows.subscribe(emit), () => (isStopped = true)];
+  const stops = [rows.subscribe(emit), () => (isStopped = true)];
   queueMicrotask(emit);
   return () => stops.forEach((stop) => stop());
 }
