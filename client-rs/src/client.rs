@@ -16,6 +16,7 @@ mod document;
 mod engine;
 mod entry;
 mod filter;
+mod groups;
 mod key;
 mod keyspace;
 mod lock;

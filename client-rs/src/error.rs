@@ -200,6 +200,10 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("unauthenticated", 7),
     ("forbidden", 7),
     ("unknown_credential", 3),
+    ("invitation_invalid", 7),
+    ("email_required", 7),
+    ("last_admin", 5),
+    ("unknown_member", 3),
     ("too_few_nodes", 4),
     ("unknown", 6),
     ("unavailable", 4),
@@ -258,6 +262,7 @@ mod tests {
         let mut in_code = codes_in(include_str!("../../protocol/src/error.rs"));
         assert!(in_code.len() > 20, "the codes of the protocol were not found");
         in_code.extend(codes_in(include_str!("../../protocol/src/conditional.rs")));
+        in_code.extend(codes_in(include_str!("../../protocol/src/group.rs")));
         in_code.extend(codes_in(include_str!("error.rs")));
         let in_table: BTreeSet<&str> = EXIT_CODES.iter().map(|(code, _)| *code).collect();
         assert_eq!(in_table, in_code);

@@ -44,6 +44,9 @@ pub use shoal_protocol::client::{
 };
 pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 pub use shoal_protocol::error::{Quota, RequestError, Resource};
+pub use shoal_protocol::group::{
+    Group, GroupChange, GroupMember, GroupRefusal, Invitation, InvitationId, InvitationSecret, Membership, Memberships,
+};
 pub use shoal_protocol::id::ReplicationClass;
 #[cfg(feature = "quic")]
 pub use shoal_protocol::index::{IndexInfo, IndexSpec};
@@ -51,7 +54,7 @@ pub use shoal_protocol::member::Liveness;
 pub use shoal_protocol::object::{
     Conflict, ContentType, DocumentLifetime, Element, LeaseTerms, Operation, Value, View,
 };
-pub use shoal_protocol::policy::{Policy, PolicyFile};
+pub use shoal_protocol::policy::{GroupId, Policy, PolicyFile, UserId};
 pub use shoal_protocol::query::{FieldPath, Term};
 pub use shoal_protocol::quota::{QuotaInfo, QuotaScope};
 

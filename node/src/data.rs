@@ -3,6 +3,7 @@
 pub(crate) mod clear;
 pub(crate) mod conditional;
 mod filter;
+pub(crate) mod group;
 pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod lock;

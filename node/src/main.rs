@@ -57,6 +57,9 @@ enum Command {
     /// Set, list or remove limits on the stored bytes of keyspaces and collections.
     #[command(subcommand)]
     Quota(cluster::quota::Command),
+    /// List, show, change and purge the groups of users.
+    #[command(subcommand)]
+    Group(data::group::Command),
     /// Read a key of any type.
     Get(data::keys::GetArgs),
     /// Write a value or a document.
@@ -205,6 +208,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Dev(args) => dev::run(args, &connect, out).await,
         Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
         Command::Quota(command) => cluster::quota::run(command, &connect, out).await,
+        Command::Group(command) => data::group::run(command, &connect, out).await,
         Command::Get(args) => data::keys::get(args, &connect, out).await,
         Command::Put(args) => data::keys::put(args, &connect, out).await,
         Command::Patch(args) => data::patch::run(args, &connect, out).await,

@@ -217,6 +217,9 @@ pub enum ClientResponse {
     /// All storage quotas, by scope.
     #[cfg(any(not(target_family = "wasm"), feature = "node"))]
     Quotas(Vec<crate::quota::QuotaInfo>),
+    /// The response to a request about groups.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Group(Box<crate::group::GroupResponse>),
 }
 
 impl ClientResponse {

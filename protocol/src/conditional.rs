@@ -99,6 +99,9 @@ pub enum Change {
         /// What else must be true of the key.
         condition: Condition,
     },
+    /// Change a row of the keyspace `access`. It names its caller, so clients send a `GroupRequest` instead.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Group(Box<crate::group::RowChange>),
 }
 
 /// What must be true of a key for a write.
@@ -188,6 +191,10 @@ pub enum Unmet {
     /// The patched value would exceed `VERSIONED_BYTES_MAX`.
     #[error("the patched value would be too large for a consistent keyspace")]
     TooLarge,
+    /// The rules of groups forbid the change.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("{0}")]
+    Group(crate::group::GroupRefusal),
 }
 
 /// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers are skipped.
@@ -317,6 +324,8 @@ impl Change {
             | Self::Renew { .. }
             | Self::Release { .. }
             | Self::Refence { .. } => None,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Group(_) => None,
         }
     }
 
@@ -328,6 +337,8 @@ impl Change {
                 true
             }
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Group(change) => change.adds(),
         }
     }
 
@@ -383,6 +394,8 @@ impl Unmet {
             Self::Unmatched { .. } => "unmatched",
             Self::NotJson => "not_json",
             Self::TooLarge => "too_large",
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Group(refusal) => refusal.code(),
         }
     }
 }

@@ -247,6 +247,10 @@ pub enum RequestError {
         /// Whether the index exists, and too few replicas have built it.
         is_building: bool,
     },
+    /// A request about a group was refused. The group has not changed.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    #[error("{0}")]
+    Group(crate::group::GroupRefusal),
 }
 
 /// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
@@ -362,6 +366,8 @@ impl RequestError {
             Self::Superseded { .. } => "superseded",
             Self::CounterChanged => "counter_changed",
             Self::IdempotencyKeyRefused { .. } => "idempotency_key_refused",
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Group(refusal) => refusal.code(),
         }
     }
 

@@ -20,6 +20,7 @@ pub mod document;
 pub mod error;
 pub mod feature;
 pub mod frame;
+pub mod group;
 pub mod healing;
 pub mod id;
 pub mod index;

@@ -223,10 +223,7 @@ impl Client {
         grants: Vec<Grant>,
         expires_at: Option<WallTime>,
     ) -> Result<String, Error> {
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret)
-            .map_err(|error| Error::Config { reason: format!("cannot get random bytes: {error}") })?;
-        let token = access::token(&secret);
+        let token = access::token(&super::groups::random()?);
         let proof = Proof::Token(access::token_hash(&token));
         self.register(Credential { name: name.into(), proof, grants, expires_at }).await?;
         Ok(token)

@@ -2,6 +2,7 @@
 //!
 //! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
 
+pub(crate) mod groups;
 pub mod issuers;
 pub(crate) mod leases;
 pub mod metadata;

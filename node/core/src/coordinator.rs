@@ -5,7 +5,7 @@
 //! messages as the replicas on other nodes.
 //! Shape: the node calls `start`, `start_batch`, `on_response`, `peer_down`, `view_changed` and `tick`. After each call
 //! it sends the replica requests of `poll_request`, and performs the `Effect`s that were appended.
-//! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
+//! `admission` starts a request, at once or when there is time and memory for it, and `validate` and `groups` check it. From then
 //! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `backup`, `proposing` and `batch`, and `Coordinator::step` calls it for every
 //! event.
 //! Invariants: every request gets exactly one response, at its deadline at the latest. If some replica may have
@@ -20,6 +20,7 @@ mod cluster_view;
 mod confirming;
 mod effect;
 mod flow_control;
+mod groups;
 mod hot;
 mod invariants;
 mod metrics;
@@ -50,6 +51,8 @@ pub use self::cluster_view::ClusterView;
 pub use self::effect::{Effect, OutgoingRequest, PendingHandoff};
 use self::flow_control::Flow;
 use self::flow_control::abandoned::AbandonedPages;
+pub(crate) use self::groups::GroupCall;
+use self::groups::Groups;
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
 use self::metrics::StepCounters;
@@ -98,7 +101,8 @@ pub struct Coordinator<T> {
     /// Replica requests that the node has not fetched with `poll_request` yet.
     unsent: VecDeque<OutgoingRequest<T>>,
     shared_polls: SharedPolls,
-    /// The caller of the rounds of shared polls. No client has this id.
+    groups: Groups<T>,
+    /// The caller of the rounds of shared polls, and of the reads of groups. No client has this id.
     no_caller: T,
     full_replicas: FullReplicas,
     /// A reused buffer for the replica requests of one step; empty between steps.
@@ -159,6 +163,7 @@ impl<T: Copy> Coordinator<T> {
             lingering_count: 0,
             watches: WatchCounts::default(),
             shared_polls: SharedPolls::new(first_id, budget.clone()),
+            groups: Groups::new(),
             confirming_count: 0,
             budget,
             queued: QueuedWork::new(),
@@ -176,7 +181,7 @@ impl<T: Copy> Coordinator<T> {
     /// watches do not count, and a response that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.queued.calls.len() + self.ops.len()
+        self.queued.calls.len() + self.groups.gate.waiting_count() + self.ops.len()
             - self.lingering_count
             - self.watches.total()
             - self.shared_polls.rounds_count
@@ -269,19 +274,10 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
-    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let watches = self.ops.select(|_, entry| entry.op.is_watch());
-        for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.step(around, id, out, |op, cx| {
-                if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
-            });
-        }
-    }
-
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
+        self.groups.forget(&is_gone);
         self.queued.calls.extract_if(|pending| is_gone(pending.reply.caller));
         for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
@@ -307,7 +303,12 @@ impl<T: Copy> Coordinator<T> {
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.queued.next_deadline()];
         queues
             .into_iter()
-            .chain([timer, self.shared_polls.next_deadline(), self.abandoned.next_deadline()])
+            .chain([
+                timer,
+                self.shared_polls.next_deadline(),
+                self.abandoned.next_deadline(),
+                self.groups.gate.next_deadline(),
+            ])
             .flatten()
             .min()
     }
@@ -320,6 +321,7 @@ impl<T: Copy> Coordinator<T> {
         self.sweep_queued(around, out);
         self.start_waiting(around, out);
         self.fire_timers(around, out);
+        self.tend_gate(around, out);
         self.tend_shared_polls(around, out);
     }
 

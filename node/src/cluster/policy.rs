@@ -207,10 +207,15 @@ fn roles<'a>(rights: &'a Rights, kind: &str) -> impl Iterator<Item = &'a str> {
 
 /// Returns the caller's role in a group, and whether the group is published; `None` if there is no such group.
 async fn standing_in(
-    _client: &Client,
-    _rights: &Rights,
-    _kind: &str,
-    _group: GroupId,
+    client: &Client,
+    rights: &Rights,
+    kind: &str,
+    group: GroupId,
 ) -> Result<Option<(Option<String>, bool)>, Failure> {
-    Ok(None)
+    let row = match client.show_group(group).await {
+        Err(error) if error.code() == "not_found" => return Ok(None),
+        found => found?,
+    };
+    let role = rights.user().and_then(|user| row.role_of(user.id)).map(String::from);
+    Ok((row.kind == kind && !row.is_deleted).then_some((role, row.is_public)))
 }

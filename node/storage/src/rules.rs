@@ -133,6 +133,42 @@ pub enum Rule {
     DroppedResultsCount,
     /// The age of a lease counts from its latest renewal.
     RenewalsResetAges,
+    /// A change that would leave a group without an admin is refused.
+    OneAdminStays,
+    /// The proposer checks the caller's role in the state that it changes.
+    ProposersCheckRoles,
+    /// The invitations of a former admin end.
+    InvitationsEndWithAdmins,
+    /// An invitation admits one user, once.
+    InvitationsAreUsedUp,
+    /// An invitation admits no user after its end.
+    InvitationsExpire,
+    /// An invitation with an e-mail address admits only a user with that verified address.
+    InvitationsCheckAddresses,
+    /// A request that changes no group is proposed only for an admin.
+    OutsidersWriteNothing,
+    /// A user's row names a group before the group names the user.
+    UserRowsComeFirst,
+    /// A user's row keeps a group for an hour, even if the group denies the user.
+    RecentNotesStay,
+    /// A cached group allows nothing after its lifetime.
+    CachedGroupsExpire,
+    /// That lifetime begins with the start of the read.
+    GroupsAgeFromStartOfRead,
+    /// It passes although the wall clock is set back.
+    GroupsAgeByMonotonicClock,
+    /// It passes although the machine is suspended.
+    GroupsAgeByWallClock,
+    /// A group denies a request only by a read that began after the request arrived.
+    DenialsNeedLaterReads,
+    /// A group that cannot be read is not taken for absent.
+    FailedReadsDenyNothing,
+    /// A request waits behind the earlier ones of its tenant for the same group.
+    GatedRequestsKeepOrder,
+    /// The response to a read is checked against its group before it leaves.
+    ResponsesAreCheckedAgain,
+    /// A watch is checked against its group while it waits.
+    IdleWatchesAreChecked,
     /// A key is absent only if the keys of its neighbors are intact.
     KeysAreVerified,
     /// A flush records its progress only when every rows file has its part.

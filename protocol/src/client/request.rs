@@ -206,4 +206,7 @@ pub enum AccessRequest {
         /// The new values.
         change: crate::access::LimitsChange,
     },
+    /// Show or change groups, as a user or an operator. Response: `Group`.
+    #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+    Group(Box<crate::group::GroupRequest>),
 }

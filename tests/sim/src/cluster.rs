@@ -36,6 +36,7 @@ pub mod stage;
 pub mod stories;
 pub mod story;
 mod sweeps;
+pub mod teams;
 pub mod trace;
 mod watcher;
 mod workload;

@@ -50,8 +50,17 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Starts a request, or queues it.
-    pub(super) fn admit(
+    /// Starts a request, or lets it wait for its group or for the processor.
+    #[inline]
+    pub(super) fn admit(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+        if call.rights.policy().is_some() {
+            self.admit_by_policy(around, reply, call, out);
+        } else {
+            self.start_or_queue(around, reply, call, out);
+        }
+    }
+
+    pub(super) fn start_or_queue(
         &mut self,
         around: ClusterView<'_>,
         mut reply: ReplySlot<T>,
@@ -73,12 +82,18 @@ impl<T: Copy> Coordinator<T> {
     fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call, .. } = late;
         self.quantum.spend(call.account.tenant(), 0);
-        let refusal = match reply.origin {
+        let refusal = match self.groups.gate.origin_behind(reply.origin) {
             _ if call.deadline <= around.now.instant => Some(RequestError::overloaded(Resource::Cpu)),
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
                 self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
             }
-            Origin::Batch { .. } | Origin::Outside(_) | Origin::Write(_) | Origin::SharedPoll(_) => None,
+            Origin::Batch { .. }
+            | Origin::Outside(_)
+            | Origin::Write(_)
+            | Origin::SharedPoll(_)
+            | Origin::Gate(_)
+            | Origin::GroupRead(_)
+            | Origin::GroupTask { .. } => None,
         };
         match refusal {
             Some(error) => self.deliver(around, reply, Err(error), out),
@@ -87,11 +102,18 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Checks a request and starts its operation.
-    fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+    pub(super) fn start_one(
+        &mut self,
+        around: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        call: Call,
+        out: &mut Vec<Effect<T>>,
+    ) {
         let Call { session, rights, account, deadline, request } = call;
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(account.tenant(), start_bytes(&request));
-        let op = validate::permit(around, &rights, &request).and_then(|()| {
+        let gated = if let Origin::Gate(number) = reply.origin { Some(number) } else { None };
+        let op = validate::permit(around, &rights, &request, gated.is_some()).and_then(|()| {
             if let DataRequest::Watch(watch) = &request {
                 account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&account, WatchDemand::of(watch))?;
@@ -107,7 +129,11 @@ impl<T: Copy> Coordinator<T> {
                 let is_scan = matches!(op, Op::Scan(_));
                 let read = op.read_before(around);
                 let caller = reply.caller;
+                let gated_watch = gated.filter(|_| op.is_watch());
                 let id = self.insert(around, reply, deadline, op);
+                if let Some(number) = gated_watch {
+                    self.groups.gate.watch(around.now.instant, number, id);
+                }
                 if is_scan {
                     self.waiting.push(around.now.instant, &account, id);
                     self.start_waiting(around, out);

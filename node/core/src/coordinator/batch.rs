@@ -8,6 +8,7 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::admission::size::result_bytes;
+use super::groups::{NO_ROW, Validity};
 use super::{OpContext, Step};
 
 /// The results of a batch so far.
@@ -18,12 +19,14 @@ pub(crate) struct Batch {
     bytes: usize,
     /// The error of the first read that did not fit into the response. All further reads get the same.
     full: Option<RequestError>,
+    /// The results that a group has allowed for a limited time.
+    limited: Vec<(usize, Validity)>,
     responded: bool,
 }
 
 impl Batch {
     pub(crate) fn new(count: usize) -> Self {
-        Self { results: vec![None; count], missing: count, bytes: 0, full: None, responded: false }
+        Self { results: vec![None; count], missing: count, bytes: 0, full: None, limited: Vec::new(), responded: false }
     }
 
     /// Takes the result of the item at `index`. Responds to the client when it was the last one.
@@ -46,13 +49,18 @@ impl Batch {
         if self.results[index].replace(result).is_none() {
             self.missing -= 1;
         }
-        if self.missing == 0 { self.respond() } else { Step::Pending }
+        if self.missing == 0 { self.respond(cx) } else { Step::Pending }
     }
 
     /// Responds at the deadline. All items have expired just before. If a result is missing all the same, it
     /// is reported as unknown, which is never wrong.
-    pub(crate) fn expired(&mut self) -> Step {
-        if self.responded { Step::Pending } else { self.respond() }
+    pub(crate) fn expired(&mut self, cx: &OpContext<'_>) -> Step {
+        if self.responded { Step::Pending } else { self.respond(cx) }
+    }
+
+    /// Notes until when the result at `index` may be sent.
+    pub(crate) fn limit_result(&mut self, index: usize, validity: Validity) {
+        self.limited.push((index, validity));
     }
 
     /// Returns the error for reads that have not started, once the response is full.
@@ -69,7 +77,10 @@ impl Batch {
         self.responded
     }
 
-    fn respond(&mut self) -> Step {
+    fn respond(&mut self, cx: &OpContext<'_>) -> Step {
+        for (index, _) in self.limited.iter().filter(|(_, validity)| validity.left(cx.around).is_zero()) {
+            self.results[*index] = Some(Err(NO_ROW));
+        }
         self.responded = true;
         let unknown = || Err(RequestError::Unknown { acked: 0, needed: 1 });
         Step::Respond(Ok(ClientResponse::Batch(

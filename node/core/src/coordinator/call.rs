@@ -4,6 +4,7 @@ use shoal_protocol::access::Rights;
 use shoal_protocol::client::{ClientResponse, DataRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
+use shoal_protocol::policy::GroupId;
 use shoal_protocol::time::Instant;
 
 use super::admission::size;
@@ -30,6 +31,17 @@ pub enum Origin<T> {
     Write(OpId),
     /// To the shared poll of which this is a round.
     SharedPoll(SharedPollId),
+    /// To the gate, which has allowed the request under this number because of a group.
+    Gate(u64),
+    /// To the requests that wait for the row of this group.
+    GroupRead(GroupId),
+    /// To a request about groups.
+    GroupTask {
+        /// The request.
+        task: OpId,
+        /// The position of the row among those that it reads.
+        index: usize,
+    },
 }
 
 /// The place that is reserved for the response to a request.
@@ -121,9 +133,21 @@ impl<T: Copy> Coordinator<T> {
         result: Result<ClientResponse, RequestError>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let ReplySlot { origin, reservation, .. } = reply;
+        let ReplySlot { origin, caller, reservation } = reply;
         match origin {
             Origin::Outside(to) => out.push(Effect::Respond { to, result, reservation }),
+            Origin::Gate(_) => self.leave_gate(around, ReplySlot { origin, caller, reservation }, result, out),
+            Origin::GroupRead(id) => {
+                self.quantum.spend(reservation.account().tenant(), reservation.bytes());
+                drop(reservation);
+                self.end_group_read(around, id, result, out);
+            }
+            Origin::GroupTask { task, index } => {
+                self.quantum.spend(reservation.account().tenant(), reservation.bytes());
+                drop(reservation);
+                self.record_for_task(around, task, index, result);
+                self.run_task(around, task, out);
+            }
             Origin::SharedPoll(id) => {
                 drop(reservation);
                 self.end_round(around, id, result, out);

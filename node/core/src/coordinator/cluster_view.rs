@@ -9,7 +9,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition, ViewId};
 use shoal_protocol::index::Index;
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
-use shoal_protocol::time::{Calendar, Now};
+use shoal_protocol::time::{Calendar, Now, WallTime};
 
 use crate::cluster::quotas::Quotas;
 use crate::cluster::ring::Rings;
@@ -18,6 +18,8 @@ use crate::cluster::ring::Rings;
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
     pub now: Now,
+    /// How far this machine's own clock is ahead of `now`. It is ahead after the machine was suspended.
+    pub clock_ahead_ms: i64,
     /// Whether the clocks of nodes differ, or did so lately. A stored value may then have a date later than `now`.
     pub clocks_differ: bool,
     /// The largest difference between the clocks of nodes, if it is large and no majority decides which one is right.
@@ -56,6 +58,11 @@ pub struct ClusterView<'a> {
 }
 
 impl ClusterView<'_> {
+    /// Returns the readings of this machine's clocks, without the correction by other nodes.
+    pub(crate) const fn own_time(&self) -> Now {
+        Now { wall: WallTime(self.now.wall.0.saturating_add_signed(self.clock_ahead_ms)), ..self.now }
+    }
+
     /// Returns whether a node cannot be read from, because it has yet to pull its data.
     pub(crate) fn is_catching_up(&self, node: NodeId) -> bool {
         self.replaced.get(&node).is_some_and(|store| !self.partial.contains(&store.incarnation))

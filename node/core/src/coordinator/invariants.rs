@@ -10,6 +10,7 @@ use crate::admission::Audit;
 impl<T: Copy> Coordinator<T> {
     pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
         self.flow.check_invariants()?;
+        self.groups.check_invariants()?;
 
         let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
         ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
@@ -46,6 +47,7 @@ impl<T: Copy> Coordinator<T> {
             }
         }
         self.queued.audit(audit);
+        self.groups.audit(audit);
         self.abandoned.audit(audit);
         self.shared_polls.audit(audit);
     }

@@ -181,7 +181,7 @@ impl Op {
             Self::Scan(scan) => scan.expired(cx),
             Self::Watch(watch) => watch.expired(cx),
             Self::Changes(listing) => listing.expired(cx),
-            Self::Batch(batch) => batch.expired(),
+            Self::Batch(batch) => batch.expired(cx),
             Self::Proposing(proposing) => proposing.give_up(),
             Self::Confirming(confirming) => confirming.fail(RequestError::Unavailable { replied: 0, needed: 1 }),
         }

@@ -113,6 +113,7 @@ impl Scene {
     fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
         let around = ClusterView {
             now: self.now,
+            clock_ahead_ms: 0,
             clocks_differ: self.clocks_differ,
             clock_dispute_ms: None,
             clock_step_ms: None,

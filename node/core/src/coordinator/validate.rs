@@ -10,6 +10,7 @@ use shoal_protocol::access::{Right, Rights};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
+use shoal_protocol::conditional::{Change, Proposal};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, DecodeError, Object};
@@ -25,8 +26,13 @@ pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'
     around.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
 }
 
-/// Checks that `rights` allow access to the data that the request names.
-pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataRequest) -> Result<(), RequestError> {
+/// Checks that `rights` allow access to the data that the request names, unless a group has allowed that.
+pub(crate) fn permit(
+    around: ClusterView<'_>,
+    rights: &Rights,
+    request: &DataRequest,
+    is_allowed_by_group: bool,
+) -> Result<(), RequestError> {
     let subject = request.subject();
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
@@ -36,6 +42,15 @@ pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataReq
     // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
     if matches!(request, DataRequest::Write(write) if write.is_restore) {
         rights.check_everywhere(Right::Admin)?;
+    }
+    // The change of a group names its own caller.
+    if let DataRequest::Propose(Proposal { write: Some(write), .. }) = request
+        && matches!(write.change, Change::Group(_))
+    {
+        rights.check_everywhere(Right::Admin)?;
+    }
+    if is_allowed_by_group {
+        return Ok(());
     }
     rights.permit(subject.action(&keyspace(around, subject.keyspace)?.name))
 }

@@ -29,7 +29,8 @@ use self::cursor::{MARK_BYTES, Marks, WatchCursor, has_aged, lsns_sum};
 use self::poll::{ChangePoll, PollKind};
 use self::shared::SharedPollId;
 use self::watched::Watched;
-use super::{ClusterView, OpContext, Step, validate};
+use super::op::Op;
+use super::{ClusterView, Coordinator, Effect, OpContext, Step, validate};
 
 /// One request of a watching client, or one round of a shared poll.
 #[derive(Debug)]
@@ -229,6 +230,18 @@ impl Watch {
     fn respond(&mut self, result: Result<Changes, RequestError>) -> Step {
         self.has_responded = true;
         Step::Respond(result.map(ClientResponse::Changes))
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Ends the watches of keyspaces that were dropped. They would otherwise wait until their deadlines.
+    pub fn keyspaces_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let watches = self.ops.select(|_, entry| entry.op.is_watch());
+        for id in watches.into_iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.step(around, id, out, |op, cx| {
+                if let Op::Watch(watch) = op { watch.end_if_dropped(cx) } else { Step::Pending }
+            });
+        }
     }
 }
 

@@ -109,6 +109,7 @@ impl Principal {
             ClientRequest::Access(AccessRequest::Caller) => Ok(()),
             // A backup needs it, and it holds no secret.
             ClientRequest::Access(AccessRequest::Policy) => rights.check_everywhere(Right::Read),
+            ClientRequest::Access(AccessRequest::Group(_)) if rights.user().is_some() => Ok(()),
             ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
             // The coordinator checks requests for data.
             ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
@@ -365,7 +366,10 @@ mod tests {
             AccessRequest::SetPolicy(_) => AccessRequest::Caller,
             AccessRequest::Caller => AccessRequest::Limits,
             AccessRequest::Limits => AccessRequest::SetLimits { name: "x".into(), change: Default::default() },
-            AccessRequest::SetLimits { .. } => return None,
+            AccessRequest::SetLimits { .. } => {
+                AccessRequest::Group(Box::new(shoal_protocol::group::GroupRequest::Mine))
+            }
+            AccessRequest::Group(_) => return None,
         })
     }
 

@@ -80,6 +80,7 @@ impl ClusterState {
         let (rings, keys) = (self.rings.as_ref()?, self.metadata.keys()?);
         Some(ClusterView {
             now,
+            clock_ahead_ms: self.peers.clocks.is_off_by_ms().unwrap_or(0),
             clocks_differ: self.peers.clocks.differed_lately(now.instant),
             clock_dispute_ms: self.peers.clocks.dispute_ms(),
             clock_step_ms: self.peers.clocks.large_step_ms(),

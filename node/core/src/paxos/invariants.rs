@@ -53,6 +53,7 @@ pub(super) mod tests {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
         let around = ClusterView {
             now: Now::default(),
+            clock_ahead_ms: 0,
             clocks_differ: false,
             clock_dispute_ms: None,
             clock_step_ms: None,

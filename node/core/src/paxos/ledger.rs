@@ -16,6 +16,8 @@ use shoal_protocol::query::Query;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
+use crate::cluster::groups;
+
 /// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredResultLimits {
@@ -196,6 +198,14 @@ impl Draft {
             Change::Renew { fence } => own_lease(fence).map(|lease| self.write(self.state.value.clone(), Some(lease))),
             Change::Release { fence } => own_lease(fence).map(|_| self.write(None, None)),
             Change::Refence { .. } => Ok(self.write(self.state.value.clone(), lease)),
+            Change::Group(ref change) => {
+                let value = groups::apply(self.state.value.as_ref(), change, self.wall).map_err(Unmet::Group)?;
+                if value.bytes.len() > VERSIONED_BYTES_MAX {
+                    Err(Unmet::TooLarge)
+                } else {
+                    Ok(self.write(Some(value), None))
+                }
+            }
             Change::Patch { ref patch, ref filter, condition } => {
                 self.check(condition)?;
                 self.patched(patch, filter.as_deref()).map(|value| self.write(Some(value), None))

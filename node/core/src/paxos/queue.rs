@@ -107,7 +107,8 @@ impl ProposerShare {
 impl<T> Waiter<T> {
     /// Returns as how many requests of a batch this one counts.
     fn load(&self) -> usize {
-        let is_patch = self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. }));
+        let is_patch =
+            self.write.as_ref().is_some_and(|write| matches!(write.change, Change::Patch { .. } | Change::Group(_)));
         if is_patch { PATCH_LOAD } else { 1 }
     }
 }

@@ -16,6 +16,7 @@ mod collections;
 mod conditional;
 mod context;
 mod documents;
+mod groups;
 mod indexes;
 mod keyspaces;
 mod listing;
@@ -137,6 +138,16 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/keyspaces/{name}/indexes/{index}", get(indexes::show)),
         ("put", "/v1/keyspaces/{name}/indexes/{index}", put(indexes::create)),
         ("delete", "/v1/keyspaces/{name}/indexes/{index}", delete(indexes::drop_one)),
+        ("get", "/v1/groups", get(groups::mine)),
+        ("post", "/v1/groups", post(groups::create)),
+        ("get", "/v1/groups/{group}", get(groups::show)),
+        ("patch", "/v1/groups/{group}", patch(groups::publish)),
+        ("delete", "/v1/groups/{group}", delete(groups::delete)),
+        ("post", "/v1/groups/{group}/invitations", post(groups::invite)),
+        ("delete", "/v1/groups/{group}/invitations/{invitation}", delete(groups::withdraw)),
+        ("post", "/v1/groups/{group}/members", post(groups::accept)),
+        ("put", "/v1/groups/{group}/members/{user}", put(groups::set_role)),
+        ("delete", "/v1/groups/{group}/members/{user}", delete(groups::remove)),
         ("get", "/v1/quotas", get(quotas::list)),
         ("patch", "/v1/quotas", patch(quotas::change)),
         ("get", "/v1/status", get(cluster::status)),
@@ -259,6 +270,7 @@ const JSON: &str = "application/json";
 /// Path before the address of an object or collection.
 const DATA: &str = "/v1/data/";
 const QUERY: &str = "/v1/query/";
+const GROUPS: &str = "/v1/groups";
 const BATCH: &str = "/v1/batch";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");

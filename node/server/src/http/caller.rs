@@ -177,6 +177,7 @@ fn may_write(request: &ClientRequest) -> bool {
             )
         }
         ClientRequest::Access(AccessRequest::Caller) => false,
+        ClientRequest::Access(AccessRequest::Group(request)) => request.is_write(),
         ClientRequest::Batch(_) | ClientRequest::Access(_) => true,
     }
 }

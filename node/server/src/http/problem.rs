@@ -149,15 +149,15 @@ impl From<RequestError> for Problem {
         let code = error.code();
         let status = match code {
             "unauthenticated" => StatusCode::UNAUTHORIZED,
-            "forbidden" => StatusCode::FORBIDDEN,
-            "not_found" | "unknown_keyspace" | "unknown_credential" => StatusCode::NOT_FOUND,
+            "forbidden" | "invitation_invalid" | "email_required" => StatusCode::FORBIDDEN,
+            "not_found" | "unknown_keyspace" | "unknown_credential" | "unknown_member" => StatusCode::NOT_FOUND,
             "keyspace_gone" => StatusCode::GONE,
             "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "idempotency_key_refused" => {
                 StatusCode::CONFLICT
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
             "limit" if error.is_watch_limit() => StatusCode::TOO_MANY_REQUESTS,
-            "superseded" | "counter_changed" => StatusCode::CONFLICT,
+            "superseded" | "counter_changed" | "last_admin" => StatusCode::CONFLICT,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "quota_exceeded" if matches!(error, RequestError::QuotaExceeded { quota: Quota::StoredBytes, .. }) => {
                 StatusCode::INSUFFICIENT_STORAGE

@@ -7,6 +7,7 @@ mod caller;
 mod explain;
 mod gc;
 mod gone;
+pub mod group;
 mod index;
 mod keyspace;
 mod layouts;

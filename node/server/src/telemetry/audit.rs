@@ -78,7 +78,9 @@ impl Audit {
 
     pub(crate) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
         // A change that will be refused is not described, because its client may disconnect before the refusal.
-        let change = by.check_rights(request).ok().and_then(|()| change(request));
+        // Nor is a user's change of a group, because users could fill the log.
+        let change =
+            by.check_rights(request).ok().filter(|()| by.rights.user().is_none()).and_then(|()| change(request));
         if change.is_some() || self.auth == Auth::On {
             self.in_flight.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
@@ -203,8 +205,7 @@ fn fields(principal: &Principal) -> (&str, Option<impl Value>, Option<impl Value
 
 /// Returns the refusal in a result, if it is one. For a batch, this is the first refused item.
 fn refusal(result: &Result<ClientResponse, RequestError>) -> Option<&RequestError> {
-    let is_refusal =
-        |error: &&RequestError| matches!(error, RequestError::Forbidden { .. } | RequestError::Unauthenticated { .. });
+    let is_refusal = |error: &&RequestError| matches!(error.code(), "forbidden" | "unauthenticated");
     if let Ok(ClientResponse::Batch(items)) = result {
         return items.iter().filter_map(|item| item.as_ref().err()).find(is_refusal);
     }
@@ -235,6 +236,7 @@ fn change(request: &ClientRequest) -> Option<String> {
                 let name = &credential.name;
                 Some(format!("register credential {id} ({name}): {}", grants.join(" ")))
             }
+            AccessRequest::Group(request) => request.is_write().then(|| format!("group: {request:?}")),
             AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
             AccessRequest::SetLimits { name, change } => Some(format!("set limits of {name:.255}: {change:?}")),
             AccessRequest::SetPolicy(json) => {

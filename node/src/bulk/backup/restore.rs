@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::policy::ACCESS_KEYSPACE;
 use shoal_protocol::time::WallTime;
 
 use self::batches::FinishedBatches;
@@ -112,6 +113,12 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     for saved in &chain.keyspaces {
         let into = args.into.as_ref().unwrap_or(&saved.name);
         let there = restore.look(saved, into).await?;
+        if into.as_str() == ACCESS_KEYSPACE {
+            note(
+                "warning: restoring `access` returns all groups to the time of the backup: removed members return, \
+                 and used invitations work again; keep users away until you have repeated the later changes",
+            );
+        }
         let (records, differing) = if args.dry_run { restore.count(saved, into).await? } else { (0, None) };
         targets.push(RestoreTarget { saved, into, there, records, differing });
     }

@@ -19,6 +19,7 @@ mod documents;
 mod examples;
 mod fixtures;
 mod gc;
+mod groups;
 mod http;
 mod https;
 mod import;

@@ -239,6 +239,7 @@ impl Model {
     fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
         let around = ClusterView {
             now: client_clock(self.now, self.nodes[node].skew_ms),
+            clock_ahead_ms: 0,
             clocks_differ: false,
             clock_dispute_ms: None,
             clock_step_ms: None,

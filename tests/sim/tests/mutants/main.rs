@@ -7,6 +7,7 @@ mod clocks;
 mod conditional;
 mod documents;
 mod gc;
+mod groups;
 mod histories;
 mod stories;
 mod walks;

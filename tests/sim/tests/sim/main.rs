@@ -13,6 +13,7 @@ mod conditional;
 mod crowds;
 mod damage;
 mod gc;
+mod groups;
 mod histories;
 mod lost_votes;
 mod operating;

@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
+use shoal_protocol::client::{AccessRequest, ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Tenant;
 use shoal_protocol::time::Now;
 
 use super::WorkerRun;
 use crate::admission::{Account, Budget, is_small};
-use crate::coordinator::Call;
+use crate::coordinator::{Call, GroupCall};
 use crate::decommission::DRAINING;
 use crate::node::clients::respond;
 use crate::node::work::{PassedWork, StepContext};
@@ -45,6 +45,12 @@ impl WorkerRun<'_> {
             ClientRequest::Batch(items) => self.run_coordinator(cx, |coordinator, view, effects| {
                 coordinator.start_batch(view, tag, client.with(items), effects);
             }),
+            ClientRequest::Access(AccessRequest::Group(request)) => {
+                let call = client.with(GroupCall { request: *request, policy: self.node.policy().clone() });
+                self.run_coordinator(cx, |coordinator, view, effects| {
+                    coordinator.start_group(view, tag, call, effects)
+                });
+            }
             // An operation over HTTP begins with this request, unless its keyspace and token are cached.
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 respond(tag, self.node.show_keyspace(name), cx.out);
@@ -94,7 +100,10 @@ impl WorkerRun<'_> {
         }
         let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
         if self.node.decommission.is_draining()
-            && matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_))
+            && matches!(
+                request,
+                ClientRequest::Data(_) | ClientRequest::Batch(_) | ClientRequest::Access(AccessRequest::Group(_))
+            )
             && !is_watch
         {
             return Some(RequestError::NotServing { reason: DRAINING.into() });

@@ -33,7 +33,7 @@ use crate::json::minify;
 pub(super) struct Terms {
     condition: Option<Condition>,
     fence: Option<Version>,
-    idempotency_key: Option<IdempotencyKey>,
+    pub(super) idempotency_key: Option<IdempotencyKey>,
 }
 
 /// The change that a request asks for.
@@ -255,7 +255,9 @@ impl From<Unmet> for Problem {
                 (StatusCode::CONFLICT, json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }))
             }
             Unmet::Fenced { fence } => (StatusCode::CONFLICT, json!({ "fence": fence })),
-            Unmet::NotANumber | Unmet::NotHeld | Unmet::NotJson | Unmet::TooLarge => (StatusCode::CONFLICT, json!({})),
+            Unmet::NotANumber | Unmet::NotHeld | Unmet::NotJson | Unmet::TooLarge | Unmet::Group(_) => {
+                (StatusCode::CONFLICT, json!({}))
+            }
         };
         Self::new(status, unmet.code(), unmet.to_string()).with(more)
     }

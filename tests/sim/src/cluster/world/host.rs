@@ -4,6 +4,7 @@
 //! by `skew_ms`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_core::cluster::metadata::JoinMode;
 use shoal_core::node::{ConnectionId, Node, NodeConfig, NodeLimits};
@@ -92,6 +93,13 @@ impl Host {
 }
 
 impl super::World {
+    /// Suspends a machine. Unlike in `Act::Freeze`, its monotonic clock stands still.
+    pub fn suspend(&mut self, node: usize, time: Duration) {
+        let host = &mut self.hosts[node];
+        host.still_until = self.now + time;
+        host.process.iter_mut().for_each(|process| process.zero -= time.as_micros() as u64);
+    }
+
     /// Describes what a node reports about itself, the members and the layouts.
     #[must_use]
     pub fn standing(&self, node: usize) -> String {

@@ -79,6 +79,7 @@ impl Scene {
         let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let around = ClusterView {
             now: Now { instant: self.now, wall: WALL },
+            clock_ahead_ms: 0,
             clocks_differ: false,
             clock_dispute_ms: None,
             clock_step_ms: None,

@@ -1,0 +1,234 @@
+//! The rules for changes of groups, as a pure function of a row.
+//!
+//! Shape: the proposer of the row applies each change in the order of arrival. The coordinator tries it on a copy before,
+//! so that a refused request writes nothing.
+//! Source: docs/design/login.md#groups.
+//! Invariants: a group has an admin. Each open invitation is from a present admin or an operator. A change that is applied
+//! twice in a row succeeds twice, and counts once.
+
+use shoal_protocol::group::{
+    AccessRow, GROUPS_COUNT_MAX, Group, GroupChange, GroupMember, GroupRefusal, INVITATIONS_COUNT_MAX, Invitation,
+    InvitationId, MEMBERS_COUNT_MAX, RowChange, UserGroups,
+};
+use shoal_protocol::object::Value;
+use shoal_protocol::policy::{ADMIN_ROLE, GroupId, UserId};
+use shoal_protocol::time::WallTime;
+use shoal_storage::rules::Rule;
+
+/// Returns the value of a row after a change.
+pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -> Result<Value, GroupRefusal> {
+    let user_row = || value.and_then(UserGroups::decode).unwrap_or_default();
+    match change {
+        RowChange::Create { kind, by } => create(value, kind, *by),
+        RowChange::Change { by, email, change } => {
+            // An absent group refuses like one without the caller.
+            let mut group = value.and_then(Group::decode).unwrap_or(Group { is_deleted: true, ..Group::default() });
+            group.invitations.retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
+            permit(&group, *by, change)?;
+            GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }.apply(change)?;
+            check_admins(&mut group).map(|()| group.encode())
+        }
+        RowChange::Note { group, creation } => note(user_row(), *group, creation.as_ref(), wall),
+        RowChange::Prune(denied) => {
+            let mut row = user_row();
+            row.groups.retain(|group, noted_at| denied.get(group) != Some(noted_at));
+            Ok(row.encode())
+        }
+    }
+}
+
+fn create(value: Option<&Value>, kind: &str, by: UserId) -> Result<Value, GroupRefusal> {
+    if let Some(value) = value {
+        let is_repeated = Group::decode(value).is_some_and(|group| group.role_of(by).is_some());
+        return if is_repeated { Ok(value.clone()) } else { Err(GroupRefusal::Denied) };
+    }
+    let admin = GroupMember { role: ADMIN_ROLE.into(), inviter: None };
+    Ok(Group { kind: kind.into(), members: [(by, admin)].into(), ..Group::default() }.encode())
+}
+
+fn permit(group: &Group, by: Option<UserId>, change: &GroupChange) -> Result<(), GroupRefusal> {
+    let needs_no_admin = match change {
+        GroupChange::Accept(_) | GroupChange::Leave => true,
+        GroupChange::Remove(user) => by == Some(*user),
+        // These two end the caller's own right to repeat them.
+        GroupChange::SetRole { user, role } => by == Some(*user) && group.role_of(*user) == Some(role),
+        GroupChange::Delete => group.is_deleted && group.members.keys().any(|last| by.is_none_or(|by| by == *last)),
+        GroupChange::Invite { .. } | GroupChange::Withdraw(_) | GroupChange::Publish(_) => false,
+    };
+    if needs_no_admin || (!group.is_deleted && group.is_administered_by(by)) {
+        return Ok(());
+    }
+    Err(if by.is_some() { GroupRefusal::Denied } else { GroupRefusal::UnknownGroup })
+}
+
+/// A group while a caller changes it.
+struct GroupEdit<'a> {
+    group: &'a mut Group,
+    by: Option<UserId>,
+    email: Option<&'a str>,
+    wall: WallTime,
+}
+
+impl GroupEdit<'_> {
+    fn apply(self, change: &GroupChange) -> Result<(), GroupRefusal> {
+        let Group { members, invitations, is_public, is_deleted, .. } = self.group;
+        match change {
+            GroupChange::Accept(secret) => return self.accept(secret.id()),
+            GroupChange::Invite { invitation, role, email, expires_in_s } => {
+                invitations.entry(*invitation).or_insert_with(|| Invitation {
+                    role: role.clone(),
+                    inviter: self.by,
+                    email: email.as_deref().map(str::to_ascii_lowercase),
+                    expires_at: WallTime(self.wall.0.saturating_add(u64::from(*expires_in_s) * 1_000)),
+                });
+            }
+            GroupChange::Withdraw(invitation) => _ = invitations.remove(invitation),
+            GroupChange::SetRole { user, role } => {
+                members.get_mut(user).ok_or(GroupRefusal::UnknownMember)?.role.clone_from(role);
+            }
+            GroupChange::Remove(user) => _ = members.remove(user),
+            GroupChange::Leave => _ = members.remove(&self.by.ok_or(GroupRefusal::UnknownMember)?),
+            GroupChange::Publish(is_on) => *is_public = *is_on,
+            GroupChange::Delete => {
+                members.retain(|_, member| member.role == ADMIN_ROLE);
+                invitations.clear();
+                (*is_public, *is_deleted) = (false, true);
+            }
+        }
+        if invitations.len() > INVITATIONS_COUNT_MAX { Err(GroupRefusal::TooManyInvitations) } else { Ok(()) }
+    }
+
+    fn accept(self, id: InvitationId) -> Result<(), GroupRefusal> {
+        let (user, group) = (self.by.ok_or(GroupRefusal::Denied)?, self.group);
+        if group.role_of(user).is_some() {
+            return Ok(());
+        }
+
+        let Invitation { role, inviter, email, .. } =
+            group.invitations.get(&id).cloned().ok_or(GroupRefusal::InvitationInvalid)?;
+        if email.is_some_and(|email| self.email != Some(&email)) && !Rule::InvitationsCheckAddresses.is_broken() {
+            return Err(GroupRefusal::EmailRequired);
+        }
+        if group.members.len() >= MEMBERS_COUNT_MAX {
+            return Err(GroupRefusal::TooManyMembers);
+        }
+        if !Rule::InvitationsAreUsedUp.is_broken() {
+            group.invitations.remove(&id);
+        }
+        group.members.insert(user, GroupMember { role, inviter });
+        Ok(())
+    }
+}
+
+/// Checks that an admin is left, and ends the invitations of former ones.
+fn check_admins(group: &mut Group) -> Result<(), GroupRefusal> {
+    let mut invitations = std::mem::take(&mut group.invitations);
+    invitations.retain(|_, open| group.is_administered_by(open.inviter) || Rule::InvitationsEndWithAdmins.is_broken());
+    group.invitations = invitations;
+
+    let has_admin = group.members.values().any(|member| member.role == ADMIN_ROLE);
+    if has_admin || group.is_deleted || Rule::OneAdminStays.is_broken() { Ok(()) } else { Err(GroupRefusal::LastAdmin) }
+}
+
+fn note(
+    mut row: UserGroups,
+    group: GroupId,
+    creation: Option<&(String, u32)>,
+    wall: WallTime,
+) -> Result<Value, GroupRefusal> {
+    if let Some(noted_at) = row.groups.get_mut(&group) {
+        // A `Prune` in flight names the old time.
+        *noted_at = wall.max(WallTime(noted_at.0.saturating_add(1)));
+        return Ok(row.encode());
+    }
+
+    if let Some((kind, count_max)) = creation {
+        let count = row.created_counts.entry(kind.clone()).or_default();
+        if *count >= *count_max {
+            return Err(GroupRefusal::TooManyCreated);
+        }
+        *count += 1;
+    }
+    row.groups.insert(group, wall);
+    if row.groups.len() > GROUPS_COUNT_MAX { Err(GroupRefusal::TooManyGroups) } else { Ok(row.encode()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::conditional::VERSIONED_BYTES_MAX;
+    use shoal_protocol::group::{EMAIL_BYTES_MAX, InvitationSecret};
+
+    use super::*;
+
+    const NOW: WallTime = WallTime(1 << 41);
+
+    fn id(number: usize) -> [u8; 16] {
+        (u128::MAX - number as u128).to_be_bytes()
+    }
+
+    fn by(user: usize, change: GroupChange) -> RowChange {
+        RowChange::Change { by: Some(UserId(id(user))), email: Some("@".repeat(EMAIL_BYTES_MAX)), change }
+    }
+
+    fn invite(secret: usize, role: &str) -> GroupChange {
+        let (invitation, email) = (InvitationSecret(id(secret)).id(), Some("@".repeat(EMAIL_BYTES_MAX)));
+        GroupChange::Invite { invitation, role: role.into(), email, expires_in_s: 1 }
+    }
+
+    #[test]
+    fn a_repeated_change_succeeds_and_counts_once() {
+        let mut value = None;
+        for change in [
+            RowChange::Create { kind: "project".into(), by: UserId(id(0)) },
+            by(0, invite(1, ADMIN_ROLE)),
+            by(1, GroupChange::Accept(InvitationSecret(id(1)))),
+            by(0, invite(2, "viewer")),
+            by(2, GroupChange::Accept(InvitationSecret(id(2)))),
+            by(0, invite(3, "viewer")),
+            by(1, GroupChange::Withdraw(InvitationSecret(id(3)).id())),
+            by(0, GroupChange::SetRole { user: UserId(id(0)), role: "viewer".into() }),
+            by(0, GroupChange::Leave),
+            by(1, GroupChange::Remove(UserId(id(2)))),
+            by(1, GroupChange::Publish(true)),
+            by(1, GroupChange::Delete),
+        ] {
+            let once = apply(value.as_ref(), &change, NOW).unwrap();
+            assert_eq!(apply(Some(&once), &change, NOW).as_ref(), Ok(&once), "{change:?}");
+            assert_ne!(value.replace(once), value, "{change:?}");
+        }
+    }
+
+    #[test]
+    fn the_largest_group_fits_into_a_value_and_takes_no_more() {
+        let name = "x".repeat(32);
+        let mut value = create(None, &name, UserId(id(0))).unwrap();
+        for secret in 0..INVITATIONS_COUNT_MAX {
+            value = apply(Some(&value), &by(0, invite(secret, &name)), NOW).unwrap();
+        }
+        let mut group = Group::decode(&value).unwrap();
+        let member = GroupMember { role: name, inviter: Some(UserId(id(0))) };
+        group.members.extend((1..MEMBERS_COUNT_MAX).map(|user| (UserId(id(user)), member.clone())));
+
+        assert!(group.encode().bytes.len() <= VERSIONED_BYTES_MAX);
+        let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();
+        assert_eq!(refusal(by(0, invite(999, "viewer"))), GroupRefusal::TooManyInvitations);
+        assert_eq!(refusal(by(999, GroupChange::Accept(InvitationSecret(id(0))))), GroupRefusal::TooManyMembers);
+    }
+
+    #[test]
+    fn pruning_frees_a_place_but_no_creation_and_spares_a_group_that_was_noted_again() {
+        let groups = (1..GROUPS_COUNT_MAX).map(|group| (GroupId(id(group)), NOW)).collect();
+        let mut value = UserGroups { groups, ..UserGroups::default() }.encode();
+        let mut refusal = |change| apply(Some(&value), &change, NOW).map(|next| value = next).err();
+        let create = |group| RowChange::Note { group: GroupId(id(group)), creation: Some(("project".into(), 1)) };
+        let join = |group| RowChange::Note { group: GroupId(id(group)), creation: None };
+        let prune = |group| RowChange::Prune([(GroupId(id(group)), NOW)].into());
+
+        assert_eq!([create(0), create(0), prune(0)].map(&mut refusal), [None; 3]);
+        assert_eq!(refusal(join(5_000)), Some(GroupRefusal::TooManyGroups));
+        assert_eq!(
+            [prune(1), create(5_000), join(5_000)].map(refusal),
+            [None, Some(GroupRefusal::TooManyCreated), None]
+        );
+    }
+}

@@ -1,0 +1,316 @@
+//! Decides the requests whose rights depend on a group, and keeps those that must wait for its row.
+//!
+//! Shape: a request is checked when it arrives, a read again before its response leaves, and a watch also while it is idle.
+//! Source: docs/design/login.md#checking-a-request.
+//! Invariants: only a row within its `Validity` allows. Only a read that began after the request arrived denies. A group has
+//! one read in flight. The requests of one tenant for one group pass in the order of their arrival.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::access::{Action, Right, Rights, Standing};
+use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::group::Group;
+use shoal_protocol::id::Tenant;
+use shoal_protocol::policy::{GroupId, Policy};
+use shoal_protocol::time::{Instant, Now};
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
+use shoal_storage::rules::Rule;
+
+use super::RowResult;
+use super::cache::{CachedGroup, GroupCache, Validity};
+use crate::admission::{Account, Audit, CountedRequest, Reservation};
+use crate::coordinator::{Call, ClusterView, OpId, Origin};
+
+#[derive(Debug)]
+pub(crate) struct GroupGate<T> {
+    cache: GroupCache,
+    /// The requests by their numbers, from their arrival to their response.
+    pub(super) requests: BTreeMap<u64, GatedRequest<T>>,
+    queues: BTreeMap<GroupId, GroupQueue>,
+    timers: BTreeSet<(Instant, GateTimer)>,
+    /// Numbers requests and reads in one sequence.
+    last_number: u64,
+    waiting_count: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct GatedRequest<T> {
+    pub(super) origin: Origin<T>,
+    pub(super) caller: T,
+    pub(super) account: Account,
+    pub(super) deadline: Instant,
+    pub(super) need: GroupNeed,
+    pub(super) stage: GateStage,
+    pub(super) timer: Option<Instant>,
+}
+
+/// What a caller wants to do in a group.
+#[derive(Debug)]
+pub(super) struct GroupNeed {
+    pub(super) rights: Rights,
+    pub(super) kind: String,
+    pub(super) group: GroupId,
+    pub(super) right: Right,
+    pub(super) keyspace: KeyspaceName,
+    pub(super) collection: Option<Vec<u8>>,
+    pub(super) key: Option<Vec<u8>>,
+}
+
+#[derive(Debug)]
+pub(super) enum GateStage {
+    Arrived(Box<Call>, Reservation),
+    Running,
+    Watching(OpId),
+    Leaving(Box<RowResult>, Reservation),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GateTimer {
+    /// Begin a read. It serves all requests of the loop iteration that has asked for it.
+    Read(GroupId),
+    /// Check an idle watch, or end a wait at the request's deadline.
+    Request(u64),
+}
+
+/// A group whose row is being read, or is about to be.
+#[derive(Debug, Default)]
+struct GroupQueue {
+    waiting: BTreeMap<(Tenant, u64), CountedRequest>,
+    read: Option<GroupRead>,
+    /// A caller that the last row has allowed. It pays for the next read, so that the limits of outsiders delay no member.
+    member: Option<Account>,
+    /// The payer of the last read, if that has failed.
+    failed: Option<Tenant>,
+}
+
+#[derive(Debug)]
+struct GroupRead {
+    number: u64,
+    began: Now,
+    payer: Tenant,
+}
+
+/// The client that a read is charged to.
+pub(super) struct ReadPayer {
+    pub(super) account: Account,
+    pub(super) is_member: bool,
+}
+
+pub(super) type GateVerdict = Result<Validity, RequestError>;
+
+impl GroupNeed {
+    fn action(&self) -> Action<'_> {
+        let (collection, key) = (self.collection.as_deref(), self.key.as_deref());
+        Action { right: self.right, keyspace: &self.keyspace, collection, key }
+    }
+
+    /// Returns when the row allows the action, if it does at all.
+    fn validity(&self, row: &CachedGroup) -> Option<Validity> {
+        let group = row.group.as_ref().filter(|group| group.kind == self.kind)?;
+        let role = self.rights.user().and_then(|user| group.role_of(user.id));
+        let is_allowed = self.rights.allows_with(self.action(), Standing { role, is_public: group.is_public });
+        is_allowed.then_some(Validity { began: row.began, lifetime: self.rights.policy().map(Policy::revoke_within)? })
+    }
+}
+
+impl<T: Copy> GroupGate<T> {
+    pub(super) fn new() -> Self {
+        let (cache, requests, queues, timers) = Default::default();
+        Self { cache, requests, queues, timers, last_number: 0, waiting_count: 0 }
+    }
+
+    /// Returns the number of requests that wait for a row.
+    pub(crate) const fn waiting_count(&self) -> usize {
+        self.waiting_count
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Returns where a response goes after the gate.
+    pub(crate) fn origin_behind(&self, origin: Origin<T>) -> Origin<T> {
+        let Origin::Gate(number) = origin else { return origin };
+        self.requests.get(&number).map_or(origin, |request| request.origin)
+    }
+
+    /// Notes that a request has become a watch.
+    pub(crate) fn watch(&mut self, now: Instant, number: u64, op: OpId) {
+        let Some(request) = self.requests.get_mut(&number) else { return };
+        request.stage = GateStage::Watching(op);
+        let lifetime = request.need.rights.policy().map(Policy::revoke_within);
+        let first_check = lifetime.map(|lifetime| now + lifetime / CHECKS_COUNT);
+        self.set_timer(number, first_check.filter(|_| !Rule::IdleWatchesAreChecked.is_broken()));
+    }
+
+    pub(super) fn insert(&mut self, request: GatedRequest<T>) -> u64 {
+        self.last_number += 1;
+        self.requests.insert(self.last_number, request);
+        self.last_number
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<GatedRequest<T>> {
+        self.end_wait(number);
+        self.requests.remove(&number)
+    }
+
+    pub(super) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
+        let gone = self.requests.iter().filter(|(_, request)| is_gone(request.caller)).map(|(number, _)| *number);
+        gone.collect::<Vec<_>>().into_iter().for_each(|number| _ = self.remove(number));
+    }
+
+    /// Decides a request, or lets it wait for a read. Renews a row that has passed half of its lifetime.
+    pub(super) fn check(&mut self, around: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
+        self.end_wait(number);
+        let GatedRequest { account, need, deadline, .. } = self.requests.get(&number)?;
+        let (id, tenant, deadline) = (need.group, account.tenant(), *deadline);
+        let has_earlier = |queue: &GroupQueue| queue.waiting.range((tenant, 0)..(tenant, number)).next().is_some();
+        let is_behind = self.queues.get(&id).is_some_and(has_earlier) && !Rule::GatedRequestsKeepOrder.is_broken();
+        let verdict = self.verdict(around, number).filter(|_| !is_behind);
+        match &verdict {
+            Some(Ok(validity)) if validity.left(around) <= validity.lifetime / 2 => {}
+            Some(_) => return verdict,
+            None => {}
+        }
+
+        let queue = self.queues.entry(id).or_insert_with(|| {
+            self.timers.insert((around.now.instant, GateTimer::Read(id)));
+            GroupQueue::default()
+        });
+        if self.cache.get(id).is_some_and(|row| need.validity(row).is_some()) {
+            queue.member = Some(account.clone());
+        }
+        if verdict.is_none() {
+            queue.waiting.insert((tenant, number), CountedRequest::new(account));
+            self.waiting_count += 1;
+            self.set_timer(number, Some(deadline));
+        }
+        verdict
+    }
+
+    /// Plans the next check of a watch that was just allowed.
+    pub(super) fn check_later(&mut self, around: ClusterView<'_>, number: u64, validity: Validity) {
+        let (left, lifetime) = (validity.left(around), validity.lifetime);
+        let after = left.saturating_sub(lifetime / 2).max(lifetime / CHECKS_COUNT);
+        self.set_timer(number, Some(around.now.instant + after));
+    }
+
+    pub(super) fn pop_timer(&mut self, now: Instant) -> Option<GateTimer> {
+        self.next_deadline().filter(|at| *at <= now).and_then(|_| self.timers.pop_first()).map(|(_, timer)| timer)
+    }
+
+    /// Notes the start of a read, and chooses its payer. Returns `None` if no caller needs the row any more.
+    pub(super) fn begin_read(&mut self, around: ClusterView<'_>, id: GroupId) -> Option<ReadPayer> {
+        let mut queue = self.queues.remove(&id)?;
+        let first = queue.waiting.keys().min_by_key(|(tenant, number)| (queue.failed == Some(*tenant), *number));
+        let member = queue.member.take().filter(|member| first.is_none() || queue.failed != Some(member.tenant()));
+        let is_member = member.is_some();
+        let account = member.or_else(|| Some(self.requests.get(&first?.1)?.account.clone()))?;
+
+        self.last_number += 1;
+        queue.read = Some(GroupRead { number: self.last_number, began: around.own_time(), payer: account.tenant() });
+        self.queues.insert(id, queue);
+        Some(ReadPayer { account, is_member })
+    }
+
+    /// Takes the result of a read, and returns the requests that it decides.
+    pub(super) fn end_read(
+        &mut self,
+        around: ClusterView<'_>,
+        id: GroupId,
+        result: Result<Option<Group>, RequestError>,
+    ) -> Vec<(u64, GateVerdict)> {
+        let Some(mut queue) = self.queues.remove(&id) else { return Vec::new() };
+        let Some(read) = queue.read.take() else { return Vec::new() };
+        let began = if Rule::GroupsAgeFromStartOfRead.is_broken() { around.own_time() } else { read.began };
+        let result = if Rule::FailedReadsDenyNothing.is_broken() { result.or(Ok(None)) } else { result };
+        let error = result.map(|group| self.cache.insert(id, CachedGroup { group, number: read.number, began })).err();
+
+        let (mut decided, mut blocked) = (Vec::new(), None);
+        queue.waiting.retain(|&(tenant, number), _| {
+            // The payer's own limits fail no other tenant.
+            let fails = |error: &RequestError| {
+                if error.retry_after_ms().is_some() { tenant == read.payer } else { number < read.number }
+            };
+            let verdict = self.verdict(around, number).or_else(|| error.clone().filter(fails).map(Err));
+            match verdict.filter(|_| blocked != Some(tenant)) {
+                Some(verdict) => decided.push((number, verdict)),
+                None => blocked = Some(tenant),
+            }
+            blocked == Some(tenant)
+        });
+        self.waiting_count -= decided.len();
+        decided.iter().for_each(|(number, _)| self.set_timer(*number, None));
+
+        // Invented ids must not push real groups out.
+        if self.cache.get(id).is_some_and(|row| row.group.is_none()) {
+            self.cache.remove(id);
+        }
+        queue.failed = error.map(|_| read.payer);
+        queue.member.take_if(|_| queue.failed.is_none());
+        if !queue.waiting.is_empty() || queue.member.is_some() {
+            self.timers.insert((around.now.instant, GateTimer::Read(id)));
+            self.queues.insert(id, queue);
+        }
+        decided
+    }
+
+    /// Returns what the cached row says about a request, if that counts.
+    fn verdict(&self, around: ClusterView<'_>, number: u64) -> Option<GateVerdict> {
+        let need = &self.requests.get(&number)?.need;
+        let row = self.cache.get(need.group)?;
+        match need.validity(row) {
+            Some(validity) => {
+                (!validity.left(around).is_zero() || Rule::CachedGroupsExpire.is_broken()).then_some(Ok(validity))
+            }
+            None if number < row.number || Rule::DenialsNeedLaterReads.is_broken() => {
+                Some(Err(need.rights.refusal(need.action())))
+            }
+            None => None,
+        }
+    }
+
+    fn end_wait(&mut self, number: u64) {
+        self.set_timer(number, None);
+        if let Some(request) = self.requests.get(&number)
+            && let Some(queue) = self.queues.get_mut(&request.need.group)
+        {
+            self.waiting_count -= usize::from(queue.waiting.remove(&(request.account.tenant(), number)).is_some());
+        }
+    }
+
+    fn set_timer(&mut self, number: u64, at: Option<Instant>) {
+        let Some(request) = self.requests.get_mut(&number) else { return };
+        if let Some(earlier) = std::mem::replace(&mut request.timer, at) {
+            self.timers.remove(&(earlier, GateTimer::Request(number)));
+        }
+        self.timers.extend(at.map(|at| (at, GateTimer::Request(number))));
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &GatedRequest<T>> {
+        self.queues.values().flat_map(|queue| queue.waiting.keys()).filter_map(|(_, number)| self.requests.get(number))
+    }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        ensure_count("requests that wait for groups", self.waiting_count, self.waiting().count())?;
+        ensure("a wait for a group has a deadline", self.waiting().all(|request| request.timer.is_some()))?;
+
+        let planned_count = self.timers.iter().filter(|(_, timer)| matches!(timer, GateTimer::Read(_))).count();
+        let idle_count = self.queues.values().filter(|queue| queue.read.is_none()).count();
+        ensure_count("planned reads of groups", planned_count, idle_count)?;
+        self.cache.check_invariants()
+    }
+
+    pub(super) fn audit(&self, audit: &mut Audit) {
+        self.waiting().for_each(|request| audit.add_request(&request.account));
+        for request in self.requests.values() {
+            if let GateStage::Arrived(_, reservation) | GateStage::Leaving(_, reservation) = &request.stage {
+                audit.add_reservation(reservation);
+            }
+        }
+    }
+}
+
+/// While a row is being renewed, its watches are checked so often in one lifetime.
+const CHECKS_COUNT: u32 = 10;

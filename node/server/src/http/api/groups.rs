@@ -1,0 +1,161 @@
+//! Groups, their members and their invitations, under `/v1/groups`.
+//!
+//! Shape: each route is one `GroupRequest`. Ids, nonces and secrets have 32 hex digits.
+//! Source: docs/formats/http.md#groups. Invariant: a secret is never part of a path, because paths are logged.
+
+use std::str::FromStr;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse};
+use shoal_protocol::group::{GroupChange, GroupRequest, GroupResponse, INVITATION_S_MAX, InvitationSecret, Nonce};
+use shoal_protocol::policy::GroupId;
+
+use super::conditional::Terms;
+use super::keyspaces::settings;
+use super::{GROUPS, HttpCaller, Problem};
+use crate::json::reports::group;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewGroup {
+    kind: String,
+    nonce: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GroupSettings {
+    public: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewInvitation {
+    role: String,
+    secret: Option<String>,
+    email: Option<String>,
+    expires_in: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Acceptance {
+    secret: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MemberSettings {
+    role: String,
+}
+
+pub(super) async fn mine(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let GroupResponse::Mine(mine) = send(&caller, GroupRequest::Mine).await? else { return Err(Problem::senseless()) };
+    let groups: Vec<_> = mine.groups.iter().map(group::membership).collect();
+    let unavailable: Vec<_> = mine.unavailable.iter().map(GroupId::to_string).collect();
+    Ok(Json(json!({ "groups": groups, "unavailable": unavailable })))
+}
+
+pub(super) async fn create(caller: HttpCaller, body: Bytes) -> Result<Response, Problem> {
+    let NewGroup { kind, nonce } = settings(&body, r#"a group, such as {"kind": "project"}"#)?;
+    let nonce = nonce.map_or_else(|| random().map(Nonce), |text| parse("nonce", &text))?;
+    send(&caller, GroupRequest::Create { kind, nonce }).await.map(changed)
+}
+
+pub(super) async fn show(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
+    let id = group_in(&uri)?;
+    let response = send(&caller, GroupRequest::Show { group: id }).await?;
+    let GroupResponse::Shown { group, role } = response else { return Err(Problem::senseless()) };
+    Ok(Json(group::document(id, &group, role.as_deref())))
+}
+
+pub(super) async fn publish(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let GroupSettings { public } = settings(&body, r#"a group, such as {"public": true}"#)?;
+    change(&caller, &uri, &headers, GroupChange::Publish(public)).await
+}
+
+pub(super) async fn delete(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    change(&caller, &uri, &headers, GroupChange::Delete).await
+}
+
+pub(super) async fn invite(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Json<Value>, Problem> {
+    let NewInvitation { role, secret, email, expires_in } =
+        settings(&body, r#"an invitation, such as {"role": "editor"}"#)?;
+    let secret = secret.map_or_else(|| random().map(InvitationSecret), |text| parse("secret", &text))?;
+    let expires_in_s = expires_in.unwrap_or(INVITATION_S_MAX);
+    change(&caller, &uri, &headers, GroupChange::Invite { invitation: secret.id(), role, email, expires_in_s }).await?;
+    Ok(Json(group::invited(group_in(&uri)?, secret)))
+}
+
+pub(super) async fn withdraw(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    change(&caller, &uri, &headers, GroupChange::Withdraw(parse("invitation", last_part(&uri))?)).await
+}
+
+pub(super) async fn accept(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+    let Acceptance { secret } = settings(&body, r#"a new member, such as {"secret": "..."}"#)?;
+    change(&caller, &uri, &headers, GroupChange::Accept(parse("secret", &secret)?)).await
+}
+
+pub(super) async fn set_role(
+    caller: HttpCaller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let MemberSettings { role } = settings(&body, r#"a member, such as {"role": "viewer"}"#)?;
+    change(&caller, &uri, &headers, GroupChange::SetRole { user: parse("user", last_part(&uri))?, role }).await
+}
+
+pub(super) async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let user = last_part(&uri);
+    let removal = if user == "me" { GroupChange::Leave } else { GroupChange::Remove(parse("user", user)?) };
+    change(&caller, &uri, &headers, removal).await
+}
+
+async fn change(caller: &HttpCaller, uri: &Uri, headers: &HeaderMap, change: GroupChange) -> Result<Response, Problem> {
+    let idempotency_key = Terms::read(headers)?.idempotency_key;
+    send(caller, GroupRequest::Change { group: group_in(uri)?, change, idempotency_key }).await.map(changed)
+}
+
+fn changed(response: GroupResponse) -> Response {
+    let GroupResponse::Joined(membership) = response else { return StatusCode::NO_CONTENT.into_response() };
+    Json(group::membership(&membership)).into_response()
+}
+
+async fn send(caller: &HttpCaller, request: GroupRequest) -> Result<GroupResponse, Problem> {
+    let response = caller.request(None, ClientRequest::Access(AccessRequest::Group(Box::new(request)))).await?;
+    if let ClientResponse::Group(response) = response { Ok(*response) } else { Err(Problem::senseless()) }
+}
+
+fn group_in(uri: &Uri) -> Result<GroupId, Problem> {
+    parse("group", uri.path().trim_start_matches(GROUPS).split('/').nth(1).unwrap_or_default())
+}
+
+fn last_part(uri: &Uri) -> &str {
+    uri.path().rsplit('/').next().unwrap_or_default()
+}
+
+fn parse<T: FromStr>(name: &str, text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|_| Problem::request(format!("invalid {name}: expected 32 lower-case hex digits")))
+}
+
+fn random() -> Result<[u8; 16], Problem> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(Problem::damaged)?;
+    Ok(bytes)
+}

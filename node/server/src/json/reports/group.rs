@@ -1,0 +1,33 @@
+//! Groups as JSON.
+
+use serde_json::{Value, json};
+use shoal_protocol::group::{Group, InvitationSecret, Membership};
+use shoal_protocol::policy::GroupId;
+
+/// Returns a group with its members and invitations. `role` is the caller's.
+#[must_use]
+pub fn document(id: GroupId, group: &Group, role: Option<&str>) -> Value {
+    let members = group.members.iter().map(|(user, member)| {
+        json!({ "user": user.to_string(), "role": member.role, "inviter": member.inviter.map(|user| user.to_string()) })
+    });
+    let invitations = group.invitations.iter().map(|(id, open)| {
+        json!({
+            "id": id.to_string(), "role": open.role, "inviter": open.inviter.map(|user| user.to_string()),
+            "expires_at_ms": open.expires_at, "email": open.email,
+        })
+    });
+    json!({
+        "id": id.to_string(), "kind": group.kind, "role": role, "public": group.is_public, "deleted": group.is_deleted,
+        "members": Value::from_iter(members), "invitations": Value::from_iter(invitations),
+    })
+}
+
+/// Returns a new invitation.
+#[must_use]
+pub fn invited(group: GroupId, secret: InvitationSecret) -> Value {
+    json!({ "id": secret.id().to_string(), "group": group.to_string(), "secret": secret.to_string() })
+}
+
+pub(crate) fn membership(Membership { id, kind, role, is_public }: &Membership) -> Value {
+    json!({ "id": id.to_string(), "kind": kind, "role": role, "public": is_public })
+}

@@ -1,0 +1,280 @@
+//! Groups: the requests by which users create them, invite each other and change roles.
+//!
+//! Shape: a client sends a `GroupRequest` to any node. The node adds the caller's identity, and proposes a `RowChange` for a
+//! key of the keyspace `access`. `row` has what these keys store.
+//! Source: docs/design/login.md#groups.
+//! Invariant: every request may be sent again after an unknown outcome.
+
+mod row;
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::row::{AccessRow, Group, GroupMember, Invitation, RowChange, UserGroups};
+use crate::conditional::IdempotencyKey;
+use crate::error::RequestError;
+use crate::policy::{GroupId, UserId};
+
+/// A request about groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupRequest {
+    /// Create a group, with the caller as its admin. Response: `Joined`.
+    Create {
+        /// A kind of the policy.
+        kind: String,
+        /// A random number. The same user, kind and nonce name the same group.
+        nonce: Nonce,
+    },
+    /// Change a group. Response: `Joined` for `Accept`, otherwise `Changed`.
+    Change {
+        /// The group.
+        group: GroupId,
+        /// What to do.
+        change: GroupChange,
+        /// The same in all attempts, so that a late one cannot undo a later change. `None`: the node chooses one.
+        idempotency_key: Option<IdempotencyKey>,
+    },
+    /// Read a group, as a member or an operator. Response: `Shown`.
+    Show {
+        /// The group.
+        group: GroupId,
+    },
+    /// List the caller's groups. Response: `Mine`.
+    Mine,
+}
+
+/// A change of a group. All but `Accept` and `Leave` are for its admins and for operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupChange {
+    /// Let one user join who knows a secret.
+    Invite {
+        /// The hash of the secret.
+        invitation: InvitationId,
+        /// The role of the new member.
+        role: String,
+        /// The verified address that the user must have; at most `EMAIL_BYTES_MAX`.
+        email: Option<String>,
+        /// The lifetime in seconds, 1 to `INVITATION_S_MAX`.
+        expires_in_s: u32,
+    },
+    /// Join by an invitation, which is then used up. For a member this changes nothing.
+    Accept(InvitationSecret),
+    /// End an invitation.
+    Withdraw(InvitationId),
+    /// Change the role of a member.
+    SetRole {
+        /// The member.
+        user: UserId,
+        /// The new role.
+        role: String,
+    },
+    /// Remove a member.
+    Remove(UserId),
+    /// Remove the caller.
+    Leave,
+    /// Give the role `public` to everyone, or take it back.
+    Publish(bool),
+    /// End all rights for good. The data stays until an operator purges it.
+    Delete,
+}
+
+/// The response to a `GroupRequest`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupResponse {
+    /// The change is durable.
+    Changed,
+    /// The caller is a member.
+    Joined(Membership),
+    /// A group.
+    Shown {
+        /// Its row. Only admins and operators get the invitations.
+        group: Group,
+        /// The caller's role; `None` for an operator.
+        role: Option<String>,
+    },
+    /// The caller's groups.
+    Mine(Memberships),
+}
+
+/// A group of which the caller is a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// The group.
+    pub id: GroupId,
+    /// Its kind.
+    pub kind: String,
+    /// The caller's role.
+    pub role: String,
+    /// Whether the group is published.
+    pub is_public: bool,
+}
+
+/// The groups of a user, in the order of their ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Memberships {
+    /// The groups that have confirmed the user.
+    pub groups: Vec<Membership>,
+    /// Groups that could not be read. The user may be a member.
+    pub unavailable: Vec<GroupId>,
+}
+
+/// Why a request about a group was refused. The group has not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum GroupRefusal {
+    /// Users get the same refusal for a private group and for one that does not exist.
+    #[error("forbidden: the group does not exist, or the caller lacks the role for this")]
+    Denied,
+    /// The policy's `create` does not name the kind.
+    #[error("forbidden: the policy does not let the caller create groups of this kind")]
+    MayNotCreate,
+    /// The refusal that operators get instead of `Denied`.
+    #[error("the group does not exist, or was deleted")]
+    UnknownGroup,
+    /// Ask an admin for a new invitation.
+    #[error("the invitation is unknown, used, withdrawn or expired")]
+    InvitationInvalid,
+    /// The invitation stays valid.
+    #[error("the invitation is for a verified e-mail address that the caller does not have")]
+    EmailRequired,
+    /// Make another member an admin first, or delete the group.
+    #[error("a group must keep one admin")]
+    LastAdmin,
+    /// Only an invitation adds a member.
+    #[error("the user is not a member of the group")]
+    UnknownMember,
+    /// Remove a member first.
+    #[error("a group has at most {MEMBERS_COUNT_MAX} members")]
+    TooManyMembers,
+    /// Withdraw an invitation first.
+    #[error("a group has at most {INVITATIONS_COUNT_MAX} open invitations")]
+    TooManyInvitations,
+    /// Leave a group first. `Mine` frees its place, an hour after the user joined it at the earliest.
+    #[error("a user has at most {GROUPS_COUNT_MAX} groups")]
+    TooManyGroups,
+    /// Deleted groups count, too.
+    #[error("the user has created as many groups of this kind as the policy allows")]
+    TooManyCreated,
+}
+
+macro_rules! hex_number {
+    ($($(#[$attribute:meta])* $name:ident;)*) => {$(
+        $(#[$attribute])*
+        ///
+        /// As text, it has 32 lower-case hex digits.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(#[serde(with = "serde_bytes")] pub [u8; 16]);
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                GroupId(self.0).fmt(f)
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = <GroupId as FromStr>::Err;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                text.parse().map(|GroupId(bytes)| Self(bytes))
+            }
+        }
+    )*};
+}
+
+hex_number! {
+    /// A random number that tells the groups of one creator apart.
+    #[derive(Debug)]
+    Nonce;
+    /// The random secret of an invitation. Nodes store only its hash.
+    InvitationSecret;
+    /// The hash of an invitation's secret.
+    #[derive(Debug)]
+    InvitationId;
+}
+
+impl Nonce {
+    /// Returns the id of the group that a user creates with this nonce. No user can choose an id that already has data.
+    #[must_use]
+    pub fn group_id(self, kind: &str, creator: UserId) -> GroupId {
+        GroupId(hash("shoal group id", &[&self.0[..], &creator.0[..], kind.as_bytes()].concat()))
+    }
+}
+
+impl InvitationSecret {
+    /// Returns the id of the invitation.
+    #[must_use]
+    pub fn id(self) -> InvitationId {
+        InvitationId(hash("shoal invitation id", &self.0))
+    }
+}
+
+impl fmt::Debug for InvitationSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "secret of {}", self.id())
+    }
+}
+
+impl GroupRequest {
+    /// Returns whether the request can change a group.
+    #[must_use]
+    pub const fn is_write(&self) -> bool {
+        matches!(self, Self::Create { .. } | Self::Change { .. })
+    }
+}
+
+impl GroupChange {
+    /// Returns the role that the change gives.
+    #[must_use]
+    pub fn role(&self) -> Option<&str> {
+        if let Self::Invite { role, .. } | Self::SetRole { role, .. } = self { Some(role) } else { None }
+    }
+
+    /// Checks what needs neither the row nor the policy.
+    ///
+    /// # Errors
+    /// `bad_request`: the lifetime or the address of an invitation is invalid.
+    pub fn check(&self) -> Result<(), RequestError> {
+        let Self::Invite { email, expires_in_s, .. } = self else { return Ok(()) };
+        let reason = if !(1..=INVITATION_S_MAX).contains(expires_in_s) {
+            "an invitation lasts from 1 second to 7 days".into()
+        } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX || !email.contains('@')) {
+            format!("an e-mail address has an `@`, and at most {EMAIL_BYTES_MAX} bytes")
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::BadRequest { reason })
+    }
+}
+
+impl GroupRefusal {
+    /// Returns the stable code for programs. docs/errors.md lists all codes.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Denied | Self::MayNotCreate => "forbidden",
+            Self::UnknownGroup => "not_found",
+            Self::InvitationInvalid => "invitation_invalid",
+            Self::EmailRequired => "email_required",
+            Self::LastAdmin => "last_admin",
+            Self::UnknownMember => "unknown_member",
+            Self::TooManyMembers | Self::TooManyInvitations | Self::TooManyGroups | Self::TooManyCreated => "limit",
+        }
+    }
+}
+
+fn hash(context: &str, material: &[u8]) -> [u8; 16] {
+    *blake3::derive_key(context, material).first_chunk().expect("a hash has 32 bytes")
+}
+
+/// Most members of a group. With the other limits, its row fits into one consistent value.
+pub const MEMBERS_COUNT_MAX: usize = 500;
+/// Most open invitations of a group.
+pub const INVITATIONS_COUNT_MAX: usize = 100;
+/// Most groups of a user.
+pub const GROUPS_COUNT_MAX: usize = 1_000;
+/// Longest address of an invitation, in bytes.
+pub const EMAIL_BYTES_MAX: usize = 128;
+/// Longest lifetime of an invitation, in seconds.
+pub const INVITATION_S_MAX: u32 = 7 * 86_400;
