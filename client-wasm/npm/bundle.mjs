@@ -5,8 +5,8 @@ import { readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { rolldown } from 'rolldown';
 
-const ENTRIES = ['backend', 'consistent', 'index', 'inline', 'node', 'react', 'sandbox', 'testing', 'testing-node'];
-const ELSEWHERE = [/^node:/, 'react', 'ws', /engine_inline/];
+const ENTRIES = ['backend', 'consistent', 'index', 'inline', 'node', 'react', 'sandbox', 'tanstack', 'testing', 'testing-node', 'yjs'];
+const ELSEWHERE = [/^node:/, 'react', 'ws', 'yjs', /engine_inline/];
 
 const IN_PAGES = /\/(?!sandbox|testing)[\w-]+\.js$/;
 

@@ -26,6 +26,8 @@ export class Source extends Observable {
     this.#access = access;
     this.#form = form;
     this.path = access.path;
+    // For `yjs.js`.
+    this.client = access.client;
     this.source = access.rows;
     this.subscribe = this.source.subscribe;
   }

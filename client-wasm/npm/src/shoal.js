@@ -55,6 +55,8 @@ export class Shoal extends Observable {
   #groups;
   #offeredAt = -Infinity;
   #closed = new AbortController();
+  // Functions that make the writes that `yjs.js` still collects.
+  flushers = new Set();
 
   // `store` may be a promise.
   constructor(name, options, store) {
@@ -63,7 +65,7 @@ export class Shoal extends Observable {
     this.#options = { ...options, onCluster: (cluster) => this.#save({ cluster }) };
     const check = () => {
       if (this.isOver) throw closed();
-      if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', 'no node responds');
+      if (this.#status.state === 'offline' && !this.#needsToken()) throw new ShoalError('offline', this.#status.problem);
     };
     // Also for `consistent.js`.
     this.http = { urls: [], token: options.token, check, closed: this.#closed.signal };
@@ -159,6 +161,7 @@ export class Shoal extends Observable {
     };
     return {
       path, name, rows, reading, hold, until,
+      client: this,
       ask: this.#ask(keyspace, name),
       isOffline: () => this.#status.state === 'offline',
       keep: async (isKept) => {
@@ -210,11 +213,13 @@ export class Shoal extends Observable {
 
   // Resolves when no write waits for a node.
   synced({ signal } = {}) {
+    for (const flush of this.flushers) flush();
     return this.until(() => this.#writes.size + this.#status.pending === 0 && this.#status.state === 'online', signal);
   }
 
   // Deletes everything that is stored in this browser. Refuses while writes wait to be sent, unless forced.
   async logout({ force = false } = {}) {
+    for (const flush of this.flushers) flush();
     await this.#started;
     if (!this.#tabs) throw closed();
     const waiting = force ? 0 : await this.#waiting();
@@ -236,6 +241,7 @@ export class Shoal extends Observable {
 
   // Closes the client. Everything that waits for it fails with `closed`.
   close() {
+    for (const flush of this.flushers) flush();
     this.#tabs?.close();
     this.#closed.abort();
     this.#tell({ state: 'closed' });

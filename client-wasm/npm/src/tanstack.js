@@ -1,0 +1,56 @@
+// Makes documents a collection of TanStack DB. Types and their documentation: tanstack.d.ts.
+//
+// Shape: the feed of changes, which includes pending writes, is TanStack DB's synced state. So a mutation ends when it is durable in
+// this browser, and a later refusal is one more change.
+
+import { isObject, stringify } from './json.js';
+
+// Fields that TanStack DB adds to the rows that it returns.
+const VIRTUAL = /^\$(synced|origin|key|collectionId|hasPendingWrites)$/;
+
+export function shoalCollection(documents) {
+  const each = (write) => async ({ transaction }) => void (await Promise.all(transaction.mutations.map(async (one) => write(one))));
+  return {
+    getKey: ({ id }) => id,
+    sync: { rowUpdateMode: 'full', sync: (target) => sync(documents, target) },
+    onInsert: each(({ modified }) => documents.insert(fieldsOf(modified))),
+    onUpdate: each(({ key, original, modified }) => {
+      const patch = patchOf(fieldsOf(original), fieldsOf(modified));
+      return patch && documents.update(key, patch);
+    }),
+    onDelete: each(({ key }) => documents.delete(key)),
+  };
+}
+
+function sync(documents, { collection, begin, write, commit, markReady, markError }) {
+  const known = new Set();
+  const changed = (rows, isComplete) => {
+    begin();
+    for (const { key, value } of rows) {
+      write(value ? { type: known.has(key) ? 'update' : 'insert', value } : { type: 'delete', key });
+      value ? known.add(key) : known.delete(key);
+    }
+    commit();
+    if (isComplete && collection.status !== 'ready') markReady();
+  };
+  const check = () => collection.status === 'loading' && ['forbidden', 'gone'].includes(documents.state) && markError(documents.error);
+  const stops = [documents.onChanges(changed), documents.subscribe(check)];
+  check();
+  return () => stops.forEach((stop) => stop());
+}
+
+const fieldsOf = (row) => Object.fromEntries(Object.entries(row).filter(([name]) => !VIRTUAL.test(name)));
+
+// Returns the merge patch that leads from one value to another; `undefined` if they are equal.
+function patchOf(before, after) {
+  if (after === undefined) return before === undefined ? undefined : null;
+  // In a patch, a bare `null` would remove the field, and `{}` would change nothing.
+  if (!hasFields(after)) return stringify(before) === stringify(after) ? undefined : after?.toJSON || after?.entries ? after : { toJSON: () => after };
+
+  const [old, now] = [hasFields(before) ? before : {}, after].map((fields) => new Map(Object.entries(fields)));
+  const names = [...new Set([...old.keys(), ...now.keys()])];
+  const patches = names.map((name) => [name, patchOf(old.get(name), now.get(name))]).filter(([, patch]) => patch !== undefined);
+  return patches.length > 0 ? Object.fromEntries(patches) : undefined;
+}
+
+const hasFields = (value) => isObject(value) && !value.toJSON && Object.values(value).some((field) => field !== undefined);

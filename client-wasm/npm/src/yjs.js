@@ -1,0 +1,267 @@
+// A Yjs provider: keeps the updates of a document as keys of a collection. Types and their documentation: yjs.d.ts.
+//
+// Shape: an update is the registers `NAME/ID.INDEX.COUNT`, usually one. `ID` is `s` for a snapshot or `u` for an edit, the time,
+// and random digits. A snapshot is an update that contains others.
+// Invariants: a key never gets another value. Compaction deletes a key only after nodes have acknowledged a snapshot, under a new
+// key, that contains it. So compactors need no coordination, and can stop at any point.
+
+import * as Y from 'yjs';
+
+const KEY = /^(([su])\w+)\.(\d+)\.(\d+)$/;
+// A quarter of the limit for values.
+const PART_BYTES_MAX = 256 << 10;
+// A provider compacts at this many updates, or up to twice as many, so that writers seldom do so together.
+const COMPACTION_COUNT_MIN = 50;
+// A larger update is rewritten only with as many bytes of smaller ones. That bounds write amplification.
+const SMALL_BYTES_MAX = 16 << 10;
+// The last events of a page. None of them comes in all cases.
+const LEAVING = ['beforeunload', 'pagehide', 'visibilitychange'];
+
+export class ShoalProvider {
+  #collection;
+  #prefix;
+  #options;
+  #stops;
+  #caughtUp;
+  #isDestroyed = false;
+  // By id: `parts` by key, and `bytes` once the update is whole and applied.
+  #updates = new Map();
+  // What the document contained before, until it was compared with the stored updates.
+  #initial;
+  // Edits that wait for the timer, and the promise of the last write.
+  #buffer = [];
+  #timer;
+  #written;
+  // By key, the parts of edits that the document contains and nodes may lack: `{ bytes, isRefused }`.
+  #unconfirmed = new Map();
+  // The keys that were retried for the sake of stored updates. That happens once.
+  #retried = new Set();
+  // The keys that the running compaction replaces. They stay after a failure, which ends compaction for this provider.
+  #replaced;
+  #threshold = threshold();
+
+  constructor(collection, name, doc, { intervalMs = 500, readOnly = false, onError = console.error } = {}) {
+    const { outbox, flushers } = collection.client;
+    this.doc = doc;
+    this.#collection = collection;
+    this.#prefix = `${name}/`;
+    this.#options = { intervalMs, readOnly, onError };
+    if (!readOnly && doc.store.clients.size > 0) this.#initial = Y.encodeStateAsUpdate(doc);
+
+    let caughtUp;
+    this.#caughtUp = new Promise((resolve) => (caughtUp = resolve));
+    const changed = (rows, isComplete) => {
+      if (isComplete) caughtUp();
+      this.#receive(rows);
+      if (isComplete && this.#initial) this.#bufferInitial(), this.#write();
+      this.#reviewRejected();
+    };
+    const edited = (update, origin) => origin === this || readOnly || this.#edited(update);
+    doc.on('update', edited);
+    doc.on('destroy', this.destroy);
+    flushers.add(this.#write);
+    this.#stops = [
+      collection.onChanges(changed, { prefix: this.#prefix }),
+      outbox.subscribe(() => this.#reviewRejected()),
+      () => (doc.off('update', edited), doc.off('destroy', this.destroy), flushers.delete(this.#write)),
+      caughtUp,
+    ];
+  }
+
+  async loaded(options) {
+    await this.#collection.loaded(options);
+    await this.#caughtUp;
+    return this;
+  }
+
+  async flush() {
+    this.#write();
+    await this.#written;
+  }
+
+  destroy = () => {
+    this.#write();
+    this.#isDestroyed = true;
+    clearTimeout(this.#timer);
+    for (const stop of this.#stops.splice(0)) stop();
+  };
+
+  #parse(key) {
+    const match = key.startsWith(this.#prefix) && KEY.exec(key.slice(this.#prefix.length));
+    return match && { id: match[1], isSnapshot: match[2] === 's', index: Number(match[3]), count: Number(match[4]) };
+  }
+
+  #receive(rows) {
+    const arrived = new Set();
+    for (const { key, pending } of rows) {
+      const { id, isSnapshot, index, count } = this.#parse(key) || {};
+      if (!id) continue;
+      const bytes = this.#collection.register(key).value;
+      const update = this.#updates.get(id) ?? { parts: new Map() };
+      if (bytes instanceof Uint8Array) {
+        update.parts.set(key, { index, bytes, pending });
+        pending && !isSnapshot ? this.#unconfirmed.set(key, { bytes }) : this.#unconfirmed.delete(key);
+        if (update.parts.size === count && !update.bytes) arrived.add(id);
+      } else {
+        update.parts.delete(key);
+        // Without all of its parts, an update may be one that nodes have refused.
+        update.bytes = undefined;
+        arrived.delete(id);
+      }
+      update.parts.size > 0 ? this.#updates.set(id, update) : this.#updates.delete(id);
+    }
+    // Yjs accepts any order, but is fastest if updates follow their dependencies.
+    if (arrived.size > 0) Y.transact(this.doc, () => [...arrived].sort().forEach((id) => this.#apply(id)), this, false);
+  }
+
+  #apply(id) {
+    const update = this.#updates.get(id);
+    try {
+      const bytes = joined([...update.parts.values()]);
+      // Yjs would apply the beginning of a truncated update.
+      Y.decodeUpdate(bytes);
+      Y.applyUpdate(this.doc, bytes, this);
+      update.bytes = bytes;
+    } catch (cause) {
+      this.#options.onError(new Error(`${this.#prefix}${id} is no Yjs update`, { cause }));
+    }
+  }
+
+  #edited(update) {
+    this.#buffer.push(update);
+    for (const event of LEAVING) globalThis.addEventListener?.(event, this.#write, true);
+    // Not at once, because a write calls listeners, and the editor is still in its transaction.
+    if (!this.#timer) queueMicrotask(this.#write);
+  }
+
+  // Buffers what the stored updates lack of the document's earlier content.
+  #bufferInitial() {
+    const stored = documentOf([...this.#updates.values()].filter(({ bytes }) => bytes), this.doc);
+    stored.on('update', (update) => this.#buffer.push(update));
+    Y.applyUpdate(stored, this.#initial);
+    this.#initial = undefined;
+  }
+
+  #write = () => {
+    if (this.#buffer.length === 0) return;
+    if (this.#initial) this.#bufferInitial();
+    for (const event of LEAVING) globalThis.removeEventListener?.(event, this.#write, true);
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => ((this.#timer = undefined), this.#write()), this.#options.intervalMs);
+
+    // Yjs cannot take an update back, so this edit depends on the discarded ones, too.
+    const listed = new Set(this.#rejected().map(({ key }) => key));
+    const discarded = [...this.#unconfirmed].filter(([key, { isRefused }]) => isRefused && !listed.has(key));
+    const update = Y.mergeUpdates(this.#buffer.splice(0));
+    const parts = [...discarded.map(([key, { bytes }]) => [key, bytes]), ...this.#split('u', update)];
+    for (const [key, bytes] of parts) this.#unconfirmed.set(key, { bytes });
+
+    const writes = this.#put(parts);
+    this.#written = Promise.all(writes);
+    this.#written.catch((error) => {
+      if (error.code === 'closed') return;
+      this.#buffer.push(update);
+      for (const [key, part] of discarded) this.#unconfirmed.set(key, part);
+      this.#options.onError(error);
+    });
+    acked(writes).then(() => this.#accepted(), () => {});
+  };
+
+  // Returns pairs of a new key and its value.
+  #split(kind, update) {
+    const id = kind + [Date.now(), ...crypto.getRandomValues(new Uint32Array(2))].map((number) => number.toString(36)).join('');
+    const length = Math.ceil(update.length / PART_BYTES_MAX);
+    const part = (index) => update.subarray(index * PART_BYTES_MAX, (index + 1) * PART_BYTES_MAX);
+    return Array.from({ length }, (_, index) => [`${this.#prefix}${id}.${index}.${length}`, part(index)]);
+  }
+
+  #put(parts) {
+    return parts.map(([key, bytes]) => this.#collection.register(key).put(bytes));
+  }
+
+  // Does what needs the right to write, which an acknowledged edit has just shown.
+  #accepted() {
+    for (const write of this.#rejected()) if (this.#unconfirmed.has(write.key)) this.#retry(write);
+    this.#compact().catch((error) => error.code === 'closed' || this.#options.onError(error));
+  }
+
+  #rejected() {
+    const { client, path } = this.#collection;
+    return client.outbox.rejected.filter((write) => write.path === path && this.#parse(write.key));
+  }
+
+  #reviewRejected() {
+    const missing = !this.#options.readOnly && this.doc.store.pendingStructs?.missing;
+    for (const write of this.#rejected()) {
+      const { id, key, operation } = write;
+      if (operation === 'delete' ? this.#replaced?.has(key) : this.#parse(key).isSnapshot) {
+        // The user has lost nothing.
+        this.#collection.client.outbox.discard(id);
+      } else if (this.#unconfirmed.has(key)) {
+        this.#unconfirmed.get(key).isRefused = true;
+      } else if (missing && !this.#retried.has(key) && structsOf(write).some(({ id }) => id.clock <= missing.get(id.client))) {
+        this.#retried.add(key);
+        this.#retry(write);
+      }
+    }
+  }
+
+  #retry({ id, operation }) {
+    // If this fails, the write is still listed, or another tab was faster.
+    if (operation === 'put') this.#collection.client.outbox.retry(id).catch(() => {});
+  }
+
+  async #compact() {
+    while (!this.#replaced && !this.#isDestroyed && this.#updates.size >= this.#threshold) {
+      const isStored = ({ bytes, parts }) => bytes && [...parts.values()].every(({ pending }) => !pending);
+      const updates = [...this.#updates.values()].filter(isStored).sort((a, b) => a.bytes.length - b.bytes.length);
+      if (updates.length < this.#threshold) return;
+      let total = updates.reduce((sum, { bytes }) => sum + bytes.length, 0);
+      while (updates.at(-1).bytes.length > Math.max(SMALL_BYTES_MAX, total / 2)) total -= updates.pop().bytes.length;
+
+      this.#replaced = new Set(updates.flatMap(({ parts }) => [...parts.keys()]));
+      // The state of a document has no deleted content, and includes the updates whose dependencies are missing.
+      await acked(this.#put(this.#split('s', Y.encodeStateAsUpdate(documentOf(updates, this.doc)))));
+      await acked([...this.#replaced].map((key) => this.#collection.delete(key)));
+      this.#replaced = undefined;
+      this.#threshold = threshold();
+    }
+  }
+}
+
+export async function clearDocument(collection, name) {
+  const prefix = `${name}/`;
+  for (const flush of collection.client.flushers) flush();
+  let cursor;
+  do {
+    const page = await collection.find({ prefix, cursor, limit: 1000 });
+    await Promise.all(page.rows.filter(({ key }) => KEY.test(key.slice(prefix.length))).map(({ key }) => collection.delete(key)));
+    cursor = page.cursor;
+  } while (cursor);
+}
+
+export const rejectedText = (write) => structsOf(write).map(({ content }) => content?.str ?? '').join('');
+
+// Returns the insertions of a rejected write, if it is a whole edit.
+function structsOf({ key, value }) {
+  try {
+    return /\/u\w+\.0\.1$/.test(key) ? Y.decodeUpdate(value).structs : [];
+  } catch {
+    return [];
+  }
+}
+
+function documentOf(updates, { gc, gcFilter }) {
+  const doc = new Y.Doc({ gc, gcFilter });
+  Y.applyUpdate(doc, Y.mergeUpdates(updates.map(({ bytes }) => bytes)));
+  return doc;
+}
+
+function joined(parts) {
+  const whole = new Uint8Array(parts.reduce((sum, { bytes }) => sum + bytes.length, 0));
+  parts.sort((a, b) => a.index - b.index).reduce((at, { bytes }) => (whole.set(bytes, at), at + bytes.length), 0);
+  return whole;
+}
+
+const acked = (writes) => Promise.all(writes.map((write) => write.acked));
+const threshold = () => COMPACTION_COUNT_MIN * (1 + Math.random());
