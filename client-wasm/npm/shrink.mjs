@@ -78,3 +78,7 @@ writeFileSync(script, numbered(shrunk));
 const doors = Array.from({ length: module.getNumExports() }, (_, at) => binaryen.getExportInfo(module.getExportByIndex(at)).name);
 for (const name of doors) if (!shrunk.includes(name)) module.removeExport(name);
 writeFileSync(file, module.emitBinary());
+
+// The sandbox loses only the names of source files, which have paths of this machine.
+const sandbox = join(directory, 'sandbox_bg.wasm');
+writeFileSync(sandbox, readFileSync(sandbox, 'latin1').replace(/\/[\w./-]+\.rs(?=\0)/g, blank), 'latin1');

@@ -19,6 +19,7 @@ const PIECE_BYTES_MAX = 65_536;
 export async function discover(urls, wanted, onOther) {
   const describe = async (url) => {
     const response = await fetch(new URL('/shoal.json', url), { signal: AbortSignal.timeout(DISCOVER_MS) });
+    if (response.status === 403) throw new ShoalError('config', (await response.json()).detail);
     if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
     const found = await response.json();
     if (wanted && found.cluster !== wanted) throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
@@ -29,7 +30,10 @@ export async function discover(urls, wanted, onOther) {
   } catch ({ errors }) {
     const other = errors.find(({ code }) => code === 'offline');
     if (other) await onOther?.();
-    throw other ?? new ShoalError('offline', 'no node responds');
+    const refusal = errors.find(({ code }) => code === 'config');
+    // Only the developer can repair this, and the page may not show its status yet.
+    if (refusal) console.error(refusal);
+    throw other ?? refusal ?? new ShoalError('offline', 'no node responds');
   }
 }
 

@@ -21,6 +21,7 @@ use hyper_util::service::TowerToHyperService;
 use tracing::debug;
 
 use super::caller::HttpCaller;
+use super::files::Files;
 use super::problem::Problem;
 use super::request_id::{self, RequestIds};
 use super::routes::{HEALTH_PATHS, HttpConnection, Site, authority, routes};
@@ -50,7 +51,8 @@ impl Middleware {
         let is_preflight = method == Method::OPTIONS && origin.is_some();
 
         let checked = check_origin(&self.site, &request);
-        let is_allowed = checked.is_ok();
+        // A page asks for this path first, and may read why it is refused.
+        let is_readable = checked.is_ok() || request.uri.path() == "/shoal.json";
         let mut response = match checked {
             Err(problem) => problem.into_response(),
             Ok(()) if is_preflight => StatusCode::NO_CONTENT.into_response(),
@@ -61,7 +63,7 @@ impl Middleware {
                 self.route(caller, request, body).await.into_response()
             }
         };
-        if is_allowed {
+        if is_readable {
             allow_origin(response.headers_mut(), origin, is_preflight);
         }
 
@@ -101,6 +103,10 @@ impl Middleware {
 
 /// Refuses the requests of pages that are not allowed to use this node.
 fn check_origin(site: &Site, request: &Parts) -> Result<(), Problem> {
+    // Every page can load the client, which then reports the refusal. A failed import would give no reason.
+    if request.uri.path().strip_prefix("/shoal/").is_some_and(Files::is_built_in) {
+        return Ok(());
+    }
     let requested = authority(&request.headers);
     // Load balancers use any name for the node, and these responses contain no data.
     let is_health = HEALTH_PATHS.contains(&request.uri.path());

@@ -145,8 +145,13 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
         assert_eq!(websocket(address, Some(origin)).await.is_ok(), is_allowed, "{origin}");
         let response = fetch(address, "/shoal.json", &[("origin", origin)]).await;
         assert_eq!(response.status, status, "{origin}");
-        let readable_by = response.header("access-control-allow-origin");
-        assert_eq!(readable_by, is_allowed.then_some(origin));
+        assert_eq!(response.header("access-control-allow-origin"), Some(origin));
+        for (path, is_readable) in
+            [("/v1/keyspaces", is_allowed), ("/shoal/app.js", is_allowed), ("/shoal/index.js", true)]
+        {
+            let response = fetch(address, path, &[("origin", origin)]).await;
+            assert_eq!(response.header("access-control-allow-origin"), is_readable.then_some(origin), "{path}");
+        }
     }
 
     // A page that was loaded from this node under a foreign name sends no origin.

@@ -1,1 +1,0 @@
-export{p as ShoalError,i as add,a as addToSet,t as connect,o as removeFromSet}from"./shared.js";
