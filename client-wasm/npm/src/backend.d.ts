@@ -16,7 +16,7 @@
  *   if (!response.ok) throw new Error(`status ${response.status}`);
  *   return response.text();
  * }
- * const shoal = await connect({ nodes, account: user, token });
+ * const shoal = open({ nodes, account: user, token });
  * ```
  */
 export class SigningKey {

@@ -3,6 +3,7 @@
 import { createRoot } from 'react-dom/client';
 import { open, type Collection, type Shoal } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
+import { edit } from './libraries';
 
 function Visits({ shoal, list }: { shoal: Shoal; list: Collection }) {
   const { state } = useShoal(shoal);
@@ -21,5 +22,6 @@ function Visits({ shoal, list }: { shoal: Shoal; list: Collection }) {
 
 const nodes = new URLSearchParams(location.search).get('nodes') ?? undefined;
 const shoal = open({ nodes });
+Object.assign(globalThis, { shoal, edit });
 const list = await shoal.collection('app/vite').loaded();
 createRoot(document.getElementById('root')!).render(<Visits shoal={shoal} list={list} />);
