@@ -6,7 +6,6 @@
 // leader reports all changes at once.
 
 import { Connection } from './connection.js';
-import { binary } from './json.js';
 import { nextTask } from './observable.js';
 import { Parking } from './parking.js';
 
@@ -257,7 +256,7 @@ export class Leader {
   // Returns the report of a collection: of its changed `pages` and `keys`, or with `isWhole` of all.
   #describe({ place, isWhole, pages, keys }) {
     const [isComplete, conflict, allPages = [], allKeys = []] = this.#engine.collection(place, isWhole) ?? [];
-    if (isWhole) [pages, keys] = [allPages.map(([start, bytes]) => [binary(start), bytes]), allKeys];
+    if (isWhole) [pages, keys] = [allPages.map(([start, bytes]) => [nameOf(start), bytes]), allKeys];
     const pending = [...keys].map((key) => [key, this.#engine.read([...place, key])]);
     return { keyspace: place[0], name: place[1], isWhole, isComplete, conflict, pages: [...pages], pending };
   }
@@ -375,7 +374,7 @@ export class Leader {
   }
 
   page(keyspace, name, start, bytes) {
-    this.#changeOf(keyspace, name).pages.set(binary(start), bytes);
+    this.#changeOf(keyspace, name).pages.set(nameOf(start), bytes);
   }
 
   // A collection that is not complete now has begun again. The tabs already have the pages of a complete one.
@@ -418,4 +417,6 @@ export class Leader {
   }
 }
 
+// Returns the start of a page as a binary string.
+const nameOf = (start) => String.fromCharCode.apply(null, start);
 const unchanged = () => ({ collections: new Map(), subscriptions: [] });

@@ -12,17 +12,18 @@ import { cursorOf } from './terms.js';
 import { rowOf } from './views.js';
 
 const SLICE_MS = 8;
-// Rows that the first slice reads however long it takes, so that small collections always have their result at once.
+// Collections up to this size are scanned in one task, so that they always have their result at once.
 const AT_ONCE_ROWS = 1000;
+const BULK_ROWS = 200;
 const SPARE_ROWS = 100;
 // Up to this limit, rows are decoded only when they are shown. With a higher one, the scan decodes them.
 const LAZY_ROWS_MAX = 500;
 
-// Runs the steps of a scan, each of which yields its number of rows.
-async function inSlices(steps) {
-  let [count, end] = [0, performance.now() + SLICE_MS];
-  for (const rows of steps) {
-    if ((count += rows) <= AT_ONCE_ROWS || performance.now() < end) continue;
+// Runs the steps of a scan of `rows`.
+async function inSlices(rows, steps) {
+  let end = rows.exceeds(AT_ONCE_ROWS) ? performance.now() + SLICE_MS : Infinity;
+  while (!steps.next().done) {
+    if (performance.now() < end) continue;
     await nextTask();
     end = performance.now() + SLICE_MS;
   }
@@ -37,7 +38,7 @@ export async function select(name, rows, query, shape) {
 
 export async function countOf(name, rows, query, shape) {
   let count = 0;
-  await inSlices(rows.scan(query, (key, glance) => {
+  await inSlices(rows, rows.scan(query, (key, glance) => {
     const reading = query.match(name, key, glance) && (shape ? rows.peek(key) : glance);
     if (reading?.view.length && (!shape || shape(key, reading))) count++;
   }));
@@ -72,7 +73,14 @@ export class Live extends Observable {
     const subscribe = this.subscribe;
     // Subscribers of the query also listen to the rows of the collection.
     this.subscribe = (listener) => {
-      const stops = [subscribe(listener), rows.subscribe(() => this.changed())];
+      let { version } = rows;
+      const pass = () => {
+        // Receiving a page of a first sync has already filled this task.
+        const isBulk = !rows.isComplete && rows.version - version > BULK_ROWS;
+        version = rows.version;
+        isBulk ? nextTask().then(() => this.changed()) : this.changed();
+      };
+      const stops = [subscribe(listener), rows.subscribe(pass)];
       return () => stops.forEach((stop) => stop());
     };
   }
@@ -136,14 +144,14 @@ export class Live extends Observable {
 
   #startScan() {
     this.#bound = null;
-    inSlices(this.#steps((this.#scan = { changed: new Set() })));
+    inSlices(this.#rows, this.#steps((this.#scan = { changed: new Set() })));
     if (this.#scan) this.#scan.isSliced = true;
   }
 
   *#steps(scan) {
     const visit = (key, glance) => scan.changed.has(key) || this.#byKey.has(key) || this.#offer(key, glance);
-    for (const count of this.#rows.scan(this.#query, visit, () => this.#bound)) {
-      yield count;
+    for (const step of this.#rows.scan(this.#query, visit, () => this.#bound)) {
+      yield step;
       if (this.#scan !== scan) return;
     }
     this.#scan = null;

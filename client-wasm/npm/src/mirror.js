@@ -93,7 +93,6 @@ function previewed(told, writes) {
 // The rows of one collection.
 class Rows extends Observable {
   #pages = [];
-  #storedCount = 0;
   #conflict;
   // Whether the pages may be of another leading tab, which has divided the keys differently.
   #isOutdated = true;
@@ -151,7 +150,14 @@ class Rows extends Observable {
 
   // The number of keys, including deleted ones.
   get size() {
-    return this.#storedCount + [...this.#written()].filter((key) => !findRow(this.#pages, key)).length;
+    const unstored = [...this.#written()].filter((key) => !findRow(this.#pages, key));
+    return this.#pages.reduce((sum, page) => sum + rowCount(page), unstored.length);
+  }
+
+  // Returns whether `size` is above `count`, without reading all pages.
+  exceeds(count) {
+    let sum = 0;
+    return this.#pending.size > count || this.#pages.some((page) => (sum += rowCount(page)) > count) || this.size > count;
   }
 
   // Returns the reading of a key: the same object until the key changes.
@@ -173,20 +179,20 @@ class Rows extends Observable {
     return row && this.#project(row, query, this.#rules());
   }
 
-  // Calls `visit` with each key that may match before `bound()`, and with its glance. Yields the number of rows after
-  // each step. It may miss changes after its start.
+  // Calls `visit` with each key that may match before `bound()`, and with its glance. Yields after
+  // each page. It may miss changes after its start.
   *scan(query, visit, bound) {
     const [pages, written] = [this.#pages, this.#written()];
     for (const key of written) {
       visit(key, this.get(key));
-      yield 1;
+      yield;
     }
     for (let step = 0; step < pages.length; step++) {
       const at = query.reverse ? pages.length - 1 - step : step;
       if (!query.reaches(pages[at][0], pages[at + 1]?.[0], bound?.())) continue;
       const [rows, rules] = [rowsOf(pages[at]).filter(({ key }) => !written.has(key)), this.#rules()];
       for (const row of query.reverse ? rows.reverse() : rows) visit(row.key, this.#project(row, query, rules));
-      yield rows.length;
+      yield;
     }
   }
 
@@ -255,8 +261,6 @@ class Rows extends Observable {
   #changePages(changed) {
     const [pages, left, entered] = withPages(this.#pages, changed);
     this.#pages = pages;
-    for (const page of left) this.#storedCount -= rowCount(page);
-    for (const page of entered) this.#storedCount += rowCount(page);
     this.#arrived.clear();
     if (this.isTold || this.#followers.size > 0) {
       eachDifference(left, entered, (key, row) => {

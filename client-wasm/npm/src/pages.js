@@ -41,10 +41,12 @@ export function rowsOf([, bytes]) {
   return rows;
 }
 
-export function rowCount([, bytes]) {
-  let count = 0;
-  walk(bytes, () => void count++);
-  return count;
+export function rowCount(page) {
+  if (page.count === undefined) {
+    page.count = 0;
+    walk(page[1], () => void page.count++);
+  }
+  return page.count;
 }
 
 export function findRow(pages, key) {

@@ -13,13 +13,14 @@ import { groupsOf } from './groups.js';
 import { Leader, TAB_PROTOCOL } from './leader.js';
 import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
-import { Observable, closed, notifyNow } from './observable.js';
+import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
 import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
 import { NOTHING, Reading } from './views.js';
 
 const OFFER_MS = 10_000;
+const RECORDS_AT_ONCE = 50;
 const LOGOUT_MS = 30_000;
 
 export class Shoal extends Observable {
@@ -459,7 +460,13 @@ export class Shoal extends Observable {
 
 async function load(store) {
   try {
-    return new Engine(await store.records(), store.witness());
+    const records = await store.records();
+    // With many pages, listing them, loading them and showing them each fill a task.
+    const pause = () => records.length > RECORDS_AT_ONCE && nextTask();
+    await pause();
+    const engine = new Engine(records, store.witness());
+    await pause();
+    return engine;
   } catch (error) {
     if (Array.isArray(error)) throw new ShoalError(...error);
     throw error;

@@ -80,7 +80,7 @@ export class Tabs {
       const take = (lock) => (lock ? this.#hold(signal, resolve) : resolve(this.#stand(signal)));
       globalThis.navigator.locks.request(this.#lock, { ifAvailable: true }, take).catch(reject);
     });
-    this.#hear({ type: 'led' });
+    if (!this.#leader) this.#hear({ type: 'led' });
   }
 
   // Sends a message to the leading tab.
