@@ -15,6 +15,7 @@ import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
+import { stashOf } from './stash.js';
 import { recall, remember } from './store.js';
 import { Tabs } from './tabs.js';
 import { NOTHING, Reading } from './views.js';
@@ -58,6 +59,8 @@ export class Shoal extends Observable {
   #closed = new AbortController();
   // Functions that make the writes that `yjs.js` still collects.
   flushers = new Set();
+  // Also for `yjs.js`. Set if the store is lasting.
+  stash;
 
   // `store` may be a promise.
   constructor(name, options, store) {
@@ -103,6 +106,7 @@ export class Shoal extends Observable {
     this.#tabs = new Tabs(this.#name, store, lead, (message) => this.#heard(message));
     for (const write of this.#unposted.splice(0)) this.#tabs.write(write);
     if (this.isOver) return this.#tabs.close();
+    if (store.isLasting) (this.stash = stashOf(this, this.#name)).repeat();
     this.#tell({ degraded: degraded(store) });
     globalThis.navigator?.storage?.persisted?.().then((persisted) => this.#tell({ persisted }), () => {});
     await this.#tabs.start();
@@ -228,6 +232,7 @@ export class Shoal extends Observable {
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
     this.close();
     remember(`${this.#name}/saved`);
+    this.stash?.clear();
     await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
   }
 

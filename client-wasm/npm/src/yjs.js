@@ -14,8 +14,8 @@ const PART_BYTES_MAX = 256 << 10;
 const COMPACTION_COUNT_MIN = 50;
 // A larger update is rewritten only with as many bytes of smaller ones. That bounds write amplification.
 const SMALL_BYTES_MAX = 16 << 10;
-// The last events of a page. None of them comes in all cases.
-const LEAVING = ['beforeunload', 'pagehide', 'visibilitychange'];
+// The last events of a page. Neither comes in all cases.
+const LEAVING = ['pagehide', 'visibilitychange'];
 
 export class ShoalProvider {
   #collection;
@@ -32,6 +32,8 @@ export class ShoalProvider {
   #buffer = [];
   #timer;
   #written;
+  // The writes of edits that are not durable yet, with key and value.
+  #volatile = new Map();
   // By key, the parts of edits that the document contains and nodes may lack: `{ bytes, isRefused }`.
   #unconfirmed = new Map();
   // The keys that were retried for the sake of stored updates. That happens once.
@@ -60,7 +62,9 @@ export class ShoalProvider {
     doc.on('update', edited);
     doc.on('destroy', this.destroy);
     flushers.add(this.#write);
+    for (const event of LEAVING) globalThis.addEventListener?.(event, this.#leave, true);
     this.#stops = [
+      () => LEAVING.forEach((event) => globalThis.removeEventListener?.(event, this.#leave, true)),
       collection.onChanges(changed, { prefix: this.#prefix }),
       outbox.subscribe(() => this.#reviewRejected()),
       () => (doc.off('update', edited), doc.off('destroy', this.destroy), flushers.delete(this.#write)),
@@ -80,10 +84,16 @@ export class ShoalProvider {
   }
 
   destroy = () => {
-    this.#write();
+    this.#leave();
     this.#isDestroyed = true;
     clearTimeout(this.#timer);
     for (const stop of this.#stops.splice(0)) stop();
+  };
+
+  #leave = () => {
+    this.#write();
+    const { client, path } = this.#collection;
+    for (const [write, part] of this.#volatile) client.stash?.add(path, ...part, write);
   };
 
   #parse(key) {
@@ -129,7 +139,6 @@ export class ShoalProvider {
 
   #edited(update) {
     this.#buffer.push(update);
-    for (const event of LEAVING) globalThis.addEventListener?.(event, this.#write, true);
     // Not at once, because a write calls listeners, and the editor is still in its transaction.
     if (!this.#timer) queueMicrotask(this.#write);
   }
@@ -145,7 +154,6 @@ export class ShoalProvider {
   #write = () => {
     if (this.#buffer.length === 0) return;
     if (this.#initial) this.#bufferInitial();
-    for (const event of LEAVING) globalThis.removeEventListener?.(event, this.#write, true);
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => ((this.#timer = undefined), this.#write()), this.#options.intervalMs);
 
@@ -157,9 +165,14 @@ export class ShoalProvider {
     for (const [key, bytes] of parts) this.#unconfirmed.set(key, { bytes });
 
     const writes = this.#put(parts);
+    for (const [at, write] of writes.entries()) {
+      this.#volatile.set(write, parts[at]);
+      write.catch(() => {}).then(() => this.#volatile.delete(write));
+    }
     this.#written = Promise.all(writes);
     this.#written.catch((error) => {
       if (error.code === 'closed') return;
+      // The next write tries again.
       this.#buffer.push(update);
       for (const [key, part] of discarded) this.#unconfirmed.set(key, part);
       this.#options.onError(error);

@@ -110,19 +110,22 @@ test('it runs as it is built for production', async () => {
   await visit(await production(), 2);
 });
 
-for (const [how, leave] of Object.entries({ reloaded: (page) => page.reload(), closed: (page) => page.close() })) {
-  test(`keystrokes that the provider still collects survive when the page is ${how}`, async () => {
-    const page = await editor(context, how, 2 ** 30);
-    await page.keyboard.type('a');
-    await page.evaluate(() => shoal.synced());
-    await page.keyboard.type('bc');
-    await leave(page);
-    await page.close();
-    const next = await editor(context, how);
-    await until(next, text, 'abc');
-    await next.close();
+test('keystrokes survive a page that ends before IndexedDB has them', async () => {
+  const page = await editor(context, 'left', 2 ** 30);
+  await page.evaluate(() => {
+    const table = new Proxy({}, { get: () => () => ({}) });
+    IDBDatabase.prototype.transaction = () => ({ objectStore: () => table, commit() {} });
   });
-}
+  await page.keyboard.type('abc');
+  // This page has another store, and so leaves the stash alone.
+  await page.goto(new URL('/?nodes=http://127.0.0.1:1', page.url()).href);
+  await until(page, () => Object.keys(localStorage).filter((key) => key.includes('/stash/')).length, 2);
+
+  const next = await editor(context, 'left');
+  await until(next, text, 'abc');
+  await until(next, () => Object.keys(localStorage).filter((key) => key.includes('/stash/')), []);
+  for (const one of [page, next]) await one.close();
+});
 
 test('two writers edit one text offline, and their editors then agree', async () => {
   const pages = [await editor(context, 'shared'), await editor(await device(), 'shared')];

@@ -82,10 +82,12 @@ test('writers who were offline merge, and compact at the same time', async (t) =
   await first.offline();
   for (const go of held) go();
   await compacted(ben);
+  await eventually(() => ben.text.length === 6);
   await ben.type('!');
   assert.ok((await ada.keys()).length > 100, 'nothing is deleted before the snapshot is acknowledged');
   await first.online();
   await compacted(ada);
+  await second.synced();
   const cleo = await editor(t, third);
   assert.match(cleo.text.toString(), /^(adaben|benada)!$/);
   assert.equal(cleo.doc.getText('filler').length, 100);
@@ -176,6 +178,7 @@ async function user(t) {
   t.after(() => db.close());
   // Another node may not know the key yet.
   db.may = (next) => ((right = next), eventually(() => db.refreshToken().then(() => true, () => false)));
+  await db.may(right);
   return db;
 }
 
@@ -214,7 +217,7 @@ for (const fate of ['listed', 'discarded', 'closed']) {
       await ada.type(' two');
     }
     await (await editor(t, await user(t))).shows('one two');
-    assert.deepEqual(db.outbox.rejected, []);
+    await eventually(() => db.outbox.rejected.length === 0);
   });
 }
 
