@@ -255,6 +255,16 @@ fn a_write_over_a_quota_outlives_a_reload_and_its_session_unless_another_attempt
 }
 
 #[test]
+fn a_write_that_is_forbidden_after_a_lost_ack_is_uncertain() {
+    let (mut server, mut browser, _) = holding(Conflict::Lww, "{}");
+    write(&mut browser, vote("a"));
+    fail(&mut server, &mut browser, true, UNKNOWN);
+    fail(&mut server, &mut browser, false, RequestError::Forbidden { grant: "write:app".into() });
+    browser.settle_store();
+    assert_eq!(browser.replica.given_up()[0].failure, Failure::Uncertain);
+}
+
+#[test]
 fn a_rejected_write_is_retried_once() {
     let (mut server, mut browser, _) = holding(Conflict::DeleteWins, r#"{"n":5}"#);
     write(&mut browser, vote("a"));
