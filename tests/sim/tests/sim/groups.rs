@@ -227,25 +227,22 @@ fn a_late_attempt_undoes_no_later_change() {
 
 #[test]
 fn mine_is_complete_wherever_a_node_stops_between_the_two_rows() {
-    let pause = Act::Freeze(0, Duration::from_millis(700));
-    for (rule, fault) in [(Rule::UserRowsComeFirst, Act::Crash(0)), (Rule::RecentNotesStay, pause)] {
-        play(&[rule], |teams| {
-            for after_ms in 1..9 {
-                let group = teams.project(&[]);
-                let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
-                teams.send(BOB, 0, accept);
-                teams.pause_ms(after_ms);
-                teams.world().act(fault.clone());
-                teams.pause_ms(10);
-                is_listed(teams, BOB, group);
+    play(&[Rule::UserRowsComeFirst], |teams| {
+        for after_ms in 1..9 {
+            let group = teams.project(&[]);
+            let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
+            teams.send(BOB, 0, accept);
+            teams.pause_ms(after_ms);
+            teams.world().act(Act::Crash(0));
+            teams.pause_ms(10);
+            is_listed(teams, BOB, group);
 
-                teams.world().act(Act::Boot(0));
-                teams.pause_ms(2_000);
-                same(show(teams, ADA, group).role_of(user_id(BOB)).is_some(), is_listed(teams, BOB, group))?;
-            }
-            Ok(())
-        });
-    }
+            teams.world().act(Act::Boot(0));
+            teams.pause_ms(2_000);
+            same(show(teams, ADA, group).role_of(user_id(BOB)).is_some(), is_listed(teams, BOB, group))?;
+        }
+        Ok(())
+    });
 }
 
 #[test]

@@ -97,7 +97,8 @@ fn a_suspended_machine_serves_no_member_that_was_removed_meanwhile() {
 #[test]
 fn a_delayed_read_does_not_prolong_the_rights_of_a_removed_member() {
     play(&[Rule::GroupsAgeFromStartOfRead], |teams| {
-        for _ in 0..3 {
+        // The read ends during the pause only if another node is the proposer of the group.
+        for _ in 0..6 {
             let group = teams.project(&[(BOB, "editor")]);
             let request = read(teams.place(group, "k"));
             teams.send(BOB, 0, request.clone());
