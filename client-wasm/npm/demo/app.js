@@ -1,110 +1,124 @@
-// A shopping list that works offline. Each item is a map with a counter and a flag: if two people add one item at
-// the same time, the list shows two. The note is a register: if two people write it at the same time, both notes
-// stay until a person chooses one.
+// A shopping list on two devices. Each item is a document: `{ name, amount, bought, added }`.
+//
+// Invariant: the devices share no data. Each has its own store and connection, and sees the other's writes only through the nodes.
 
-import { open } from '/shoal/index.js';
-import './nodes.js';
+import { add, open } from '/shoal/index.js';
+import { Network, showCluster, showRows, takeLink } from './nodes.js';
 
-const find = (id) => document.getElementById(id);
+const EXAMPLES = Object.entries({ Milk: 1, Bread: 1, Lemons: 4, Coffee: 1, Tomatoes: 6 });
 
-// If the cluster needs an access token, this page asks the person for one. An application has its own login.
-find('login').addEventListener('submit', (event) => {
+// If the cluster needs an access token, this page asks for one. An application has its own login.
+const login = document.getElementById('login');
+login.onsubmit = (event) => {
   event.preventDefault();
-  sessionStorage.setItem('shoal-token', event.target.elements.token.value.trim());
+  sessionStorage.setItem('shoal-token', login.elements.token.value.trim());
   location.reload();
-});
-const shoal = open({ token: sessionStorage.getItem('shoal-token') ?? undefined });
-const groceries = shoal.collection('app/groceries');
-shoal.subscribe(showStatus);
-showStatus();
+};
 
-groceries.subscribe(showStatus);
-const items = groceries.live({ prefix: 'item/' });
-const note = groceries.register('note');
-items.subscribe(showItems);
-note.subscribe(showNote);
-await groceries.loaded();
-showItems();
-showNote();
-find('new').querySelector('button').disabled = false;
+takeLink();
+showCluster([...document.querySelectorAll('.device')].map(startDevice));
 keepFiles().catch((error) => console.warn('This page will not open without its node:', error));
+
+function startDevice(screen) {
+  screen.append(document.getElementById('device').content.cloneNode(true));
+  screen.querySelector('h2').textContent = screen.ariaLabel;
+  const network = new Network(screen.id, screen.querySelector('[role=switch]'));
+
+  const db = open({
+    token: sessionStorage.getItem('shoal-token') ?? undefined,
+    // An application needs none of the following. They give this device its own store, and a network that can be cut.
+    name: `demo-${screen.id}`,
+    transport: 'websocket',
+    webSocket: network.WebSocket,
+  });
+  // The client reconnects by itself. This only skips its pause; a failure shows in `status`.
+  network.onchange = () => db.refreshToken().catch(() => {});
+
+  const items = db.documents('docs/groceries');
+  showList(screen, items);
+  showStatus(screen, db, items);
+  showRejected(screen.querySelector('.rejected'), db.outbox);
+  return { id: screen.id, db };
+}
+
+async function showList(screen, items) {
+  const [list, empty, form] = ['ul', '.empty', 'form'].map((part) => screen.querySelector(part));
+  const insert = (name, amount, added) => items.insert({ name, amount, bought: false, added });
+  empty.querySelector('button').onclick = () => EXAMPLES.forEach(([name, amount], at) => insert(name, amount, Date.now() + at));
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    // This waits until the device has stored the write, and never for the network.
+    await insert(form.elements.what.value.trim(), 1, Date.now());
+    form.reset();
+  };
+
+  // A live query has this device's writes at once, and those of others as they arrive.
+  for await (const rows of items.live({ order: 'added' })) {
+    showRows(list, 'item', rows, (row, item) => showItem(row, item, items));
+    empty.hidden = rows.length > 0 || !rows.complete;
+  }
+}
+
+function showItem(row, { id, name, amount, bought }, items) {
+  const part = (selector) => row.querySelector(selector);
+
+  // An update names only the fields that it changes, so concurrent updates of other fields stay.
+  part('.name').onchange = ({ target }) => items.update(id, { name: target.value });
+  part('.bought').onchange = ({ target }) => items.update(id, { bought: target.checked });
+  // With `amount + 1`, two concurrent additions would count as one.
+  part('.more').onclick = () => items.update(id, { amount: add(1) });
+  part('.less').onclick = () => items.update(id, { amount: add(-1) });
+  part('.delete').onclick = () => items.delete(id);
+
+  const isTyping = part('.name') === document.activeElement && part('.name').value !== row.ariaLabel;
+  if (!isTyping) part('.name').value = name;
+  row.ariaLabel = name;
+  part('.bought').checked = bought;
+  part('output').value = amount;
+  part('.less').disabled = amount <= 1;
+  row.classList.toggle('pending', items.pending(id));
+}
+
+function showStatus(screen, db, items) {
+  const show = () => {
+    const { state, auth, storage, node, pending } = db.status;
+    const needsLogin = auth === 'needs-login' || items.state === 'forbidden';
+    if (needsLogin) login.hidden = false;
+    screen.dataset.state = state;
+    screen.querySelector('.connection').textContent =
+      needsLogin ? 'Not logged in' : ({ online: `Connected to ${node}`, connecting: 'Connecting…' }[state] ?? 'Offline');
+    screen.querySelector('.waiting').textContent = pending > 0 ? `${writes(pending)} waiting` : '';
+    screen.querySelector('.problem').textContent =
+      (storage !== 'ok' && 'This browser cannot store changes.') ||
+      (items.state === 'gone' && 'The list needs a keyspace: shoal keyspace create docs --conflict delete_wins') ||
+      (items.error && state === 'online' ? `Not up to date: ${items.error.message}` : '');
+  };
+  db.subscribe(show);
+  items.subscribe(show);
+  show();
+}
+
+// A write that the nodes refuse leaves the list, but stays in the outbox.
+async function showRejected(notice, outbox) {
+  notice.querySelector('.retry').onclick = () => outbox.rejected.forEach(({ id }) => outbox.retry(id));
+  notice.querySelector('.discard').onclick = () => outbox.rejected.forEach(({ id }) => outbox.discard(id));
+  for await (const rejected of outbox) {
+    notice.hidden = rejected.length === 0;
+    notice.querySelector('span').textContent = `${writes(rejected.length)} refused: ${rejected[0]?.message}`;
+  }
+}
+
+function writes(count) {
+  return count === 1 ? '1 write' : `${count} writes`;
+}
 
 // The client keeps the data in the browser. To open while its node is away, the page must keep its own files, too.
 async function keepFiles() {
   await navigator.serviceWorker.register('/demo/worker.js');
-  const loaded = performance.getEntriesByType('resource').map(({ name }) => name);
+  const loaded = performance.getEntriesByType('resource').map(({ name }) => new URL(name).pathname);
   const cache = await caches.open('shoal-demo');
-  await cache.addAll(['/demo/', ...new Set(loaded.filter((url) => url.startsWith(`${location.origin}/shoal/`)))]);
+  // The WebAssembly may still be loading.
+  await cache.addAll(new Set(['/demo/', '/shoal/engine_bg.wasm', ...loaded.filter((path) => path.startsWith('/shoal/'))]));
   await navigator.serviceWorker.ready;
-  find('kept').hidden = false;
-}
-
-function showStatus() {
-  const { state, auth, storage, node, transport, pending } = shoal.status;
-  find('login').hidden = auth === 'ok' && groceries.state !== 'forbidden';
-  const trouble =
-    (auth !== 'ok' && 'Not logged in') ||
-    (storage !== 'ok' && 'This browser cannot store changes') ||
-    (state !== 'online' && 'Offline: changes are kept in this browser') ||
-    (groceries.error && `Not up to date: ${groceries.error.message}`);
-  const where = trouble || `Connected to ${node} by ${transport}`;
-  const waiting = pending === 0 ? '' : ` · ${pending} waiting to be sent`;
-  find('status').textContent = where + waiting;
-  find('status').className = trouble ? '' : 'online';
-}
-
-find('new').addEventListener('submit', (event) => {
-  event.preventDefault();
-  // Browsers may delete a page's stored data unless they have promised not to. Some ask the person for that, so
-  // wait until there is something to keep.
-  if (!shoal.status.persisted) shoal.persist();
-  const { what } = event.target.elements;
-  groceries.map(`item/${what.value.trim().toLowerCase()}`).counter('wanted').add(1);
-  event.target.reset();
-});
-
-function showItems() {
-  const shown = items.value.filter(({ value }) => value?.wanted > 0);
-  find('items').replaceChildren(...shown.map(itemRow));
-  find('empty').hidden = shown.length > 0;
-}
-
-function itemRow({ key, value: { wanted, bought = false }, pending }) {
-  const item = groceries.map(key);
-  const flag = item.flag('bought');
-  const box = element('input', { type: 'checkbox', checked: bought, onchange: () => (bought ? flag.disable() : flag.enable()) });
-  const name = key.slice('item/'.length);
-  const row = element('li', { className: `${bought ? 'bought' : ''} ${pending ? 'pending' : ''}` }, [
-    element('label', {}, [box, element('span', { textContent: name })]),
-    element('button', { textContent: '−', ariaLabel: `One ${name} less`, onclick: () => item.counter('wanted').add(-1) }),
-    element('output', { textContent: wanted }),
-    element('button', { textContent: '+', ariaLabel: `One ${name} more`, onclick: () => item.counter('wanted').add(1) }),
-  ]);
-  return row;
-}
-
-function showNote() {
-  const { siblings } = note;
-  if (siblings.length > 1) {
-    const rows = siblings.map((text) =>
-      element('div', { className: 'sibling' }, [
-        element('p', { textContent: text }),
-        element('button', { className: 'keep', textContent: 'Keep', onclick: () => note.resolve(() => text) }),
-      ]),
-    );
-    const hint = element('p', { className: 'hint', textContent: 'Written at the same time. Which one stays?' });
-    return find('note').replaceChildren(hint, ...rows);
-  }
-  const known = find('note').querySelector('textarea');
-  // Do not replace the text while the person is typing.
-  if (known && known === document.activeElement) return;
-  const save = (event) => event.target.value !== (note.value ?? '') && note.put(event.target.value);
-  const text = element('textarea', { value: note.value ?? '', ariaLabel: 'Note', placeholder: 'A note for everyone', onchange: save });
-  find('note').replaceChildren(text);
-}
-
-function element(name, properties, children = []) {
-  const made = Object.assign(document.createElement(name), properties);
-  made.append(...children);
-  return made;
+  document.getElementById('kept').hidden = false;
 }

@@ -1,72 +1,139 @@
-// Buttons that stop and start the nodes of `shoal dev`. This is a toy of the demo, and no part of the client.
-//
-// The link that `shoal dev` prints ends in `#dev=PORT-SECRET`: the port on which it takes orders, and the secret for them.
+// What lies between the two devices: their networks, and the nodes. An application needs none of this.
 
 const EVERY_MS = 2000;
-const PLACE = 'shoal-dev';
 
 const find = (id) => document.getElementById(id);
-const buttons = new Map();
+// Each has `name`, `running` and `origin`.
+let nodes = [];
+let devices = [];
+let canControl = false;
 let refusal;
 
-function takeLink() {
-  const given = location.hash.match(/^#dev=(\d+-[0-9a-f]+)$/);
-  if (!given) return;
-  localStorage.setItem(PLACE, given[1]);
-  history.replaceState(null, '', location.pathname);
-}
+// The network of one device. While its switch is off, its WebSockets are closed and no new one opens.
+// The position is stored, because all tabs share a device's connection, and a reload must not send its writes.
+export class Network {
+  onchange = () => {};
 
-// Gives an order, and shows the nodes as they are afterwards.
-async function give(order) {
-  try {
-    const [port, secret] = localStorage.getItem(PLACE).split('-');
-    const request = { method: 'POST', headers: { authorization: `Bearer ${secret}` }, body: JSON.stringify(order) };
-    const { nodes, failed } = await (await fetch(`http://127.0.0.1:${port}/`, request)).json();
-    if (order !== 'list') refusal = failed?.message;
-    if (nodes) show(nodes);
-  } catch {
-    // The page has no link, or its `shoal dev` has ended.
-    find('nodes').replaceChildren();
-    find('advice').textContent = 'To stop and start nodes from here, open the link to the demo that “shoal dev” has printed.';
+  constructor(device, toggle) {
+    const key = `shoal-demo-${device}`;
+    const sockets = new Set();
+    const apply = () => {
+      toggle.checked = localStorage.getItem(key) !== 'off';
+      if (!toggle.checked) for (const socket of sockets) socket.close();
+      this.onchange();
+    };
+    toggle.onchange = () => {
+      localStorage.setItem(key, toggle.checked ? 'on' : 'off');
+      apply();
+    };
+    addEventListener('storage', (event) => event.key === key && apply());
+    apply();
+
+    this.WebSocket = class extends WebSocket {
+      constructor(url) {
+        if (!toggle.checked) throw new Error('the network is switched off');
+        super(url);
+        sockets.add(this);
+        this.addEventListener('close', () => sockets.delete(this));
+      }
+    };
   }
 }
 
-function show(nodes) {
-  const all = nodes.map(({ name, running }) => {
-    if (!buttons.has(name)) buttons.set(name, document.createElement('button'));
-    const button = Object.assign(buttons.get(name), { className: running ? 'running' : '', textContent: `${running ? 'Stop' : 'Start'} ${name}` });
-    button.onclick = async () => {
-      if (button.ariaDisabled) return;
-      button.ariaDisabled = 'true';
-      await give({ [running ? 'stop' : 'start']: name });
-      button.ariaDisabled = null;
-    };
-    return button;
+// Moves the secrets out of the link that `shoal dev` prints. It ends in `#dev=PORT-SECRET`, which allows stopping and
+// starting nodes, and with a policy in `&token=TOKEN`.
+export function takeLink() {
+  const given = new URLSearchParams(location.hash.slice(1));
+  if (/^\d+-[0-9a-f]+$/.test(given.get('dev'))) localStorage.setItem('shoal-dev', given.get('dev'));
+  if (given.has('token')) sessionStorage.setItem('shoal-token', given.get('token'));
+  history.replaceState(null, '', location.pathname);
+  addEventListener('hashchange', () => location.reload());
+}
+
+// Keeps showing the nodes, and a wire from each device (`{ id, db }`) to its node.
+export async function showCluster(all) {
+  devices = all;
+  for (const { db } of devices) db.subscribe(showWires);
+  for (;;) {
+    await refresh('list');
+    await new Promise((done) => setTimeout(done, EVERY_MS));
+  }
+}
+
+// Shows a copy of a template for each value. A row stays in the page as long as its `id`, so that it keeps the focus.
+export function showRows(list, template, values, fill) {
+  const ids = new Set(values.map(({ id }) => id));
+  const rows = new Map([...list.children].map((row) => [row.dataset.id, row]));
+  for (const [id, row] of rows) if (!ids.has(id)) row.remove();
+  values.forEach((value, at) => {
+    const row = rows.get(value.id) ?? find(template).content.firstElementChild.cloneNode(true);
+    row.dataset.id = value.id;
+    if (list.children[at] !== row) list.insertBefore(row, list.children[at]);
+    fill(row, value);
   });
-  // Buttons that stay in the page keep the keyboard's focus.
-  const shown = find('nodes').children;
-  if (shown.length !== all.length || all.some((button, at) => button !== shown[at])) find('nodes').replaceChildren(...all);
+}
 
+async function refresh(order) {
+  // This fails if the page has no link, or if its `shoal dev` has ended.
+  const controlled = await askDev(order).catch(() => null);
+  canControl = controlled !== null;
+  nodes = controlled ?? (await askNodes().catch(() => nodes.map((node) => ({ ...node, running: false }))));
+
+  showRows(find('nodes'), 'node', nodes.map((node) => ({ id: node.name, ...node })), showNode);
+  showWires();
   const running = nodes.filter((node) => node.running);
-  const own = running.find(({ address }) => address.endsWith(`:${location.port}`));
-  find('console').href = own || running.length === 0 ? '/console/' : `http://${running[0].address}/console/`;
-  find('advice').textContent = refusal ?? advice(nodes.length - running.length, nodes.length);
+  const isOwnStopped = nodes.some(({ origin, running }) => !running && new URL(origin).port === location.port);
+  find('console').href = `${(isOwnStopped && running[0]?.origin) || ''}/console/`;
+  find('advice').textContent = refusal ?? advice(running.length, nodes.length);
 }
 
-function advice(stopped, all) {
-  if (stopped === 0) return 'Stop a node and change the list: it goes on working.';
-  if (stopped === 1 && all >= 3) return 'The other nodes take the changes, and the stopped one gets them when it returns.';
-  return 'Changes that reach too few nodes wait in this browser. Start the nodes, and they are delivered.';
+// Gives an order to `shoal dev`, and returns the nodes as they are afterwards.
+async function askDev(order) {
+  const [port, secret] = localStorage.getItem('shoal-dev').split('-');
+  const request = { method: 'POST', headers: { authorization: `Bearer ${secret}` }, body: JSON.stringify(order) };
+  const outcome = await (await fetch(`http://127.0.0.1:${port}/`, request)).json();
+  if (order !== 'list') refusal = outcome.failed?.message;
+  return outcome.nodes?.map(({ name, running, address }) => ({ name, running, origin: `http://${address}` })) ?? nodes;
 }
 
-async function watch() {
-  await give('list');
-  setTimeout(watch, EVERY_MS);
+// Returns the nodes as one of them knows them by gossip.
+async function askNodes() {
+  const ask = async (origin) => (await fetch(`${origin}/shoal.json`, { signal: AbortSignal.timeout(EVERY_MS) })).json();
+  const cluster = await ask('').catch(() => Promise.any(nodes.map(({ origin }) => ask(origin))));
+  return cluster.nodes
+    .map(({ name, alive, websocket: [url = location.href] }) => ({ name, running: alive, origin: new URL(url.replace(/^ws/, 'http')).origin }))
+    .sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
 }
 
-if (['127.0.0.1', 'localhost'].includes(location.hostname)) {
-  takeLink();
-  addEventListener('hashchange', takeLink);
-  find('cluster').hidden = false;
-  watch();
+function showNode(row, { name, running }) {
+  row.classList.toggle('running', running);
+  row.querySelector('h2').textContent = name;
+  row.querySelector('p').textContent = running ? 'running' : canControl ? 'stopped' : 'unreachable';
+  const action = running ? 'Stop' : 'Start';
+  const button = Object.assign(row.querySelector('button'), { hidden: !canControl, textContent: action, ariaLabel: `${action} ${name}` });
+  button.onclick = async () => {
+    if (button.ariaDisabled) return;
+    button.ariaDisabled = 'true';
+    await refresh({ [action.toLowerCase()]: name });
+    button.ariaDisabled = null;
+  };
+}
+
+// Draws each wire in a square of 100, with the device on the left. The style sheet turns it.
+function showWires() {
+  for (const { id, db } of devices) {
+    const at = db.status.state === 'online' ? nodes.findIndex(({ name }) => name === db.status.node) : -1;
+    const end = (100 * (at + 0.5)) / nodes.length;
+    const wire = find(`${id}-wire`);
+    wire.firstChild.setAttribute('d', at < 0 ? 'M0 50 H55' : `M0 50 C60 50 40 ${end} 100 ${end}`);
+    wire.classList.toggle('cut', at < 0);
+    wire.classList.toggle('busy', at >= 0 && db.status.pending > 0);
+  }
+}
+
+function advice(running, all) {
+  if (running === 0) return 'No node responds. Writes wait on the devices.';
+  if (running === all) return canControl ? 'No node is a leader. Stop any of them.' : 'To stop nodes from here, open the link that “shoal dev” prints.';
+  if (running === all - 1 && all >= 3) return 'Writes go on. The missing node catches up when it returns.';
+  return 'Writes that reach too few nodes wait on the devices.';
 }

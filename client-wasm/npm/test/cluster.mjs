@@ -27,8 +27,8 @@ export class Cluster {
   }
 
   // Starts nodes that serve the build of the client that the program contains, instead of the fresh one.
-  static async startPlain() {
-    return Cluster.launch(await freePorts(), []);
+  static async startPlain(...more) {
+    return Cluster.launch(await freePorts(), more);
   }
 
   static async launch(base, more) {

@@ -3,6 +3,7 @@
 
 import { rmSync } from 'node:fs';
 import { browser, connect, until } from './cluster.mjs';
+import { openDemo } from './demo.mjs';
 
 const { SHOAL_NODES, SHOAL_TOKEN: token } = process.env;
 const urls = SHOAL_NODES.split(' ');
@@ -23,6 +24,13 @@ try {
   const tabs = await Promise.all(urls.map((url, at) => tab(url, { token, nodes: urls[(at + 1) % urls.length] })));
   for (const page of tabs) await page.evaluate(() => list.counter('visits').add(1).acked);
   for (const page of tabs) await until(page, () => list.counter('visits').value, urls.length);
+
+  const { page, ada, bob, logIn } = await openDemo(context, `${urls[0]}/demo/`);
+  page.setDefaultTimeout(120_000);
+  await logIn(token);
+  await ada.add('Milk');
+  await bob.has('Milk');
+  await page.locator('#nodes .running').nth(urls.length - 1).waitFor();
 } finally {
   await context.close();
   rmSync(context.directory, { recursive: true, force: true });
