@@ -1,4 +1,6 @@
-//! Files that an earlier program wrote (tests/fixtures): its data directory is refused, its backup and exports are read.
+//! Files that earlier programs wrote (tests/fixtures): backups, exports and data directories.
+//!
+//! Invariant: no test writes an expiring value into an old data directory, whose trusted time is far from today.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,43 +8,65 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::program::{Dev, Place, Ports};
 
 #[test]
-fn the_backup_of_an_earlier_program_is_restored() {
-    let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/backup"));
-    dev.run(&["restore", &backup]).ok();
-    check_content(&dev);
-
-    dev.run(&["backup", "verify", &backup]).ok();
-    for keyspace in KEYSPACES {
-        let shown: Value = serde_json::from_str(&dev.run(&["keyspace", "show", keyspace, "--json"]).ok()).unwrap();
-        for (name, value) in settings(Path::new(&backup), keyspace).as_object().unwrap() {
-            assert_eq!(shown[name], *value, "{name} of {shown}");
-        }
+fn the_backups_of_earlier_programs_are_restored() {
+    for version in VERSIONS {
+        let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/{version}/backup"));
+        dev.run(&["restore", &backup]).ok();
+        check_content(&dev, version);
+        check_definitions(&dev, version);
+        dev.run(&["backup", "verify", &backup]).ok();
     }
 }
 
 #[test]
-fn the_exports_of_an_earlier_program_are_imported() {
-    let dev = Dev::start_one();
-    dev.run(&["keyspace", "create", "types", "--conflict", "siblings"]).ok();
-    dev.run(&["keyspace", "create", "ttl", "--conflict", "lww", "--layout", "key"]).ok();
-    dev.run(&["keyspace", "create", "expiring", "--conflict", "lww", "--ttl-max", "3153600000"]).ok();
-    dev.run(&["keyspace", "create", "consistent", "--consistent"]).ok();
+fn the_exports_of_earlier_programs_are_imported() {
+    for version in VERSIONS {
+        let dev = Dev::start_one();
+        dev.run(&["keyspace", "create", "types", "--conflict", "siblings"]).ok();
+        dev.run(&["keyspace", "create", "ttl", "--conflict", "lww", "--layout", "key"]).ok();
+        dev.run(&["keyspace", "create", "expiring", "--conflict", "lww", "--ttl-max", "3153600000"]).ok();
+        dev.run(&["keyspace", "create", "consistent", "--consistent"]).ok();
+        dev.run(&["keyspace", "create", "documents", "--conflict", "delete_wins"]).ok();
+        dev.run(&["keyspace", "create", "access", "--consistent", "--layout", "key"]).ok();
 
-    for keyspace in KEYSPACES {
-        dev.run(&["import", keyspace, &export_path(keyspace)]).ok();
+        for (keyspace, path) in exports(version) {
+            dev.run(&["import", &keyspace, path.to_str().unwrap()]).ok();
+        }
+        check_content(&dev, version);
     }
-    check_content(&dev);
+}
+
+#[test]
+fn the_data_directories_of_earlier_releases_are_opened() {
+    for version in VERSIONS.into_iter().filter(|version| *version != REFUSED) {
+        let (place, archive) = (Place::new(), format!("{FIXTURES}/{version}/shoal-dev.tar.gz"));
+        assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
+        let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
+        check_content(&dev, version);
+        check_definitions(&dev, version);
+
+        let read = |name: &str| fs::read_to_string(format!("{FIXTURES}/{version}/{name}")).unwrap();
+        assert_eq!(dev.run(&["policy", "show"]).ok(), read("policy.toml"));
+        let group: Value = serde_json::from_str(&read("group.json")).unwrap();
+        let shown = json_of(&dev, &["group", "show", group["id"].as_str().unwrap(), "--json"]);
+        assert_eq!(shown["members"][0]["role"], "admin", "{shown}");
+
+        let reader = Place::new().with("SHOAL_URL", dev.url()).with("SHOAL_TOKEN", read("token").trim());
+        reader.run(&["get", "documents/todos/1"]).ok();
+        let refused = reader.run(&["get", "types/users/ada"]);
+        assert!(refused.err.contains("error[forbidden]"), "{refused:?}");
+    }
 }
 
 #[test]
 fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
     let (place, ports) = (Place::new(), Ports::reserve());
-    let meta = Command::new("gzip").args(["-dc", &format!("{FIXTURES}/meta.redb.gz")]).output().unwrap();
+    let meta = Command::new("gzip").args(["-dc", &format!("{FIXTURES}/{REFUSED}/meta.redb.gz")]).output().unwrap();
     assert!(meta.status.success(), "{meta:?}");
     fs::create_dir_all(place.path("shoal-dev/n1")).unwrap();
     fs::write(place.path("shoal-dev/n1/meta.redb"), meta.stdout).unwrap();
@@ -68,13 +92,43 @@ fn a_data_directory_of_an_earlier_format_is_refused_untouched() {
 }
 
 /// Checks that the cluster has exactly the records that the earlier program exported, and that they can be used.
-fn check_content(dev: &Dev) {
-    for keyspace in KEYSPACES {
-        let expected = fs::read_to_string(export_path(keyspace)).unwrap();
-        assert_eq!(records(&dev.run(&["export", keyspace]).ok()), records(&expected), "{keyspace}");
+fn check_content(dev: &Dev, version: &str) {
+    for (keyspace, path) in exports(version) {
+        let expected = fs::read_to_string(path).unwrap();
+        assert_eq!(records(&dev.run(&["export", &keyspace]).ok()), records(&expected), "{keyspace} of {version}");
     }
     assert_eq!(dev.run(&["get", "types/users/ada"]).ok(), "{\"name\":\"Ada\",\"height\":1.650}\n");
     assert_eq!(dev.run(&["add", "consistent/stock/lamp", "-3"]).ok(), "9\n");
+}
+
+/// Checks the settings of the keyspaces, the index and the quota.
+fn check_definitions(dev: &Dev, version: &str) {
+    for (keyspace, settings) in [
+        ("types", json!({ "conflict": "siblings", "layout": "collection", "quorum": "strict", "w": "majority" })),
+        ("ttl", json!({ "layout": "key", "quorum": "sloppy", "n": 2, "r": 1, "w": 2, "ttl": 1_576_800_000 })),
+        ("expiring", json!({ "conflict": "lww", "ttl": 1_576_800_000, "ttl_max": 3_153_600_000_u64 })),
+        ("consistent", json!({ "conflict": "refuse", "n": 3, "ttl": null })),
+    ] {
+        let shown = json_of(dev, &["keyspace", "show", keyspace, "--json"]);
+        for (name, value) in settings.as_object().unwrap() {
+            assert_eq!(shown[name], *value, "{name} of {shown}");
+        }
+    }
+    if version == REFUSED {
+        return;
+    }
+
+    assert!(dev.run(&["quota", "list", "--json"]).ok().contains("10000000"));
+    assert!(dev.run(&["index", "list", "documents"]).ok().contains("todos-due"));
+    // The index exists, so this only waits until it is built.
+    dev.run(&["index", "create", "documents/todos", "due", "--wait"]).ok();
+    let found = dev.run(&["find", "documents/todos", "--order", "due"]);
+    assert!(found.err.contains("todos-due"), "{found:?}");
+    assert_eq!(found.out.lines().map(|line| &line[..1]).collect::<String>(), "12", "{found:?}");
+}
+
+fn json_of(dev: &Dev, arguments: &[&str]) -> Value {
+    serde_json::from_str(&dev.run(arguments).ok()).unwrap()
 }
 
 /// Returns the records of an export. Neither they nor their siblings have a fixed order.
@@ -89,15 +143,10 @@ fn records(export: &str) -> BTreeSet<String> {
     export.lines().map(sorted).collect()
 }
 
-fn export_path(keyspace: &str) -> String {
-    format!("{FIXTURES}/export/{keyspace}.ndjson")
-}
-
-fn settings(backup: &Path, keyspace: &str) -> Value {
-    let text = fs::read_to_string(backup.join("manifest.json")).unwrap();
-    let manifest: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
-    let saved = manifest["keyspaces"].as_array().unwrap().iter().find(|saved| saved["name"] == keyspace);
-    saved.unwrap().get("settings").unwrap().clone()
+/// Returns the exported files by their keyspaces.
+fn exports(version: &str) -> BTreeMap<String, PathBuf> {
+    let paths = fs::read_dir(format!("{FIXTURES}/{version}/export")).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path)).collect()
 }
 
 /// Returns the bytes, permissions and time of the last change of everything at and below `path`.
@@ -111,5 +160,7 @@ fn snapshot(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, fs::Permissions, SystemT
     all
 }
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/format-2");
-const KEYSPACES: [&str; 4] = ["types", "ttl", "expiring", "consistent"];
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
+/// A development build without documents, whose data directory is not read.
+const REFUSED: &str = "format-2";
+const VERSIONS: [&str; 2] = [REFUSED, "0.3.0"];
