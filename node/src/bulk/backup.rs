@@ -15,6 +15,7 @@ mod lock;
 mod manifest;
 mod merge;
 mod partition;
+mod policy;
 mod prune;
 mod quotas;
 mod repository;
@@ -73,6 +74,8 @@ pub(crate) enum Command {
         #[arg(value_parser = name)]
         keyspace: KeyspaceName,
     },
+    /// Print the access policy that a backup has, for `shoal policy apply`. This needs no cluster.
+    Policy(BackupChoice),
     /// Delete old full backups, together with the incremental ones that build on them.
     Prune(prune::Args),
     /// Remove the lock that a killed `create` has left in S3, instead of waiting five minutes for it.
@@ -95,6 +98,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::List(location) => list(&location.open()?, out).await,
         Command::Verify { choice, all } => verify(&choice, all, out).await,
         Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await.map_err(hint_at_intact),
+        Command::Policy(choice) => policy::show(&choice, out).await,
         Command::Prune(args) => prune::run(args, out).await,
         Command::Unlock(location) => lock::remove_all(&location.open()?).await,
     }

@@ -63,14 +63,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             }
             if out.is_json() { out.document(policy.file()) } else { out.line("the policy is applied") }
         }
-        Command::Show => {
-            let policy = connect.open().await?.policy().await?;
-            if out.is_json() {
-                out.document(policy.file())
-            } else {
-                to_toml(&policy)?.lines().try_for_each(|line| out.line(line))
-            }
-        }
+        Command::Show => print(&connect.open().await?.policy().await?, out),
         Command::Check { subject, address: None } => {
             // The error for a missing file would print the token.
             if !Path::new(&subject).exists() {
@@ -97,8 +90,13 @@ pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
     Ok(policy)
 }
 
-fn to_toml(policy: &Policy) -> Result<String, Failure> {
-    toml::to_string_pretty(policy.file()).map_err(|error| Failure::new(CONFIG, error))
+/// Prints a policy in the form that `read` takes, or as JSON.
+pub(crate) fn print(policy: &Policy, out: &mut Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.document(policy.file());
+    }
+    let text = toml::to_string_pretty(policy.file()).map_err(|error| Failure::new(CONFIG, error))?;
+    text.lines().try_for_each(|line| out.line(line))
 }
 
 /// Describes the effects of a change that are easy to overlook.

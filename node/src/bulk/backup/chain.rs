@@ -19,6 +19,7 @@ use crate::terminal::progress;
 
 pub(super) struct Chain {
     pub(super) began_at: WallTime,
+    pub(super) policy: Option<String>,
     pub(super) keyspaces: Vec<KeyspaceContent>,
     /// The addresses of the keys that the backup lacks.
     pub(super) left_out: Vec<String>,
@@ -53,6 +54,7 @@ impl Chain {
         manifest.keyspaces.retain(|saved| names.is_empty() || names.contains(&saved.name));
         let mut chain = Self {
             began_at: WallTime(manifest.began_at),
+            policy: manifest.policy.take(),
             keyspaces: manifest.keyspaces.iter().map(KeyspaceContent::new).collect(),
             left_out: manifest.keyspaces.iter().flat_map(Saved::left_out).collect(),
         };

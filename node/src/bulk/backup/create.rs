@@ -21,7 +21,7 @@ use super::manifest::{BackupId, Manifest};
 use super::partition::{Absences, KeyspaceBackup};
 use super::repository::{Location, Repository};
 use super::writer::BackupWriter;
-use super::{check_nothing_left_out, indexes, print, quotas};
+use super::{check_nothing_left_out, indexes, policy, print, quotas};
 use crate::cluster::keyspace::name;
 use crate::cluster::layout::unaccepted_losses;
 use crate::connection::Connect;
@@ -91,6 +91,7 @@ impl Args {
         let (began_at, status, chosen) = (client.time(), client.status().await?, self.chosen(client).await?);
         let mut manifest = self.schedule.plan(repository, status.cluster.to_string(), &chosen, began_at).await?;
         check_selection(client, repository, &chosen).await?;
+        manifest.policy = policy::read(client).await?;
         let mut quotas = quotas::read(client).await?;
         for saved in &mut manifest.keyspaces {
             saved.quotas = quotas.extract_if(.., |scope, _| scope.keyspace == saved.name).collect();

@@ -34,6 +34,8 @@ pub(super) struct Manifest {
     pub(super) began_at: u64,
     /// The backup contains no write made after this time.
     pub(super) ended_at: u64,
+    /// The access policy as JSON.
+    pub(super) policy: Option<String>,
     pub(super) keyspaces: Vec<Saved>,
     /// Size of the manifest's own file.
     #[serde(skip)]
@@ -142,6 +144,7 @@ impl Manifest {
             parent: None,
             began_at: now.0,
             ended_at: now.0,
+            policy: None,
             keyspaces: keyspaces.iter().map(saved).collect(),
             stored_bytes: 0,
         }

@@ -23,7 +23,7 @@ use super::chain::{Chain, KeyspaceContent};
 use super::manifest::BackupId;
 use super::merge::{BATCH_BYTES, MergedRecords};
 use super::repository::Repository;
-use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, quotas, scratch_dir};
+use super::{BackupChoice, check_nothing_left_out, hint_at_intact, indexes, policy, quotas, scratch_dir};
 use crate::bulk::import::{Import, LineCounts};
 use crate::cluster::keyspace::name;
 use crate::connection::Connect;
@@ -146,6 +146,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         all = all.and(counts);
     }
+    policy::note_difference(chain.policy.as_deref(), &restore.client).await;
 
     // The progress is deleted only at the end: until then the same command needs it to recognise its own
     // writes. An empty backup has none.

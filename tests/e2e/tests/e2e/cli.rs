@@ -28,6 +28,7 @@ mod locked_commands;
 mod members;
 mod modes;
 mod own_data;
+mod policy;
 mod program;
 mod quotas;
 mod refusals;

@@ -48,6 +48,7 @@ pub(super) fn decode(line: &[u8]) -> Option<Manifest> {
         parent: None,
         began_at,
         ended_at,
+        policy: None,
         keyspaces: keyspaces.into_iter().map(convert).collect(),
         stored_bytes: 0,
     })

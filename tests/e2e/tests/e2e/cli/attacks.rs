@@ -99,7 +99,8 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
     // Endpoints that reveal no data.
     let to_unauthenticated = BTreeSet::from([("GET", "/v1/openapi.json")]);
     // Endpoints that every client needs.
-    let to_all_known = BTreeSet::from([("GET", "/v1/keyspaces"), ("GET", "/v1/status"), ("POST", "/v1/sessions")]);
+    let to_all_known =
+        BTreeSet::from([("GET", "/v1/keyspaces"), ("GET", "/v1/me"), ("GET", "/v1/status"), ("POST", "/v1/sessions")]);
 
     for (method, path) in &endpoints(&servers) {
         let endpoint = (method.as_str(), path.as_str());

@@ -1,5 +1,6 @@
 //! Access for browsers: the files that a page loads, and the same service as for native clients.
 
+mod anonymous;
 pub(super) mod page;
 
 use futures_util::FutureExt;
