@@ -191,6 +191,16 @@ impl Account {
         Ok(())
     }
 
+    /// Counts further operations of a request that was admitted as one.
+    pub(crate) fn admit_further(&self, now: Instant, count: u32) -> Result<(), RequestError> {
+        let mut result = self.admit_operations(now, count);
+        // The next attempt begins with one operation again, which fills the bucket for up to a second.
+        if let Err(RequestError::QuotaExceeded { quota: Quota::Rate { retry_after_ms }, .. }) = &mut result {
+            *retry_after_ms = retry_after_ms.saturating_add(1_000);
+        }
+        result
+    }
+
     /// Counts a connection.
     ///
     /// # Errors
@@ -331,6 +341,19 @@ mod tests {
 
         budget.set_limits([("app".into(), TenantLimits { rate: Some(20), ..limits })].into());
         assert_eq!(app.admit_operations(Instant(2_001_000), 1), Ok(()));
+    }
+
+    #[test]
+    fn a_request_whose_further_operations_were_refused_passes_after_its_wait() {
+        let budget = limited(TenantLimits { rate: Some(10), ..TenantLimits::default() });
+        let app = budget.account("app");
+        let attempt = |now: Instant| app.admit_operations(now, 1).and_then(|()| app.admit_further(now, 30));
+        assert_eq!(app.admit_operations(Instant(0), 10), Ok(()));
+
+        let quota = Quota::Rate { retry_after_ms: 1_101 };
+        assert_eq!(attempt(Instant(0)), Err(RequestError::QuotaExceeded { quota, scope: "app".into(), limit: 10 }));
+        assert_eq!(attempt(Instant(1_101_000)), Ok(()));
+        assert!(app.admit_operations(Instant(3_000_000), 1).is_err());
     }
 
     #[test]

@@ -118,6 +118,11 @@ impl<T: Copy> Coordinator<T> {
             running.is_running = step.is_some();
             match step {
                 None => return,
+                Some(TaskStep::Count(count)) => {
+                    if let Err(error) = running.reply.reservation.account().admit_further(around.now.instant, count) {
+                        running.task.fail(error);
+                    }
+                }
                 Some(TaskStep::Request(request)) => self.start_for_task(around, id, request, out),
                 Some(TaskStep::Respond(result)) => {
                     let Some(RunningTask { reply, .. }) = self.groups.tasks.remove(&id) else { return };

@@ -35,6 +35,8 @@ pub(super) struct GroupTask {
 
 #[derive(Debug)]
 pub(super) enum TaskStep {
+    /// Count so many further reads for the caller's rate. If it does not allow them, the task ends.
+    Count(u32),
     Request(RowRequest),
     Respond(Result<GroupResponse, RequestError>),
 }
@@ -118,6 +120,12 @@ impl GroupTask {
         self.steps.pop_front()
     }
 
+    /// Ends a task that has no request in flight.
+    pub(super) fn fail(&mut self, error: RequestError) {
+        self.stage = TaskStage::Ended;
+        self.steps = [TaskStep::Respond(Err(error))].into();
+    }
+
     pub(super) const fn held_bytes(&self) -> usize {
         self.entries_count * MEMBER_BYTES
     }
@@ -128,9 +136,12 @@ impl GroupTask {
             TaskStage::Showing => value_in(result).and_then(|value| self.show(wall, value.as_ref())),
             TaskStage::Trying(plan) => value_in(result).and_then(|value| self.try_change(wall, plan, value.as_ref())),
             TaskStage::Writing(writes, response) => self.written(writes, response, result),
-            TaskStage::Listing(user) => {
-                value_in(result).map(|value| self.confirm(ListedGroups::new(user, value.as_ref())))
-            }
+            TaskStage::Listing(user) => value_in(result).map(|value| {
+                let listed = ListedGroups::new(user, value.as_ref());
+                let count = u32::try_from(listed.noted.len()).unwrap_or(u32::MAX);
+                self.steps.extend((count > 0).then_some(TaskStep::Count(count)));
+                self.confirm(listed);
+            }),
             TaskStage::Confirming(mut listed) => {
                 listed.record(wall, index, result);
                 return self.confirm(listed);
