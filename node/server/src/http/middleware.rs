@@ -10,7 +10,7 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::DefaultBodyLimit;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ORIGIN, VARY,
+    ACCESS_CONTROL_EXPOSE_HEADERS, CACHE_CONTROL, ORIGIN, VARY,
 };
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
@@ -79,6 +79,7 @@ impl Middleware {
             return Ok(api::refuse_method(request.uri).await);
         }
         let held = caller.held.clone();
+        let is_api_read = request.method.is_safe() && request.uri.path().starts_with("/v1/");
         let body = api::take_body(&caller, &request, body).await;
         let mut request = Request::from_parts(request, Body::empty());
         // A handler gets a refusal in place of its caller. So an unknown path or method is reported first.
@@ -92,6 +93,10 @@ impl Middleware {
         request.extensions_mut().insert(admitted);
 
         let Ok(mut response) = self.routes.call(request).await;
+        // A copy in a proxy or a browser would outlast the right to read it.
+        if is_api_read {
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
         // A stream of events counts each event separately.
         if response.body().size_hint().exact().is_some() {
             let text = to_bytes(std::mem::take(response.body_mut()), usize::MAX).await.map_err(Problem::damaged)?;
