@@ -178,7 +178,11 @@ impl<T: Copy> GroupGate<T> {
             self.timers.insert((around.now.instant, GateTimer::Read(id)));
             GroupQueue::default()
         });
-        if self.cache.get(id).is_some_and(|row| need.validity(row).is_some()) {
+        // A reader of a published group pays only if no member does.
+        let has_role = |group: &Group| need.rights.user().is_some_and(|user| group.role_of(user.id).is_some());
+        if let Some(row) = self.cache.get(id).filter(|row| need.validity(row).is_some())
+            && (queue.member.is_none() || row.group.as_ref().is_some_and(has_role))
+        {
             queue.member = Some(account.clone());
         }
         if verdict.is_none() {
