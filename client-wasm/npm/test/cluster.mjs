@@ -138,7 +138,7 @@ async function launch(directory, args, attempts = 3) {
 export async function site() {
   const types = { js: 'text/javascript', wasm: 'application/wasm', html: 'text/html' };
   const server = createSite(({ url }, response) => {
-    const path = url.replace('/shoal/', '');
+    const path = url.split('?')[0].replace('/shoal/', '');
     try {
       const bytes = readFileSync(join(FILES, path));
       response.writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' }).end(bytes);

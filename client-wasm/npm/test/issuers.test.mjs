@@ -169,6 +169,12 @@ test('attack 2: a token counts only for its audience and its issuer, and brings 
   assert.deepEqual([await read(user), await read(namesake)], [404, 403]);
 });
 
+test('commands explain a refusal, and the development login replaces no real issuer', async () => {
+  const shoal = (...args) => run(PROGRAM, args, { cwd: cluster.directory });
+  await assert.rejects(shoal('policy', 'check', await forge('main', ec, { aud: 'shop' }), 'docs'), { stderr: /`aud` does not name `tracker`/ });
+  await assert.rejects(shoal('dev', 'login', '--policy', 'policy.toml'), { stderr: /users of this cluster log in at/ });
+});
+
 test('a token of nearly 8 KiB works over HTTP, QUIC and WebSockets', async (t) => {
   const token = await forge('main', rsa, { groups: 'a'.repeat(5600) });
   const place = `docs/user:${await userOf(token)}`;
