@@ -366,7 +366,7 @@ mod tests {
         let collection = Collection { keyspace: KeyspaceId(1), name: "list".into() };
         for index in 0..2 {
             let connection = rig.sandbox.open();
-            rig.tabs.push((Tab::load(Vec::new(), None, 1).unwrap(), connection));
+            rig.tabs.push((Tab::load(Vec::new(), None, 1, &mut Vec::new()).unwrap(), connection));
             rig.act(index, |tab, out| tab.opened(NOW, None, out));
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
             rig.act(index, |tab, out| tab.handle(NOW, Input::Hold(collection.clone()), out));

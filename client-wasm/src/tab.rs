@@ -143,10 +143,21 @@ impl Tab {
     ///
     /// # Errors
     /// See `StoreError`.
-    pub fn load(records: Vec<StoredRecord>, witness: Option<Witness>, seed: u64) -> Result<Self, StoreError> {
-        // The effects of loading can be dropped: the first input commits the changed records, and no write
+    pub fn load(
+        records: Vec<StoredRecord>,
+        witness: Option<Witness>,
+        seed: u64,
+        out: &mut Vec<Action>,
+    ) -> Result<Self, StoreError> {
+        // Only the witness is passed on: the first input commits the changed records, and no write
         // waits for an outcome yet.
-        let replica = Replica::load(records, witness, seed, &mut Vec::new())?;
+        let mut effects = Vec::new();
+        let replica = Replica::load(records, witness, seed, &mut effects)?;
+        for effect in effects {
+            if let Effect::Keep(witness) = effect {
+                out.push(Action::Keep(witness));
+            }
+        }
         Ok(Self {
             replica,
             conversation: None,

@@ -42,6 +42,8 @@ extern "C" {
 #[derive(Debug)]
 pub struct Engine {
     tab: Tab,
+    /// The actions of loading, which the first event returns.
+    loading: Vec<Action>,
 }
 
 #[wasm_bindgen]
@@ -57,8 +59,9 @@ impl Engine {
             (0..records.length()).map(|at| stored(&records.get(at).unchecked_into())).collect::<Option<Vec<_>>>();
         let records = records.ok_or_else(|| failed("store_damaged", "unknown table"))?;
         let witness = witness.and_then(|bytes| codec::decode(&bytes.to_vec()).ok());
-        let tab = Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64);
-        tab.map(|tab| Self { tab }).map_err(|error| {
+        let mut loading = Vec::new();
+        let tab = Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64, &mut loading);
+        tab.map(|tab| Self { tab, loading }).map_err(|error| {
             let code = match error {
                 StoreError::Newer { .. } => "store_newer",
                 StoreError::Older { .. } => "store_older",
@@ -313,7 +316,7 @@ impl Engine {
     }
 
     fn act(&mut self, act: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) -> Array {
-        let mut actions = Vec::new();
+        let mut actions = std::mem::take(&mut self.loading);
         act(&mut self.tab, now(), &mut actions);
         actions.into_iter().filter_map(|action| self.action_array(action)).collect()
     }
