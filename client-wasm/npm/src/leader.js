@@ -50,7 +50,7 @@ export class Leader {
   #parking;
   // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass them.
   #detoured = new Set();
-  // The key and the write of the inbox that the engine takes now, if its tab may not hear of a refusal.
+  // The key and the write of the inbox that the engine takes now. `isListed`: its tab may not hear of a refusal.
   #taking;
   #changed = unchanged();
   status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
@@ -179,7 +179,7 @@ export class Leader {
       return this.resolved(write.id, failure ? 'failed' : 'parked', failure?.code, failure?.message);
     }
     this.#inbox.taken.push(key);
-    this.#taking = isLate && write.what !== 'retry' && { key, write };
+    this.#taking = { key, write, isListed: isLate && write.what !== 'retry' };
     this.#write(write);
     this.#taking = null;
   }
@@ -400,8 +400,10 @@ export class Leader {
   resolved(id, outcome, code, message) {
     if (this.#unstored.at(-1)?.id === id) this.#unstored.pop();
     if (outcome === 'failed' && this.#taking?.write?.id === id) {
-      this.#inbox.taken.pop();
-      this.#parking.set(this.#taking.key, { write: this.#taking.write, failure: { code, message } });
+      const { key, write, isListed } = this.#taking;
+      if (isListed) this.#inbox.taken.pop();
+      // A refusal causes no commit, and the next leading tab must not try the write again.
+      this.#parking.set(key, isListed && { write, failure: { code, message } });
     }
     const resolved = { type: 'resolved', id, outcome, code, message };
     if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX) this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));

@@ -22,7 +22,7 @@ class SharedStore extends MemoryStore {
   #last = 0;
   async term() { return 0; }
   async records() { return [...this.#records.values()].filter(([, , value]) => value); }
-  async post(record, key = ++this.#last) { this.#inbox.set(key, record); }
+  async post(record, key = ++this.#last) { record ? this.#inbox.set(key, record) : this.#inbox.delete(key); }
   async posted(after) { return [...this.#inbox].filter(([key]) => key > after); }
   async commit(_, records, taken) {
     for (const record of records) this.#records.set(String(record.slice(0, 2)), record);

@@ -79,6 +79,16 @@ test('connections that end before a node accepts them are a problem', async (t) 
   assert.equal(leader.status.problem, 'the node does not respond');
 });
 
+test('a refused write of another tab leaves the inbox without a commit', async (t) => {
+  const [leader, pass, engine] = start(t);
+  await pass(1);
+  engine.write = (id) => [['resolved', id, 'failed', 'not_taken']];
+  t.mock.method(MemoryStore.prototype, 'posted', async () => [[7, { write: { id: 1 } }]]);
+  const post = t.mock.method(MemoryStore.prototype, 'post');
+  await leader.receive({ type: 'inbox' });
+  assert.deepEqual(post.mock.calls.map(({ arguments: [record, key] }) => [!record, key]), [[true, 7]]);
+});
+
 // Another tab holds every lock.
 Object.defineProperty(globalThis, 'navigator', { value: { locks: { request: async (_, { ifAvailable }, take) => ifAvailable && take(null) } } });
 
