@@ -8,7 +8,8 @@ const FETCH_MS = 10_000;
 
 // Returns a function that fetches a token of `account`. The application vouches for tokens without a subject.
 export const tokensOf = (account, source) => async () => {
-  if (!source) return;
+  // The writes of a user must wait for a login. An anonymous connection would give them up.
+  if (!source && !(account.iss && account.sub)) return;
   const token = await fetchToken(source);
   if (!token) throw new ShoalError('unauthenticated', 'not authenticated: no user is logged in');
   const [owner, own] = [claims(token), account].map(({ iss, sub }) => sub && JSON.stringify({ iss, sub }));

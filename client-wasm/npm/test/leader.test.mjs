@@ -45,6 +45,10 @@ test('a token is renewed by the time of the cluster', async (t) => {
   assert.equal(calls, 2);
 });
 
+test('the account of an issuer is never anonymous', async () => {
+  await assert.rejects(tokensOf({ iss: 'https://id.example.com', sub: 'ada' })(), { code: 'unauthenticated' });
+});
+
 test('a request for a token that never ends is reported and repeated', async (t) => {
   let calls = 0;
   const [leader, pass] = start(t, () => (calls++ === 0 ? new Promise(() => {}) : TEN_MINUTES));
