@@ -168,12 +168,15 @@ export class ShoalProvider {
     for (const [at, write] of writes.entries()) {
       this.#volatile.set(write, parts[at]);
       write.catch(() => {}).then(() => this.#volatile.delete(write));
+      // A slow leading tab can refuse a durable write without listing it.
+      write.acked.catch(() => Object.assign(this.#unconfirmed.get(parts[at][0]) ?? {}, { isRefused: true }));
     }
     this.#written = Promise.all(writes);
     this.#written.catch((error) => {
       if (error.code === 'closed') return;
       // The next write tries again.
       this.#buffer.push(update);
+      for (const [key] of parts) this.#unconfirmed.delete(key);
       for (const [key, part] of discarded) this.#unconfirmed.set(key, part);
       this.#options.onError(error);
     });

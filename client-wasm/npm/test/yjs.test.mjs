@@ -158,6 +158,17 @@ test('an edit that the browser could not store goes with the next one', async (t
   await (await editor(t, other)).shows('one two');
 });
 
+test('an edit that fails after it was durable goes with the next one', async (t) => {
+  const [db, other] = await replicas(t);
+  let isFull = true;
+  const failure = () => Object.assign(Promise.resolve(), { acked: Promise.reject({ code: 'not_taken' }) });
+  const ada = await editor(t, db, { intercept: (_, put) => (isFull ? failure() : put()) });
+  await ada.type('one');
+  isFull = false;
+  await ada.type(' two');
+  await (await editor(t, other)).shows('one two');
+});
+
 test('clearing a document leaves those whose names begin with its name', async (t) => {
   const [db] = await replicas(t);
   const names = ['a', 'a/b', 'ab'];
