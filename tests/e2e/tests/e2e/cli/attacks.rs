@@ -63,6 +63,10 @@ pub(super) fn send_request(servers: &Servers, method: &str, path: &str, token: O
         ("PUT", "/v1/keyspaces/app") => r#"{"conflict":"lww"}"#,
         ("PUT", "/v1/keyspaces/app/indexes/i") => r#"{"path":"due"}"#,
         ("PATCH", "/v1/quotas") => r#"{"scope":"app","limit_bytes":null}"#,
+        ("POST", "/v1/groups") => r#"{"kind":"project"}"#,
+        ("PATCH", _) if path.starts_with("/v1/groups/") => r#"{"public":true}"#,
+        ("POST", _) if path.ends_with("/members") => r#"{"secret":"00000000000000000000000000000000"}"#,
+        ("POST" | "PUT", _) if path.starts_with("/v1/groups/") => r#"{"role":"admin"}"#,
         _ => "{}",
     };
     let length = body.len();
@@ -78,6 +82,8 @@ fn endpoints(servers: &Servers) -> Vec<(String, String)> {
     let mut endpoints = vec![("GET".to_owned(), "/metrics".to_owned())];
     for (path, item) in description["paths"].as_object().unwrap() {
         let path = names.iter().fold(path.clone(), |path, (name, value)| path.replace(name, value));
+        let path =
+            ["{group}", "{invitation}", "{user}"].iter().fold(path, |path, id| path.replace(id, &"0".repeat(32)));
         let methods = item.as_object().unwrap().keys().filter(|method| *method != "parameters");
         endpoints.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
     }
