@@ -359,6 +359,8 @@ test('a large collection is loaded once, and later only its changes', async () =
   assert.equal(held, 10_000);
   console.log(`10,000 rows: ${first} bytes at first, ${later} after one change`);
   assert.ok(later < first / 20, `${later} bytes after one change, ${first} at first`);
+  // Another tab gets the pages from this one, in slices.
+  assert.deepEqual(await (await hold()).evaluate(async () => [await large.count(), large.register('row-00007').value]), [10_000, 'other']);
 });
 
 test('a newer store is refused untouched', () => refusesStore('newer', 99));
