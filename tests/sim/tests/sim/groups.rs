@@ -246,6 +246,22 @@ fn mine_is_complete_wherever_a_node_stops_between_the_two_rows() {
 }
 
 #[test]
+fn accepting_again_lists_a_group_that_the_restored_row_of_its_member_lacks() {
+    play(&[], |teams| {
+        let group = teams.project(&[]);
+        let accept = change(group, Accept(teams.invite(ADA, group, "editor")));
+        expect(teams, BOB, accept.clone(), "ok")?;
+
+        let (place, value) = (row::<UserGroups>(teams, user_id(BOB)), UserGroups::default().encode());
+        let restore = propose(teams, place, Some(Change::Put { value, condition: Condition::Always }));
+        expect(teams, OPERATOR, restore, "ok")?;
+        same(is_listed(teams, BOB, group), false)?;
+        expect(teams, BOB, accept, "ok")?;
+        same(is_listed(teams, BOB, group), true)
+    });
+}
+
+#[test]
 fn a_group_that_was_left_goes_from_the_row_of_its_user_after_an_hour() {
     play(&[Rule::RecentNotesStay], |teams| {
         let [left, kept] = [(); 2].map(|()| teams.project(&[(BOB, "viewer")]));

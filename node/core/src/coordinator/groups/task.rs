@@ -180,10 +180,10 @@ impl GroupTask {
         let joined = self.by.filter(|_| note.is_some()).and_then(|by| after.membership(id, by));
         let keeps_role = self.by.is_some_and(|by| before.role_of(by) == after.role_of(by));
         let changes_nothing = keeps_role && (note.is_some() || !before.is_administered_by(self.by));
-        let mut writes = VecDeque::new();
+        let write = |key, change| RowRequest { key, change: Some(change), ..RowRequest::default() };
+        // A present member gets the note, too: after a restore, the user's row can lack the group.
+        let mut writes = VecDeque::from_iter(self.by.zip(note).map(|(by, note)| write(UserGroups::key(by), note)));
         if !changes_nothing || Rule::OutsidersWriteNothing.is_broken() {
-            let write = |key, change| RowRequest { key, change: Some(change), ..RowRequest::default() };
-            writes.extend(self.by.zip(note).map(|(by, note)| write(UserGroups::key(by), note)));
             let at = if Rule::UserRowsComeFirst.is_broken() { 0 } else { writes.len() };
             writes.insert(at, RowRequest { idempotency_key, ..write(Group::key(id), change) });
         }
