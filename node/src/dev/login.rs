@@ -65,11 +65,13 @@ pub(super) struct DevLogin {
 impl DevLogin {
     /// Checks the policy, and listens until the process ends.
     pub(super) async fn listen(file: PathBuf, address: SocketAddr, operator_token: &str) -> Result<Self, Failure> {
-        policy::read(&file)?;
+        let issuers = needed_claims(&policy::read(&file)?);
         let listener = TcpListener::bind(address).await;
         let listener =
             listener.map_err(|error| Failure::new(LISTEN, format!("the login cannot listen on {address}: {error}")))?;
         let provider = Arc::new(Provider::new(listener.local_addr()?.port(), operator_token));
+        // An open page can renew its token before the nodes serve, and a refusal would end its login.
+        *provider.issuers() = issuers;
         control::serve(listener, routes::routes(Arc::clone(&provider)));
         Ok(Self { provider, file })
     }
@@ -118,13 +120,10 @@ impl DevLogin {
 
     async fn apply(&self, client: &Client) -> Result<(), Failure> {
         let mut file = policy::read(&self.file)?.file().clone();
-        let mut issuers = BTreeMap::new();
         for (name, issuer) in &mut file.issuer {
             issuer.url = self.provider.url(name);
             issuer.former_url = Some(former_url(name));
             issuer.jwks = Some(self.provider.key_set().to_string());
-            let required = issuer.require.clone().into_iter();
-            issuers.insert(name.clone(), required.chain([("aud".into(), json!(issuer.audience))]).collect());
         }
         let policy = Policy::new(file).map_err(|error| Failure::new(CONFIG, error))?;
 
@@ -132,7 +131,7 @@ impl DevLogin {
             readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, Conflict::DeleteWins).await?;
         }
         client.apply_policy(&policy).await?;
-        *self.provider.issuers() = issuers;
+        *self.provider.issuers() = needed_claims(&policy);
         Ok(())
     }
 
@@ -203,6 +202,16 @@ pub(super) async fn token(args: DevTokenArgs, info: &DevInfo, out: &mut Output) 
 /// Returns the address of the login for nodes from `port_base` on. Added nodes take the ports above.
 pub(super) fn address(port: Option<u16>, port_base: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port.unwrap_or(port_base - 1)).into()
+}
+
+/// Returns the claims that each issuer's access tokens need, by its name.
+fn needed_claims(policy: &Policy) -> BTreeMap<String, Claims> {
+    let mut issuers = BTreeMap::new();
+    for (name, issuer) in &policy.file().issuer {
+        let required = issuer.require.clone().into_iter();
+        issuers.insert(name.clone(), required.chain([("aud".into(), json!(issuer.audience))]).collect());
+    }
+    issuers
 }
 
 /// Returns the URL from which the ids of an issuer's users follow. It is the same on every port, and no real provider's.
