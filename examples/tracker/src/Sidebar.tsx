@@ -1,0 +1,36 @@
+import { useShoal } from 'shoal-client/react';
+import { signOut } from './db';
+import { signIn } from './login';
+import type { Project } from './model';
+import { myName } from './Person';
+import { Sync } from './Status';
+import { Avatar } from './ui';
+
+export function Sidebar({ projects, current }: { projects: Project[]; current?: Project }) {
+  return (
+    <aside>
+      <a className="brand" href="#/"><img src="icon.svg" alt="" width="24" /> Tracker</a>
+      <nav aria-label="Projects">
+        {projects.map((project) => (
+          <a key={project.id} href={`#/project/${project.id}`} aria-current={project === current}>
+            <ProjectName project={project} />
+          </a>
+        ))}
+        <a href="#/new">+ New project</a>
+      </nav>
+      <Sync />
+      <button className="account" aria-label={`Account of ${myName}`} popoverTarget="account">
+        <Avatar name={myName} /> <b>{myName}</b>
+      </button>
+      <div id="account" popover="auto">
+        <button onClick={signIn}>Switch account</button>
+        <button onClick={signOut}>Sign out</button>
+      </div>
+    </aside>
+  );
+}
+
+export function ProjectName({ project }: { project: Project }) {
+  const about = useShoal(project.pages.live('about'));
+  return about === undefined ? '…' : about?.name || 'Untitled project';
+}

@@ -1,0 +1,45 @@
+// Tells the user whether changes are saved, and what stands in the way.
+
+import { useEffect, useState } from 'react';
+import { useShoal } from 'shoal-client/react';
+import { db } from './db';
+import { loginError, signIn } from './login';
+
+export function Sync() {
+  const { state, pending, node, problem } = useShoal(db);
+  const words = { online: pending ? 'Saving' : 'Synced', connecting: 'Connecting', offline: 'Offline', closed: 'Closed' };
+  return (
+    <span className={`sync ${state}`} role="status" title={problem ?? node ?? ''}>
+      {words[state]}
+      {pending > 0 && ` · ${pending} unsent`}
+    </span>
+  );
+}
+
+export function Warning() {
+  const { state, auth, storage, user, problem } = useShoal(db);
+  if (state === 'closed' || auth === 'other-user') {
+    return <p className="banner">{problem} <button onClick={() => location.reload()}>Reload</button></p>;
+  }
+  if (auth === 'needs-login') {
+    return (
+      <p className="banner">
+        Your login has expired. Your changes wait on this device. <button onClick={signIn}>Sign in again</button>
+      </p>
+    );
+  }
+  if (storage === 'failing') return <p className="banner">This device cannot store changes. Free some space.</p>;
+  // Before the first connection, a problem is often a mistake in the configuration.
+  return !user && problem && <p className="banner">{problem}</p>;
+}
+
+/** Shows the failure of any write or request that no code has handled. */
+export function Errors() {
+  const [message, setMessage] = useState(loginError);
+  useEffect(() => {
+    const show = ({ reason }: PromiseRejectionEvent) => setMessage(reason?.message ?? String(reason));
+    addEventListener('unhandledrejection', show);
+    return () => removeEventListener('unhandledrejection', show);
+  }, []);
+  return message && <p className="toast" role="alert">{message} <button onClick={() => setMessage('')}>Close</button></p>;
+}

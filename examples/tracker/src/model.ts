@@ -1,0 +1,47 @@
+// The collections of a project, and the shapes of their documents.
+
+import type { Membership } from 'shoal-client';
+import * as v from 'valibot';
+import { db } from './db';
+
+export const STATES = ['open', 'started', 'done'] as const;
+export const PRIORITIES = ['low', 'normal', 'urgent'] as const;
+export const ROLES = ['viewer', 'editor', 'admin'] as const;
+
+/** Returns the user that an owned key begins with. Nodes have checked it; a field could be forged. */
+export const ownerOf = (id: string) => id.split(':')[0];
+
+const Page = v.object({ id: v.string(), name: v.string(), text: v.string() });
+const Person = v.object({ id: v.string(), name: v.string() });
+const Comment = v.object({ id: v.string(), issue: v.string(), text: v.string(), created: v.number() });
+const Issue = v.object({
+  id: v.pipe(v.string(), v.regex(/^[\w-]{1,64}$/)),
+  title: v.string(),
+  state: v.picklist(STATES),
+  priority: v.picklist(PRIORITIES),
+  created: v.number(),
+});
+// A user can write many keys, but only one of them counts for an issue.
+const Vote = v.pipe(
+  v.object({ id: v.string(), issue: v.string() }),
+  v.check(({ id, issue }) => id === `${ownerOf(id)}:${issue}`),
+);
+
+export const pagesOf = (id: string) => db.documents(`docs/project:${id}:pages`, { schema: Page });
+
+/** Returns the collections of a project, and keeps all of them in this browser. */
+export const projectOf = ({ id, role, public: isPublic }: Membership, me: string) => ({
+  id,
+  me,
+  isPublic,
+  canEdit: role !== 'viewer',
+  isAdmin: role === 'admin',
+  pages: pagesOf(id),
+  people: db.documents(`docs/project:${id}:people`, { schema: Person }),
+  issues: db.documents(`docs/project:${id}:issues`, { schema: Issue }),
+  comments: db.documents(`docs/project:${id}:comments`, { schema: Comment }),
+  votes: db.documents(`docs/project:${id}:votes`, { schema: Vote }),
+  texts: db.collection(`docs/project:${id}:texts`),
+});
+
+export type Project = ReturnType<typeof projectOf>;
