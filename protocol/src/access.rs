@@ -17,7 +17,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::rights::{Action, CallerInfo, Rights, Standing, Verdict};
+pub use self::rights::{Action, CallerInfo, GroupStanding, Rights, Verdict};
 use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::error::RequestError;
 use crate::id::{CredentialId, Tenant};

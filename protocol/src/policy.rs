@@ -20,7 +20,7 @@ use std::time::Duration;
 pub use self::file::{AnonymousLimits, Issuer, PolicyFile};
 pub use self::identity::{Claims, GroupId, InvalidId, User, UserId};
 pub(crate) use self::template::{Bindings, Template};
-use crate::access::{Grant, Standing, TenantLimits};
+use crate::access::{Grant, GroupStanding, TenantLimits};
 use crate::address::KeyspaceName;
 
 /// A valid policy. The default one admits nobody.
@@ -154,7 +154,7 @@ impl Policy {
     }
 
     /// Returns the templates that apply to a caller in a group of this kind.
-    pub(crate) fn templates_of(&self, kind: &str, standing: Standing<'_>) -> impl Iterator<Item = &Template> {
+    pub(crate) fn templates_of(&self, kind: &str, standing: GroupStanding<'_>) -> impl Iterator<Item = &Template> {
         let roles = [standing.role.filter(|role| *role != PUBLIC_ROLE), standing.is_public.then_some(PUBLIC_ROLE)];
         roles.map(|role| self.roles.get(kind)?.get(role?)).into_iter().flatten().flatten()
     }

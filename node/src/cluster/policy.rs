@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::json;
 use shoal_client::{Client, KeyspaceLayout, KeyspaceName};
-use shoal_protocol::access::{Action, Grant, Right, Rights, Standing, Verdict};
+use shoal_protocol::access::{Action, Grant, GroupStanding, Right, Rights, Verdict};
 use shoal_protocol::address::decode_part;
 use shoal_protocol::policy::{GroupId, PUBLIC_ROLE, Policy, PolicyError};
 use shoal_server::auth::jwks;
@@ -170,7 +170,8 @@ async fn explain(client: &Client, rights: &Rights, action: Action<'_>) -> Result
         return Ok(ExplainedVerdict { allowed: false, reason: format!("the {kind} {group} does not exist") });
     };
 
-    let grant_with = |role, is_public| allowing(&rights.with_groups([(kind, group, Standing { role, is_public })]));
+    let grant_with =
+        |role, is_public| allowing(&rights.with_groups([(kind, group, GroupStanding { role, is_public })]));
     let grant = grant_with(role.as_deref(), is_public);
     let cause = grant.as_ref().map(|grant| format!("by `{grant}`")).unwrap_or_else(|| {
         let enough = roles(rights, kind).filter(|role| grant_with(Some(role), *role == PUBLIC_ROLE).is_some());
@@ -186,8 +187,9 @@ async fn explain(client: &Client, rights: &Rights, action: Action<'_>) -> Result
 fn why_forbidden(rights: &Rights, action: Action<'_>) -> String {
     let read = Action { right: Right::Read, ..action };
     let widest = if let Verdict::DependsOn { kind, group } = rights.decide(read) {
-        rights
-            .with_groups(roles(rights, kind).map(|role| (kind, group, Standing { role: Some(role), is_public: false })))
+        rights.with_groups(
+            roles(rights, kind).map(|role| (kind, group, GroupStanding { role: Some(role), is_public: false })),
+        )
     } else {
         rights.clone()
     };

@@ -65,7 +65,7 @@ pub enum Verdict<'a> {
 
 /// What a group says about a caller. The default gives no rights.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing<'a> {
+pub struct GroupStanding<'a> {
     /// The role of a member. One that the policy does not have gives nothing.
     pub role: Option<&'a str>,
     /// Whether the group is published.
@@ -143,7 +143,7 @@ impl Rights {
 
     /// Decides an action, given the caller's standing in the group on which it depends.
     #[must_use]
-    pub fn allows_with(&self, action: Action<'_>, standing: Standing<'_>) -> bool {
+    pub fn allows_with(&self, action: Action<'_>, standing: GroupStanding<'_>) -> bool {
         match self.decide(action) {
             Verdict::Allowed => true,
             Verdict::Forbidden => false,
@@ -156,7 +156,7 @@ impl Rights {
 
     /// Returns these rights with the grants that the caller has in some groups, each given with its kind.
     #[must_use]
-    pub fn with_groups<'a>(&self, groups: impl IntoIterator<Item = (&'a str, GroupId, Standing<'a>)>) -> Self {
+    pub fn with_groups<'a>(&self, groups: impl IntoIterator<Item = (&'a str, GroupId, GroupStanding<'a>)>) -> Self {
         let (Some(mut wider), Some(policy)) = (self.0.as_deref().cloned(), self.policy()) else { return self.clone() };
         for (kind, group, standing) in groups {
             let bindings = Bindings { user: self.user().map(|user| user.id), group: Some(group), claim: None };

@@ -125,12 +125,6 @@ impl DataRequest {
 }
 
 impl BatchItem {
-    /// Returns the data that the item concerns.
-    #[must_use]
-    pub fn subject(&self) -> Subject<'_> {
-        at(if matches!(self, Self::Get(_)) { Right::Read } else { Right::Write }, self.place())
-    }
-
     /// Returns the object.
     #[must_use]
     pub const fn place(&self) -> &Place {

@@ -43,7 +43,7 @@ fn grants(rights: &Rights, prefix: &str) -> Vec<String> {
 }
 
 /// Decides an action on `KEYSPACE COLLECTION KEY`, in which `G` is the group, and `U` the user ada.
-fn allows(rights: &Rights, standing: Standing<'_>, right: Right, place: &str) -> bool {
+fn allows(rights: &Rights, standing: GroupStanding<'_>, right: Right, place: &str) -> bool {
     let place = place.replace('G', &GROUP.to_string()).replace('U', &UserId::of(URL, "ada").to_string());
     let mut parts = place.split(' ');
     let keyspace = &KeyspaceName::new(parts.next().unwrap()).unwrap();
@@ -85,17 +85,17 @@ fn each_role_allows_its_grants_and_those_of_included_roles() {
         (Read, "app", "------"),
         (Read, "access project:G", "------"),
     ] {
-        let mark = |role| if allows(&ada, Standing { role, is_public: false }, right, place) { 'y' } else { '-' };
+        let mark = |role| if allows(&ada, GroupStanding { role, is_public: false }, right, place) { 'y' } else { '-' };
         assert_eq!(String::from_iter(roles.map(mark)), expected, "{right:?} {place}");
     }
 }
 
 #[test]
 fn publishing_a_group_opens_only_the_grants_of_the_public_role() {
-    let (policy, published) = (example(), Standing { role: None, is_public: true });
+    let (policy, published) = (example(), GroupStanding { role: None, is_public: true });
     for rights in [Rights::anonymous(&policy), login(&policy, json!({ "sub": "bob" })).unwrap()] {
         assert!(allows(&rights, published, Read, "app project:G:pages"));
-        assert!(!allows(&rights, Standing::default(), Read, "app project:G:pages"));
+        assert!(!allows(&rights, GroupStanding::default(), Read, "app project:G:pages"));
         assert!(!allows(&rights, published, Write, "app project:G:pages k"));
         assert!(!allows(&rights, published, Read, "app project:G:issues"));
         let reached = ["app", "drafts", "access"].map(|name| rights.reach(&KeyspaceName::new(name).unwrap()));
@@ -158,7 +158,7 @@ fn the_id_of_a_user_depends_on_the_first_url_and_the_subject() {
     let id =
         |issuer| login(&with("issuer.main", issuer).unwrap(), json!({ "sub": "auth0|1" })).unwrap().user().unwrap().id;
     let first = id(json!({ "url": URL, "audience": "a" }));
-    assert_eq!(first.to_string(), "PINNED", "stored data is addressed by it");
+    assert_eq!(first.to_string(), "3ac56cd450dd466984107de225058c15", "stored data is addressed by it");
     assert_eq!(first.to_string().parse(), Ok(first));
     assert_eq!(id(json!({ "url": "https://new.example", "former_url": URL, "audience": "b" })), first);
     assert_ne!(id(json!({ "url": "https://new.example", "audience": "a" })), first);

@@ -314,6 +314,7 @@ mod tests {
             (7, _) => {
                 let rate = RateOverride { bytes_per_s: step.checked_sub(10), objects_per_s: Some(me) };
                 state.repair_rate = (state.repair_rate.0 + 1, rate);
+                state.set_policy(&format!(r#"{{"anonymous": ["read:k{step}"]}}"#)).unwrap();
             }
             (8, _) => {
                 let name = format!("c{me}");

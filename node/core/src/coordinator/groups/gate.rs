@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_protocol::access::{Action, Right, Rights, Standing};
+use shoal_protocol::access::{Action, GroupStanding, Right, Rights};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::group::Group;
@@ -109,7 +109,7 @@ impl GroupNeed {
     fn validity(&self, row: &CachedGroup) -> Option<Validity> {
         let group = row.group.as_ref().filter(|group| group.kind == self.kind)?;
         let role = self.rights.user().and_then(|user| group.role_of(user.id));
-        let is_allowed = self.rights.allows_with(self.action(), Standing { role, is_public: group.is_public });
+        let is_allowed = self.rights.allows_with(self.action(), GroupStanding { role, is_public: group.is_public });
         is_allowed.then_some(Validity { began: row.began, lifetime: self.rights.policy().map(Policy::revoke_within)? })
     }
 }

@@ -77,3 +77,17 @@ fn the_last_command_about_a_node_wins_whichever_node_got_it() {
         assert_eq!(target.intent().nodes[&node_id(4)].state, NodeState::Active, "seed {seed}");
     }
 }
+
+#[test]
+fn the_last_policy_wins_whichever_node_got_it() {
+    for seed in 0..5 {
+        let mut world = formed_world(seed, 5);
+        world.link(0, 4, false);
+        // At the same revision, the first text would win.
+        let [first, last] = ["z", "a"].map(|name| format!(r#"{{"anonymous":["read:{name}"]}}"#));
+        assert_eq!(world.intend(0, IntentCommand::SetPolicy(first)), Ok(()));
+        assert_eq!(world.intend(4, IntentCommand::SetPolicy(last.clone())), Ok(()));
+        world.run_for(SETTLE);
+        assert!((0..5).all(|node| world.metadata(node).state().policy() == Some(last.as_str())), "seed {seed}");
+    }
+}
