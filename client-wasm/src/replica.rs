@@ -276,7 +276,7 @@ impl Replica {
 
         match input {
             Input::Time(_) => {}
-            Input::Write(write) => _ = self.write(now, write, out),
+            Input::Write(write) => self.write(now, write, None, out),
             Input::Keyspace(info) => self.know(info, out),
             Input::Dropped(id) => self.dropped(now.instant, id, out),
             Input::Hold(collection) => self.hold(collection, out),

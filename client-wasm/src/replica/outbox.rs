@@ -178,8 +178,8 @@ impl Outbox {
     }
 
     /// Adds an entry. If the last entry of its place still waits and has the same kind of operation, the two
-    /// are combined.
-    pub(super) fn push(&mut self, entry: Entry) -> Result<EntryId, WriteError> {
+    /// are combined. A retry takes the place of another entry, so the limits do not apply to it.
+    pub(super) fn push(&mut self, entry: Entry, is_retry: bool) -> Result<EntryId, WriteError> {
         // Combine the entry with the last one of its key, if that one is not bound yet.
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
         let waits = last.filter(|id| self.waiting.contains(id));
@@ -198,10 +198,10 @@ impl Outbox {
         // Check the limits before anything changes.
         let before = self.entries.get(&id).map_or(0, Entry::bytes_count);
         let bytes_count = self.bytes_count - before + entry.bytes_count();
-        if self.entries.len() >= OUTBOX_COUNT_MAX && id == next {
+        if self.entries.len() >= OUTBOX_COUNT_MAX && id == next && !is_retry {
             return Err(WriteError::OutboxFull { limit: "count", max: OUTBOX_COUNT_MAX });
         }
-        if bytes_count > OUTBOX_BYTES_MAX {
+        if bytes_count > OUTBOX_BYTES_MAX && !is_retry {
             return Err(WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX });
         }
 

@@ -398,6 +398,14 @@ fn a_full_outbox_takes_no_more_and_changes_nothing() {
     let write = browser.write(&note(), large(1));
     let full = WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX };
     assert_eq!(browser.outcomes[&write], [Outcome::NotTaken(full)]);
+
+    // A retry needs no space.
+    let entry = browser.replica.outbox.last();
+    browser.replica.give_up(entry, Failure::Uncertain, &mut Vec::new());
+    browser.give(Input::Retry(entry, WriteId(100)));
+    browser.settle_store();
+    assert_eq!(browser.outcomes[&WriteId(100)], [Outcome::Durable]);
+    assert_eq!((browser.replica.pending_count(), browser.replica.given_up_count()), (33, 0));
 }
 
 #[test]

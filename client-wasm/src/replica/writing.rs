@@ -16,25 +16,25 @@ use super::seen::Seen;
 use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, WriteError, WriteId};
 
 impl Replica {
-    /// Returns whether the write was taken.
-    pub(super) fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Effect>) -> bool {
+    /// Takes a write, or refuses it. If it is taken, the entry `retried` is discarded.
+    pub(super) fn write(&mut self, now: Now, write: LocalWrite, retried: Option<EntryId>, out: &mut Vec<Effect>) {
         let id = write.id;
         let place = write.place.clone();
         // A tab shows the replica's state a moment later. What has arrived in between must not make a document's write fail.
         let again = matches!(write.basis, Basis::Document(Some(_)))
             .then(|| LocalWrite { basis: Basis::Document(None), ..write.clone() });
-        match self.take(now, write).or_else(|error| self.take(now, again.ok_or(error)?)) {
+        let is_retry = retried.is_some();
+        match self.take(now, write, is_retry).or_else(|error| self.take(now, again.ok_or(error)?, is_retry)) {
             Ok(entry) => {
                 self.delivery.written(entry);
                 self.journal.note(Record::Entry(entry));
                 self.journal.next.outcomes.push((id, Outcome::Durable));
                 out.push(Effect::Changed(place));
-                true
+                if let Some(retried) = retried {
+                    self.discard(retried);
+                }
             }
-            Err(error) => {
-                out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) });
-                false
-            }
+            Err(error) => out.push(Effect::Resolved { write: id, outcome: Outcome::NotTaken(error) }),
         }
     }
 
@@ -47,13 +47,11 @@ impl Replica {
         place.keyspace =
             self.keyspaces().find(|info| info.name == entry.keyspace).map_or(place.keyspace, |info| info.id);
         let basis = if entry.reads.is_some() { Basis::Document(None) } else { Basis::Now };
-        if self.write(now, LocalWrite { id, place, operation: entry.operation.clone(), basis }, out) {
-            self.discard(failed);
-        }
+        self.write(now, LocalWrite { id, place, operation: entry.operation.clone(), basis }, Some(failed), out);
     }
 
     /// Checks a write and adds it to the outbox.
-    fn take(&mut self, now: Now, write: LocalWrite) -> Result<EntryId, WriteError> {
+    fn take(&mut self, now: Now, write: LocalWrite, is_retry: bool) -> Result<EntryId, WriteError> {
         let LocalWrite { id, place, mut operation, basis } = write;
         let unknown = WriteError::UnknownKeyspace { keyspace: place.keyspace };
         let info = self.keyspace(place.keyspace).ok_or(unknown)?;
@@ -104,7 +102,7 @@ impl Replica {
         // If the key has no capacity for this session, the write falls back.
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
         validate(&shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
-        self.outbox.push(entry)
+        self.outbox.push(entry, is_retry)
     }
 
     /// Binds every waiting operation that may be sent, in the order in which they were written.
