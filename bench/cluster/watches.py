@@ -17,6 +17,8 @@ from servers import ROOT, cpu_seconds, fail, table
 WATCHES_PER_CONNECTION = 10
 # The deadline of a browser's request for changes.
 WAIT_MS = 60_000
+# An idle poll is renewed after 15 s and 75 s, which the warm-up of a third of this covers, and then with this period.
+RENEWAL_SECONDS = 240
 PATIENCE_SECONDS = 300
 VALUE = "a new value"
 HELLO, WELCOME, REQUEST, RESPONSE = 1, 2, 3, 4
@@ -206,7 +208,7 @@ async def measure(servers, connections, per_connection, is_shared, seconds):
     return ["WebSocket" if writers else "HTTP", count, clients.collections, each_connection, *each_watch, *results]
 
 
-def watches(binary, connections=5_000, seconds=60):
+def watches(binary, connections=5_000, seconds=RENEWAL_SECONDS):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     lines = []
     for per_connection, is_shared in (WATCHES_PER_CONNECTION, True), (WATCHES_PER_CONNECTION, False), (1, False):
