@@ -50,7 +50,7 @@ export class Leader {
   #parking;
   // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass them.
   #detoured = new Set();
-  // The key and the write of the inbox that the engine takes now. `isListed`: its tab may not hear of a refusal.
+  // The key and the write of the inbox that the engine takes now.
   #taking;
   #changed = unchanged();
   status = { state: 'connecting', auth: 'unknown', storage: 'ok', node: null, transport: null, pending: 0, problem: null };
@@ -64,7 +64,7 @@ export class Leader {
       store,
       lookUp: (requestId, name) => this.#ask(requestId, 'lookUp', [name]),
       hold: (keyspace, name) => this.#hold({ keyspace, name, isHeld: true }),
-      take: (key, write) => this.#take(key, { write }, true),
+      take: (key, write) => this.#take(key, { write }),
       resolved: (...about) => (this.#report(), this.resolved(...about)),
       subscription: (...about) => this.subscription(...about),
     });
@@ -166,12 +166,12 @@ export class Leader {
     const write = { ...record.write, id, context: undefined };
     this.#parking.set(key, { write });
     this.#parking.set(key, null, true);
-    this.#take(key, { write }, true);
+    this.#take(key, { write });
     this.#report();
   }
 
-  // Gives a write of the inbox to the engine, or parks it. `isLate`: its promise has resolved, or its tab is gone.
-  #take(key, record, isLate) {
+  // Gives a write of the inbox to the engine, or parks it.
+  #take(key, record) {
     const { write, failure } = record;
     this.#detoured.delete(write.id);
     if (failure || this.#parking.lacks(write.keyspace)) {
@@ -179,7 +179,7 @@ export class Leader {
       return this.resolved(write.id, failure ? 'failed' : 'parked', failure?.code, failure?.message);
     }
     this.#inbox.taken.push(key);
-    this.#taking = { key, write, isListed: isLate && write.what !== 'retry' };
+    this.#taking = { key, write };
     this.#write(write);
     this.#taking = null;
   }
@@ -198,7 +198,7 @@ export class Leader {
     for (const [key, record] of posted) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
-      this.#take(key, record, this.#early);
+      this.#take(key, record);
     }
     const isAgain = this.#inbox.isReading === 'again';
     this.#inbox.isReading = false;
@@ -400,10 +400,10 @@ export class Leader {
   resolved(id, outcome, code, message) {
     if (this.#unstored.at(-1)?.id === id) this.#unstored.pop();
     if (outcome === 'failed' && this.#taking?.write?.id === id) {
-      const { key, write, isListed } = this.#taking;
-      if (isListed) this.#inbox.taken.pop();
-      // A refusal causes no commit, and the next leading tab must not try the write again.
-      this.#parking.set(key, isListed && { write, failure: { code, message } });
+      const { key, write } = this.#taking;
+      this.#inbox.taken.pop();
+      // The write was durable, and its tab may be gone. The original of a retry is still listed.
+      this.#parking.set(key, write.what !== 'retry' && { write, failure: { code, message } });
     }
     const resolved = { type: 'resolved', id, outcome, code, message };
     if (this.#outcomes.set(id, resolved).size > OUTCOMES_MAX) this.#outcomes = new Map([...this.#outcomes].slice(OUTCOMES_MAX / 2));

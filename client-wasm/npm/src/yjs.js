@@ -168,7 +168,7 @@ export class ShoalProvider {
     for (const [at, write] of writes.entries()) {
       this.#volatile.set(write, parts[at]);
       write.catch(() => {}).then(() => this.#volatile.delete(write));
-      // A slow leading tab can refuse a durable write without listing it.
+      // This tab may never see the write listed, if another one discards it.
       write.acked.catch(() => Object.assign(this.#unconfirmed.get(parts[at][0]) ?? {}, { isRefused: true }));
     }
     this.#written = Promise.all(writes);

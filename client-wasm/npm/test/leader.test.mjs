@@ -83,14 +83,15 @@ test('connections that end before a node accepts them are a problem', async (t) 
   assert.equal(leader.status.problem, 'the node does not respond');
 });
 
-test('a refused write of another tab leaves the inbox without a commit', async (t) => {
+test('a refused write of another tab is listed, and a refused retry leaves the inbox', async (t) => {
   const [leader, pass, engine] = start(t);
   await pass(1);
   engine.write = (id) => [['resolved', id, 'failed', 'not_taken']];
-  t.mock.method(MemoryStore.prototype, 'posted', async () => [[7, { write: { id: 1 } }]]);
+  engine.retry = (_, id) => engine.write(id);
+  t.mock.method(MemoryStore.prototype, 'posted', async () => [[7, { write: { id: 1 } }], [8, { write: { id: 2, what: 'retry' } }]]);
   const post = t.mock.method(MemoryStore.prototype, 'post');
   await leader.receive({ type: 'inbox' });
-  assert.deepEqual(post.mock.calls.map(({ arguments: [record, key] }) => [!record, key]), [[true, 7]]);
+  assert.deepEqual(post.mock.calls.map(({ arguments: [record, key] }) => [record && record.failure.code, key]), [['not_taken', 7], [false, 8]]);
 });
 
 // Another tab holds every lock.
