@@ -61,7 +61,7 @@ export class Leader {
     this.#store = store;
     this.#term = term;
     this.#parking = new Parking(JSON.parse(engine.keyspaces()), {
-      store,
+      post: (record, key) => store.post(record, key, term.number),
       lookUp: (requestId, name) => this.#ask(requestId, 'lookUp', [name]),
       hold: (keyspace, name) => this.#hold({ keyspace, name, isHeld: true }),
       take: (key, write) => this.#take(key, { write }),

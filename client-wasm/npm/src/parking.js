@@ -23,7 +23,7 @@ export class Parking {
   // Whether `records` has changed since the last report.
   isNew = false;
 
-  // `owner` has `store`, `lookUp(id, name)`, `hold(keyspace, name)`, `take(key, write)`, `resolved` and `subscription`.
+  // `owner` has `post(record, key)`, `lookUp(id, name)`, `hold(keyspace, name)`, `take(key, write)`, `resolved` and `subscription`.
   constructor(keyspaces, owner) {
     this.#known = new Set(keyspaces.map(({ name }) => name));
     this.#owner = owner;
@@ -46,7 +46,7 @@ export class Parking {
     record ? this.records.set(key, record) : this.records.delete(key);
     this.isNew = true;
     // If this fails, the next leading tab finds the earlier record.
-    if (!isStored) this.#owner.store.post(record, key).catch(() => {});
+    if (!isStored) this.#owner.post(record, key).catch(() => {});
   }
 
   // Returns the key and record of a rejected write.

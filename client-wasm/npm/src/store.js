@@ -98,9 +98,12 @@ class BrowserStore {
     return this.#transact([INBOX], 'readwrite', (table) => [table(INBOX).put(0, fence(term))]);
   }
 
-  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it.
-  post(record, key) {
-    return this.#transact([INBOX], 'readwrite', (table) => [record ? table(INBOX).put(record, key) : table(INBOX).delete(key)]);
+  // Adds a record to the inbox. With `key`, replaces that one, or without a record deletes it; that fails if `term` was ended.
+  post(record, key, term) {
+    return this.#transact([INBOX], 'readwrite', (table) => {
+      if (key) table(INBOX).add(0, fence(term)), table(INBOX).delete(fence(term));
+      record ? table(INBOX).put(record, key) : table(INBOX).delete(key);
+    });
   }
 
   // Returns the writes in the inbox after a key, with their keys.

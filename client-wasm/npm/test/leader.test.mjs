@@ -8,7 +8,7 @@ import { Tabs } from '../src/tabs.js';
 import { tokensOf } from '../src/token.js';
 
 // Starts a leader for two nodes, of which n1 says that n2 is down. The time of the cluster is 0. `pass` moves the clock.
-function start(t, token) {
+function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {
   let now = 0;
   t.mock.method(performance, 'now', () => now);
   t.mock.timers.enable({ apis: ['setTimeout'] });
@@ -20,7 +20,7 @@ function start(t, token) {
     close() {}
   }
   const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, keyspaces: () => '[]', lookUp: () => [], time: () => 0, pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
-  const leader = new Leader(engine, new MemoryStore(), { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { tell() {} });
+  const leader = new Leader(engine, store, { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { number: 0, tell });
   leader.start();
   t.after(() => leader.stop());
   const pass = async (seconds) => {
@@ -125,4 +125,26 @@ test('a new tab does not wait for ever for a store that another one blocks', asy
   const started = new Tabs('tabs', await openStore('tabs')).start();
   t.mock.timers.tick(30_000);
   await assert.rejects(started, { code: 'timeout' });
+});
+
+test('a tab whose term was ended does not change the inbox', async (t) => {
+  let inbox = new Map();
+  const transaction = () => {
+    let [next, error] = [new Map(inbox)];
+    const put = (value, key) => next.set(key, value);
+    const add = (value, key) => (next.has(key) ? (error = { name: 'ConstraintError' }) : put(value, key));
+    return {
+      objectStore: () => ({ put, add, delete: (key) => next.delete(key) }),
+      commit() { error ? this.onerror({ target: { error } }) : ((inbox = next), this.oncomplete()); },
+    };
+  };
+  globalThis.indexedDB = { open: () => ({ result: { transaction }, set onsuccess(done) { done(); } }) };
+  const store = Object.assign(await openStore('tabs'), { posted: async (last) => [[last + 1, { write: { id: last } }]] });
+  const [leader, pass, engine] = start(t, undefined, { store });
+  engine.write = (id) => [['resolved', id, 'failed', 'not_taken']];
+  await pass(1);
+  assert.deepEqual([...inbox.keys()], [1]);
+  await store.endTerm(0);
+  await leader.receive({ type: 'inbox' });
+  assert.deepEqual([...inbox.keys()], [1, -1]);
 });
