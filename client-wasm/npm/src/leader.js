@@ -12,12 +12,15 @@ import { Parking } from './parking.js';
 const OUTCOMES_MAX = 10_000;
 const COMMIT_SLOW_MS = 10_000;
 const INBOX_PAUSE_MS = 1000;
+// A report of the rejected writes takes time for each of them. Above this number, the next one waits, by this much for each.
+const REJECTED_AT_ONCE = 100;
+const REJECTED_PAUSE_MS = 0.1;
 // Bytes of pages in one message to another tab. Copying them takes a few milliseconds.
 const SLICE_BYTES = 1 << 20;
 // Errors that another node may not have.
 const CUT_OFF = ['unavailable', 'not_serving', 'unknown'];
 // The version of the messages between tabs. Raise it when older tabs would not understand them.
-export const TAB_PROTOCOL = 4;
+export const TAB_PROTOCOL = 5;
 
 export class Leader {
   #engine;
@@ -45,8 +48,9 @@ export class Leader {
   #early = [];
   // The latest outcomes by write, for tabs that have missed them.
   #outcomes = new Map();
-  // The number of the engine's rejected writes in the last report.
+  // The number of the engine's rejected writes in the last report; -1 after a retry or a discard.
   #failedCount = 0;
+  #outboxPause;
   #parking;
   // Ids of the writes of this tab that are on their way through the inbox. Later ones must not pass them.
   #detoured = new Set();
@@ -290,22 +294,28 @@ export class Leader {
   }
 
   #isOutboxNew() {
-    return this.#parking.isNew || this.#failedCount !== this.#engine.failed();
+    return !this.#outboxPause && (this.#parking.changes.size > 0 || this.#failedCount !== this.#engine.failed());
   }
 
-  // Returns the rejected and the parked writes: for one tab that joins, or for all if they have changed.
+  // Returns the rejected and the parked writes: all for one tab that joins, or what has changed for all tabs.
   #outbox(isForOne) {
-    if (!isForOne) {
-      if (!this.#isOutboxNew()) return;
-      [this.#parking.isNew, this.#failedCount] = [false, this.#engine.failed()];
-    }
-    return [this.#engine.rejected(), [...this.#parking.records.values()]];
+    const { records, changes, pending, isFull } = this.#parking;
+    if (isForOne) return [this.#engine.rejected(), [...records], isFull];
+    if (!this.#isOutboxNew()) return;
+
+    const before = this.#failedCount;
+    [this.#parking.changes, this.#failedCount] = [new Map(), this.#engine.failed()];
+    const count = this.#failedCount + records.size - pending;
+    if (count > REJECTED_AT_ONCE) this.#outboxPause = setTimeout(() => ((this.#outboxPause = null), this.#perform([])), count * REJECTED_PAUSE_MS);
+    return [before === this.#failedCount ? undefined : this.#engine.rejected(), [...changes], isFull];
   }
 
   // The actions that the engine returns, each by its name.
 
   commit(records) {
     this.#isCommitting = true;
+    // A write leaves the list before its retry is durable.
+    if (this.#failedCount < 0) this.#outboxPause = clearTimeout(this.#outboxPause);
     const [own, taken] = [this.#unstored.splice(0), this.#inbox.taken.splice(0)];
     const slow = setTimeout(() => {
       this.#problems.slow = "the browser's storage does not respond: another tab may block it";

@@ -4,6 +4,10 @@ import { Variable } from './observable.js';
 import { argument } from './views.js';
 
 export class Outbox extends Variable {
+  #ofEngine = ['[]'];
+  // The refused writes of the inbox, by their keys.
+  #refused = new Map();
+
   constructor(shoal, retry, discard) {
     super(shoal, []);
     Object.assign(this, { retry, discard });
@@ -13,11 +17,17 @@ export class Outbox extends Variable {
     return this.value;
   }
 
-  // Takes the list of the engine (`Engine::rejected`), and the refused writes of the inbox (`parking.js`).
-  show([text, ...bytes], refused) {
+  // Takes the list of the engine (`Engine::rejected`) if it has changed, and the changed records of the inbox (`parking.js`), or all.
+  show(ofEngine, records, isAll) {
+    let isNew = ofEngine;
+    if (isAll) this.#refused.clear();
+    for (const [key, record] of records) if (record?.failure ? this.#refused.set(key, record) : this.#refused.delete(key)) isNew = true;
+    if (!isNew) return;
+
+    const [text, ...bytes] = (this.#ofEngine = ofEngine ?? this.#ofEngine);
     const known = new Map(this.value.map((one) => [one.id, one]));
     const all = [
-      ...refused.map(({ write, failure }) => ({ ...write, ...failure, id: `w${write.id}`, operation: operationOf(bytes, write) })),
+      ...[...this.#refused.values()].map(({ write, failure }) => ({ ...write, ...failure, id: `w${write.id}`, operation: operationOf(bytes, write) })),
       ...JSON.parse(text).map((one) => ({ ...one, operation: JSON.parse(one.operation) })),
     ].map(({ id, keyspace, collection, key, code, message, operation: [operation, about, ...fields] }) => {
       const path = collection ? `${keyspace}/${collection}` : keyspace;

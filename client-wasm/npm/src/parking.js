@@ -8,6 +8,9 @@
 import { ShoalError } from './errors.js';
 
 const PAUSE_MS = [1000, 60_000];
+// As for the engine's outbox. Tabs refuse further writes before they store them.
+const COUNT_MAX = 10_000;
+const BYTES_MAX = 32 << 20;
 
 export class Parking {
   #owner;
@@ -20,8 +23,13 @@ export class Parking {
   #timer;
   // By key in the inbox: `write`, and `failure` if it was refused.
   records = new Map();
-  // Whether `records` has changed since the last report.
-  isNew = false;
+  // The same for the changes since the last report.
+  changes = new Map();
+  // The number of records without a failure.
+  pending = 0;
+  #bytes = 0;
+  // Keys in the inbox, by `nameOf` their records.
+  #keys = new Map();
 
   // `owner` has `post(record, key)`, `lookUp(id, name)`, `hold(keyspace, name)`, `take(key, write)`, `resolved` and `subscription`.
   constructor(keyspaces, owner) {
@@ -29,8 +37,8 @@ export class Parking {
     this.#owner = owner;
   }
 
-  get pending() {
-    return [...this.records.values()].filter(({ failure }) => !failure).length;
+  get isFull() {
+    return this.records.size >= COUNT_MAX || this.#bytes >= BYTES_MAX;
   }
 
   // Returns whether a keyspace is unknown, and then looks it up.
@@ -43,15 +51,27 @@ export class Parking {
 
   // Changes a record, or without one removes it. `isStored`: the inbox has it already, or loses it with the next commit.
   set(key, record, isStored) {
+    this.#count(key, -1);
     record ? this.records.set(key, record) : this.records.delete(key);
-    this.isNew = true;
+    this.#count(key, 1);
+    this.changes.set(key, record);
     // If this fails, the next leading tab finds the earlier record.
     if (!isStored) this.#owner.post(record, key).catch(() => {});
   }
 
-  // Returns the key and record of a rejected write.
-  find(id) {
-    return [...this.records].find(([, { write, failure }]) => failure && `w${write.id}` === id) ?? [];
+  #count(key, sign) {
+    const record = this.records.get(key);
+    if (!record) return;
+    if (!record.failure) this.pending += sign;
+    this.#bytes += sign * sizeOf(record.write.text);
+    const name = nameOf(record);
+    if (name) sign > 0 ? this.#keys.set(name, key) : this.#keys.delete(name);
+  }
+
+  // Returns the key and record with a name.
+  find(name) {
+    const key = this.#keys.get(name);
+    return [key, this.records.get(key)];
   }
 
   // Notes whether a collection waits to be held.
@@ -93,3 +113,6 @@ export class Parking {
     this.#timer ??= setTimeout(() => this.again(Math.min(2 * this.#pause, PAUSE_MS[1])), this.#pause);
   }
 }
+
+const nameOf = ({ write, failure }) => failure && `w${write.id}`;
+const sizeOf = (text) => (Array.isArray(text) ? text.reduce((sum, part) => sum + sizeOf(part), 0) : (text?.length ?? 0));

@@ -39,6 +39,7 @@ export class Shoal extends Observable {
   // Ids of those writes that no leading tab has stored yet, and the number of writes that the leading tab has.
   #untaken = new Set();
   #pending = 0;
+  #isInboxFull = false;
   // Ids of the writes that were open when the leading tab sent its state, until a message may be missed again.
   #doubted;
   // The last id of a write or request. It starts at a random number, so that tabs use different ids.
@@ -291,6 +292,8 @@ export class Shoal extends Observable {
       fail(closed());
     } else if (this.#status.storage === 'failing') {
       fail({ code: 'storage', message: this.#status.problem });
+    } else if (this.#isInboxFull && write.what !== 'retry') {
+      fail({ code: 'not_taken', message: 'the outbox is full' });
     } else {
       this.#show(write, written);
       if (!this.#tabs?.leads || !this.#keyspaces.has(write.keyspace)) this.#untaken.add(write.id);
@@ -307,10 +310,12 @@ export class Shoal extends Observable {
     if (write.key) written.hide = this.#mirror.collection(write.keyspace, write.collection).write(write);
   }
 
-  #showOutbox(rejected, records) {
-    this.outbox.show(rejected, records.filter(({ failure }) => failure));
-    for (const { write, failure } of records) {
-      if (failure || this.#writes.has(write.id)) continue;
+  #showOutbox([rejected, records, isFull], isAll) {
+    this.#isInboxFull = isFull;
+    this.outbox.show(rejected, records, isAll);
+    for (const [, record] of records) {
+      const { write, failure } = record || {};
+      if (!write || failure || this.#writes.has(write.id)) continue;
       const written = new Write();
       written.ignore();
       this.#show(write, written);
@@ -375,7 +380,7 @@ export class Shoal extends Observable {
       this.#failure = undefined;
       this.#know(message.keyspaces);
       this.#mirror.change(message);
-      if (message.outbox) this.#showOutbox(...message.outbox);
+      if (message.outbox) this.#showOutbox(message.outbox, isAll);
       if (message.status.auth === 'ok') this.#offeredAt = -Infinity;
       this.#pending = message.status.pending;
       this.#tell(message.status);

@@ -140,3 +140,16 @@ test('a collection is cached without a connection, and live again when it has ca
     assert.equal(renderToString(createElement(() => useShoal(here))), 'live');
   }
 });
+
+for (const [count, bytes] of [[10_000, 1], [64, 1 << 19]]) {
+  test(`${count} writes of ${bytes} bytes fill the space for unknown keyspaces`, async (t) => {
+    const { replicas: [db], close } = await sandbox({ replicas: 1 });
+    t.after(close);
+    await db.offline();
+    const put = (key) => db.collection('new/list').register(`${key}`).put(new Uint8Array(bytes));
+    await Promise.all(Array.from({ length: count - 1 }, (_, key) => put(key)));
+    await put('last');
+    await assert.rejects(put('more'), { code: 'not_taken' });
+    assert.deepEqual([db.status.pending, db.outbox.rejected], [count, []]);
+  });
+}

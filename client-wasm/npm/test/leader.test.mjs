@@ -148,3 +148,18 @@ test('a tab whose term was ended does not change the inbox', async (t) => {
   await leader.receive({ type: 'inbox' });
   assert.deepEqual([...inbox.keys()], [1, -1]);
 });
+
+test('a thousand parked and rejected writes are not reported a thousand times', async (t) => {
+  let [failed, listed, parked, last] = [0, 0, 0];
+  const store = new MemoryStore();
+  const [leader, pass, engine] = start(t, undefined, { store, tell: ({ outbox }) => (parked += outbox?.[1].length ?? 0) });
+  Object.assign(engine, { failed: () => failed, rejected: () => ((listed += last = failed), ['[]']) });
+  await pass(1);
+  while (failed < 1000) {
+    await store.post({ write: { id: ++failed, keyspace: 'new' } });
+    await leader.receive({ type: 'inbox' });
+  }
+  await pass(1);
+  assert.deepEqual([parked, last, leader.status.pending], [1000, 1000, 1000]);
+  assert.ok(listed < 10_000, `${listed}`);
+});
