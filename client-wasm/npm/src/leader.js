@@ -145,10 +145,11 @@ export class Leader {
   }
 
   #writeOwn(write) {
-    if (this.#detoured.size > 0 || this.#parking.lacks(write.keyspace)) {
+    if (this.#detoured.size > 0 || write.replaces || this.#parking.lacks(write.keyspace)) {
       this.#detoured.add(write.id);
       return this.#term.post(write).then((hasFailed) => hasFailed && this.#detoured.delete(write.id));
     }
+    this.#parking.release(write);
     this.#unstored.push(write);
     this.#write(write);
   }
@@ -178,8 +179,10 @@ export class Leader {
   #take(key, record) {
     const { write, failure } = record;
     this.#detoured.delete(write.id);
-    if (failure || this.#parking.lacks(write.keyspace)) {
+    this.#parking.release(write);
+    if (failure || this.#parking.lacks(write.keyspace) || (write.replaces && this.status.state !== 'online')) {
       this.#parking.set(key, record, true);
+      if (!failure && write.replaces) this.#parking.replace(write);
       return this.resolved(write.id, failure ? 'failed' : 'parked', failure?.code, failure?.message);
     }
     this.#inbox.taken.push(key);
@@ -367,7 +370,7 @@ export class Leader {
 
   welcomed() {
     this.#connection.welcomed(this.#engine.time());
-    queueMicrotask(() => this.#isStopped || this.#parking.again());
+    queueMicrotask(() => this.#isStopped || (this.#parking.release(), this.#parking.again()));
   }
 
   checkToken(number) {

@@ -3,7 +3,9 @@
 //
 // Shape: such a write is *parked*: it stays in the inbox, and every tab shows it. If it is refused later, its record gets the
 // `failure`, and it is listed among the rejected writes. Look-ups and forbidden collections are repeated after growing pauses.
-// Invariant: the writes to one keyspace reach the engine in the order of the inbox.
+// A put with `replaces` is *deferred*: it is also parked while there is no connection. It contains the put to the key `replaces`,
+// which is dropped if it is still parked.
+// Invariant: the writes to one keyspace reach the engine in the order of the inbox, but those to other keys pass a deferred one.
 
 import { ShoalError } from './errors.js';
 
@@ -74,6 +76,22 @@ export class Parking {
     return [key, this.records.get(key)];
   }
 
+  // Drops the deferred write that a stored one replaces.
+  replace(write) {
+    const [key, record] = this.find(placeOf(write, write.replaces));
+    if (key) this.set(key), this.#owner.resolved(record.write.id, 'failed', 'replaced');
+  }
+
+  // Stops deferring the write to the key of `later`, or all writes.
+  release(later) {
+    if (this.pending === 0) return;
+    for (const [key, record] of later ? [this.find(placeOf(later, later.key))] : [...this.records]) {
+      if (!record?.write.replaces || record.failure || this.records.get(key) !== record) continue;
+      this.set(key, null, true);
+      this.#owner.take(key, { ...record.write, replaces: undefined });
+    }
+  }
+
   // Notes whether a collection waits to be held.
   wait(keyspace, name, isWaiting) {
     const id = JSON.stringify([keyspace, name]);
@@ -114,5 +132,6 @@ export class Parking {
   }
 }
 
-const nameOf = ({ write, failure }) => failure && `w${write.id}`;
+const placeOf = (write, key) => JSON.stringify([write.keyspace, write.collection, key]);
+const nameOf = ({ write, failure }) => (failure ? `w${write.id}` : write.replaces && placeOf(write, write.key));
 const sizeOf = (text) => (Array.isArray(text) ? text.reduce((sum, part) => sum + sizeOf(part), 0) : (text?.length ?? 0));

@@ -198,6 +198,11 @@ export class Shoal extends Observable {
     };
   }
 
+  // Makes a deferred put (`parking.js`), for `yjs.js`.
+  defer(path, key, text, replaces) {
+    return this.#paths.get(path)[0].write({ key, what: 'put', form: 'binary', text, replaces });
+  }
+
   keyspaces({ signal } = {}) {
     return keyspaces(this.http, signal);
   }
@@ -296,7 +301,7 @@ export class Shoal extends Observable {
       fail({ code: 'not_taken', message: 'the outbox is full' });
     } else {
       this.#show(write, written);
-      if (!this.#tabs?.leads || !this.#keyspaces.has(write.keyspace)) this.#untaken.add(write.id);
+      if (!this.#tabs?.leads || write.replaces || !this.#keyspaces.has(write.keyspace)) this.#untaken.add(write.id);
       this.#tabs ? this.#tabs.write(write) : this.#unposted.push(write);
       this.#tell();
       notifyNow();

@@ -2,12 +2,15 @@
 //
 // Shape: an update is the registers `NAME/ID.INDEX.COUNT`, usually one. `ID` is `s` for a snapshot or `u` for an edit, the time,
 // and random digits. A snapshot is an update that contains others.
+// Without a connection, edits form *runs*, whose ids end in `_0`, `_1` and so on. Each update of a run contains the one before, and
+// replaces it in the browser unless it may have been sent (`parking.js`).
 // Invariants: a key never gets another value. Compaction deletes a key only after nodes have acknowledged a snapshot, under a new
 // key, that contains it. So compactors need no coordination, and can stop at any point.
 
 import * as Y from 'yjs';
 
 const KEY = /^(([su])\w+)\.(\d+)\.(\d+)$/;
+const RUN = /_(\d+)\.0\.1$/;
 // A quarter of the limit for values.
 const PART_BYTES_MAX = 256 << 10;
 // A provider compacts at this many updates, or up to twice as many, so that writers seldom do so together.
@@ -32,6 +35,8 @@ export class ShoalProvider {
   #buffer = [];
   #timer;
   #written;
+  // The key of the last update of the current run.
+  #run;
   // The writes of edits that are not durable yet, with key and value.
   #volatile = new Map();
   // By key, the parts of edits that the document contains and nodes may lack: `{ bytes, isRefused }`.
@@ -111,6 +116,7 @@ export class ShoalProvider {
       if (bytes instanceof Uint8Array) {
         update.parts.set(key, { index, bytes, pending });
         pending && !isSnapshot ? this.#unconfirmed.set(key, { bytes }) : this.#unconfirmed.delete(key);
+        if (RUN.test(key)) this.#unconfirmed.delete(stepped(key, -1));
         if (update.parts.size === count && !update.bytes) arrived.add(id);
       } else {
         update.parts.delete(key);
@@ -161,7 +167,10 @@ export class ShoalProvider {
     const listed = new Set(this.#rejected().map(({ key }) => key));
     const discarded = [...this.#unconfirmed].filter(([key, { isRefused }]) => isRefused && !listed.has(key));
     const update = Y.mergeUpdates(this.#buffer.splice(0));
-    const parts = [...discarded.map(([key, { bytes }]) => [key, bytes]), ...this.#split('u', update)];
+    const isRun = this.#collection.client.status.state !== 'online' && update.length <= SMALL_BYTES_MAX;
+    const parts = [...discarded.map(([key, { bytes }]) => [key, bytes]), ...(isRun ? [this.#extendRun(update)] : this.#split('u', update))];
+    // A run's update stands for the earlier ones, too.
+    const whole = isRun ? parts.at(-1)[1] : update;
     for (const [key, bytes] of parts) this.#unconfirmed.set(key, { bytes });
 
     const writes = this.#put(parts);
@@ -169,13 +178,16 @@ export class ShoalProvider {
       this.#volatile.set(write, parts[at]);
       write.catch(() => {}).then(() => this.#volatile.delete(write));
       // This tab may never see the write listed, if another one discards it.
-      write.acked.catch(() => Object.assign(this.#unconfirmed.get(parts[at][0]) ?? {}, { isRefused: true }));
+      write.acked.catch(({ code }) => {
+        const [key] = parts[at];
+        code === 'replaced' ? this.#unconfirmed.delete(key) : Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
+      });
     }
     this.#written = Promise.all(writes);
     this.#written.catch((error) => {
       if (error.code === 'closed') return;
       // The next write tries again.
-      this.#buffer.push(update);
+      this.#buffer.push(whole);
       for (const [key] of parts) this.#unconfirmed.delete(key);
       for (const [key, part] of discarded) this.#unconfirmed.set(key, part);
       this.#options.onError(error);
@@ -183,16 +195,25 @@ export class ShoalProvider {
     acked(writes).then(() => this.#accepted(), () => {});
   };
 
+  // Returns the next key of the run and its value, or the first of a new run.
+  #extendRun(update) {
+    const last = this.#unconfirmed.get(this.#run);
+    const fits = last && !last.isRefused && last.bytes.length + update.length <= SMALL_BYTES_MAX && this.#collection.register(this.#run).value;
+    this.#run = fits ? stepped(this.#run, 1) : `${this.#prefix}${newId('u')}_0.0.1`;
+    return [this.#run, fits ? Y.mergeUpdates([last.bytes, update]) : update];
+  }
+
   // Returns pairs of a new key and its value.
   #split(kind, update) {
-    const id = kind + [Date.now(), ...crypto.getRandomValues(new Uint32Array(2))].map((number) => number.toString(36)).join('');
+    const id = newId(kind);
     const length = Math.ceil(update.length / PART_BYTES_MAX);
     const part = (index) => update.subarray(index * PART_BYTES_MAX, (index + 1) * PART_BYTES_MAX);
     return Array.from({ length }, (_, index) => [`${this.#prefix}${id}.${index}.${length}`, part(index)]);
   }
 
   #put(parts) {
-    return parts.map(([key, bytes]) => this.#collection.register(key).put(bytes));
+    const { client, path } = this.#collection;
+    return parts.map(([key, bytes]) => (RUN.test(key) ? client.defer(path, key, bytes, stepped(key, -1)) : this.#collection.register(key).put(bytes)));
   }
 
   // Does what needs the right to write, which an acknowledged edit has just shown.
@@ -279,5 +300,7 @@ function joined(parts) {
   return whole;
 }
 
+const newId = (kind) => kind + [Date.now(), ...crypto.getRandomValues(new Uint32Array(2))].map((number) => number.toString(36)).join('');
+const stepped = (key, by) => key.replace(RUN, (_, number) => `_${Number(number) + by}.0.1`);
 const acked = (writes) => Promise.all(writes.map((write) => write.acked));
 const threshold = () => COMPACTION_COUNT_MIN * (1 + Math.random());

@@ -4,6 +4,8 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { open } from 'shoal-client';
 import webSocket from 'ws';
+import * as Y from 'yjs';
+import { ShoalProvider } from '../dist/yjs.js';
 import { MemoryStore } from '../src/store.js';
 import { Cluster } from './cluster.mjs';
 
@@ -89,4 +91,28 @@ test('a failed read of the inbox is reported and repeated', async (t) => {
   await other.until(() => other.status.problem === 'unreadable');
   await acked;
   assert.equal(other.status.problem, null);
+});
+
+test('text that is typed without a connection shows in other tabs, and outlives them', async (t) => {
+  const { store, leader, other } = await twoTabs(t);
+  const edit = (options) => {
+    const shoal = new Shoal('typing', { urls, webSocket, token: async () => {}, ...options }, store);
+    t.after(() => shoal.close());
+    const provider = new ShoalProvider(shoal.collection('app/known'), 'a', new Y.Doc());
+    return { shoal, provider, text: provider.doc.getText() };
+  };
+  for (const shoal of [other, leader]) shoal.close();
+  const tabs = [0, 1].map(() => edit({ dial: () => new Promise(() => {}) }));
+  for (const [at, letter] of [...'abcdef'].entries()) {
+    tabs[at % 2].text.insert(at, letter);
+    await tabs[at % 2].provider.flush();
+    while (tabs.some(({ text }) => text.length <= at)) await new Promise(setImmediate);
+  }
+  assert.equal((await store.posted(0)).length, 2);
+  for (const { shoal } of tabs.reverse()) shoal.close();
+
+  const { shoal, provider, text } = edit();
+  await provider.loaded();
+  await shoal.synced();
+  assert.deepEqual([text.toString(), await store.posted(0)], ['abcdef', []]);
 });

@@ -93,6 +93,32 @@ test('writers who were offline merge, and compact at the same time', async (t) =
   assert.equal(cleo.doc.getText('filler').length, 100);
 });
 
+test('edits without a connection are each durable, and share few writes', async (t) => {
+  const [db, other] = await replicas(t);
+  const ada = await editor(t, db);
+  await db.offline();
+  for (let count = 0; count < 300; count++) await ada.type(`${count}`.padEnd(100));
+  ada.provider.destroy();
+  assert.deepEqual([db.status.pending, db.outbox.rejected, ada.errors], [3, [], []]);
+  assert.equal((await editor(t, db)).text.toString(), ada.text.toString());
+  await db.online();
+  await db.synced();
+  assert.equal((await ada.keys()).length, 3);
+  await (await editor(t, other)).shows(ada.text.toString());
+});
+
+test('a document that is written and cleared without a connection stays cleared', async (t) => {
+  const [db] = await replicas(t);
+  const ada = await editor(t, db);
+  await db.offline();
+  await ada.type('one');
+  ada.text.insert(3, ' two');
+  await clearDocument(ada.texts, 'a');
+  await db.online();
+  await db.synced();
+  assert.deepEqual(await ada.keys(), []);
+});
+
 test('a snapshot drops deleted text, and keeps updates whose dependencies are missing', async (t) => {
   const [db, other] = await replicas(t);
   const ada = await editor(t, db);
