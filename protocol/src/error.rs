@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::resource::{Quota, Resource};
+use crate::access::KEYS_MARK;
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::conditional::IdempotencyKey;
@@ -110,9 +111,9 @@ pub enum RequestError {
         reason: String,
     },
     /// The client does not have the necessary grant. Nothing changed.
-    #[error("forbidden: the grant {grant} is needed")]
+    #[error("forbidden: {}", explain_grant(.grant))]
     Forbidden {
-        /// The missing grant, as text of `access::Grant`. Browsers only display it.
+        /// The missing grant, as text of `access::Grant`. With `keys=`, the key lacks that prefix. Browsers only display it.
         grant: String,
     },
     /// No credential has this id. Nothing changed.
@@ -431,6 +432,13 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
         "ttl_max" => (" seconds", ""),
         _ => ("", ""),
     }
+}
+
+fn explain_grant(grant: &str) -> String {
+    grant.split_once(KEYS_MARK).map_or_else(
+        || format!("the grant {grant} is needed"),
+        |(scope, prefix)| format!("for {scope}, the key must begin with `{prefix}`"),
+    )
 }
 
 #[cfg(test)]

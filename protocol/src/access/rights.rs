@@ -176,13 +176,30 @@ impl Rights {
     /// Returns `forbidden`, with the missing grant. The write of an anonymous caller gets `unauthenticated`, so that
     /// a client keeps it until it has a token.
     #[must_use]
-    pub fn refusal(&self, Action { right, keyspace, collection, .. }: Action<'_>) -> RequestError {
+    pub fn refusal(&self, action: Action<'_>) -> RequestError {
+        let Action { right, keyspace, collection, .. } = action;
         if right != Right::Read && self.is_anonymous() {
             return RequestError::token_needed();
         }
         let collection = collection.filter(|name| !name.is_empty()).map(Bytes::copy_from_slice);
-        let grant = Grant { right, keyspace: Some(keyspace.clone()), collection, keys: None };
+        let grant = Grant { right, keyspace: Some(keyspace.clone()), collection, keys: self.missed_prefix(action) };
         RequestError::Forbidden { grant: grant.to_string() }
+    }
+
+    /// Returns the `keys=` that a written key lacks. It follows from the grants and the policy, so it reveals nothing of a group.
+    fn missed_prefix(&self, action: Action<'_>) -> Option<Bytes> {
+        if action.right != Right::Write || action.key.is_none() || self.decide(action) != Verdict::Forbidden {
+            return None;
+        }
+        let (read, user) = (Action { right: Right::Read, ..action }, self.user().map(|user| user.id));
+        let own =
+            self.0.as_ref()?.grants.iter().filter(|grant| grant.allows(read)).find_map(|grant| grant.keys.clone());
+        own.or_else(|| {
+            self.policy()?.group_templates(user.is_some()).find_map(|template| {
+                let (_, group) = template.group_allowing(read, user)?;
+                template.grant(Bindings { user, group: Some(group), claim: None })?.keys
+            })
+        })
     }
 
     /// Checks a right to all keys of a collection; `None` stands for the whole keyspace.

@@ -91,6 +91,21 @@ fn each_role_allows_its_grants_and_those_of_included_roles() {
 }
 
 #[test]
+fn a_refusal_names_the_prefix_that_the_key_lacks() {
+    let (keyspace, user) = (&KeyspaceName::new("app").unwrap(), UserId::of(URL, "ada"));
+    let comments = format!("project:{GROUP}:comments");
+    let refusal = |rights: &Rights, key: &str| {
+        let action =
+            Action { right: Write, keyspace, collection: Some(comments.as_bytes()), key: Some(key.as_bytes()) };
+        rights.refusal(action).to_string()
+    };
+    let ada = login(&example(), json!({ "sub": "ada" })).unwrap();
+    assert!(refusal(&ada, "k").ends_with(&format!("must begin with `{user}:`")));
+    assert!(refusal(&ada, &format!("{user}:k")).ends_with("is needed"));
+    assert!(refusal(&Rights::of(&["write:app keys=a:".parse().unwrap()]), "k").ends_with("must begin with `a:`"));
+}
+
+#[test]
 fn publishing_a_group_opens_only_the_grants_of_the_public_role() {
     let (policy, published) = (example(), GroupStanding { role: None, is_public: true });
     for rights in [Rights::anonymous(&policy), login(&policy, json!({ "sub": "bob" })).unwrap()] {
