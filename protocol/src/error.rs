@@ -227,7 +227,7 @@ pub enum RequestError {
     #[error("a counter may have changed since it was read; read it again, or subtract the value that was read")]
     CounterChanged,
     /// The operation changes fields of a document that does not exist, in a keyspace with `delete_wins`. Nothing changed.
-    #[error("no document is at this key; in a keyspace with `delete_wins`, only a put of a whole document creates one")]
+    #[error("no document is at this key; insert or put a whole document before updating it")]
     NoDocument,
     /// The query is invalid. Nothing was read.
     #[error("bad query at `{place}`: {reason}")]

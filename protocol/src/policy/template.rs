@@ -49,6 +49,9 @@ pub(crate) struct Bindings<'a> {
 impl Template {
     pub(super) fn parse(text: &str, section: PolicySection<'_>) -> Result<Self, String> {
         let (text, keys) = text.split_once(KEYS_MARK).map_or((text, None), |(text, keys)| (text, Some(keys)));
+        if text.contains(" key=") {
+            return Err("write `keys=` instead of `key=`".into());
+        }
         let (right, scope) = match text.split_once(':') {
             Some(("read", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
             Some(("read", scope)) => (Right::Read, scope),
@@ -86,7 +89,7 @@ impl Template {
         if matches!(section, PolicySection::Group(_))
             && (count(is_group) != 1 || self.segments.iter().position(is_group) != first)
         {
-            return Err("a grant of a role has `{group}` once, as its first placeholder");
+            return Err("a grant of a role must have `{group}` once, as its first placeholder");
         }
         let shortest = Bindings { user: Some(UserId([0; 16])), group: Some(GroupId([0; 16])), claim: Some("a") };
         self.grant(shortest).map(drop).ok_or("a collection or a key has at most 512 bytes")
@@ -244,7 +247,7 @@ fn parse_keys(text: &str) -> Result<(String, String), String> {
     let is_valid = |part: &str| part.chars().all(|c| c == ':' || is_literal(c));
     match text.split_once("{user}") {
         Some((before, after)) if is_valid(before) && is_valid(after) => Ok((before.into(), after.into())),
-        _ => Err(format!("`keys=` has `{{user}}` once, and otherwise only : {LITERALS}")),
+        _ => Err(format!("`keys=` must have `{{user}}` once, and otherwise only : {LITERALS}")),
     }
 }
 

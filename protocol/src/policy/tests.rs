@@ -206,6 +206,7 @@ fn a_policy_with_a_dangerous_grant_is_refused() {
         ("group.project.viewer", "write:app/project:{group} keys=a{user}", "their owners"),
         ("group.project.viewer", "read:app/project:{group} keys={user}", "only writes"),
         ("group.project.viewer", "write:app/a:{group} keys=", "`{user}` once"),
+        ("group.project.viewer", "write:app/a:{group} key={user}:", "write `keys=`"),
         ("group.project.viewer", "read:app/secrets", "`{group}` once"),
         ("group.project.viewer", "read:app/a:{group}:{claim.a}", "of an issuer"),
         ("group.project.viewer", "admin", "includes itself"),
