@@ -127,8 +127,12 @@ impl DevLogin {
         }
         let policy = Policy::new(file).map_err(|error| Failure::new(CONFIG, error))?;
 
+        let before = client.list_keyspaces().await.ok();
         for name in policy.keyspaces() {
             readiness::ensure_keyspace(client, name.as_str(), KeyspaceLayout::Collection, Conflict::DeleteWins).await?;
+            if before.as_ref().is_some_and(|all| all.iter().all(|info| info.name.as_str() != name.as_str())) {
+                note(format_args!("note: created the keyspace `{name}`, which the policy names"));
+            }
         }
         client.apply_policy(&policy).await?;
         *self.provider.issuers() = needed_claims(&policy);
