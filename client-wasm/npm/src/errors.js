@@ -18,6 +18,17 @@ function fieldsOf(message) {
   return resource ? { resource, retry_after_ms: +ms } : quota && { quota, scope, limit: +limit };
 }
 
+const warned = new Set();
+
+// Prints a refusal, once for each path and reason.
+export function warn(what, path, code, message) {
+  const id = [what, path, code].join();
+  if (warned.has(id)) return;
+  warned.add(id);
+  const hint = /forbidden|keyspace/.test(code) && path.split('/').length !== 2 ? ' (a path is KEYSPACE/COLLECTION, with `:` between the parts of a collection)' : '';
+  console.warn(`Shoal cannot ${what} ${path}: ${message}${hint}`);
+}
+
 // Returns the result of `work(signal)`. After `ms`, aborts the signal and fails with `timeout` and this message.
 export function within(ms, message, work) {
   const late = new AbortController();

@@ -5,7 +5,7 @@
 // Source: docs/decisions/0089.
 
 import { TIMER_MAX_MS } from './connection.js';
-import { ShoalError } from './errors.js';
+import { ShoalError, warn } from './errors.js';
 import { project } from './object.js';
 import { Observable } from './observable.js';
 import { eachDifference, findRow, objectOf, rowCount, rowsOf, withPages } from './pages.js';
@@ -126,6 +126,8 @@ class Rows extends Observable {
   refusal;
   // Why no changes arrive, until they do again.
   error = null;
+  // Set if the page has asked for the collection.
+  path;
   #isLive = false;
   #followers = new Set();
 
@@ -145,6 +147,7 @@ class Rows extends Observable {
   subscription(code, text) {
     this.#isLive = code === 'live';
     this.error = text ? new ShoalError(code, text) : null;
+    if (this.path && /forbidden|gone/.test(this.state)) warn('read', this.path, code, text);
     this.changed();
   }
 

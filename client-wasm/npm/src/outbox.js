@@ -1,5 +1,6 @@
 // The writes that were given up, as the page sees them.
 
+import { warn } from './errors.js';
 import { Variable } from './observable.js';
 import { argument } from './views.js';
 
@@ -31,6 +32,7 @@ export class Outbox extends Variable {
       ...JSON.parse(text).map((one) => ({ ...one, operation: JSON.parse(one.operation) })),
     ].map(({ id, keyspace, collection, key, code, message, operation: [operation, about, ...fields] }) => {
       const path = collection ? `${keyspace}/${collection}` : keyspace;
+      if (!known.has(id)) warn('write to', path, code, message);
       return known.get(id) ?? { id, path, key, fields, code, message, operation, value: valueOf(about, bytes) };
     });
     if (all.length !== known.size || all.some(({ id }) => !known.has(id))) this.set(all);

@@ -159,6 +159,7 @@ export class Shoal extends Observable {
   #access(path) {
     const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(path);
     const rows = this.#mirror.collection(keyspace, name);
+    rows.path = path;
     const reading = (key) => rows.get(key) ?? (rows.isComplete ? NOTHING : undefined);
     const hold = () => this.#tabs.say({ type: 'hold', keyspace, name, isHeld: rows.isKept });
     const until = async (isSo, signal) => {
