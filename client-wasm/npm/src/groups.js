@@ -3,6 +3,7 @@
 // Invariant: all attempts of a change have the same nonce, secret and idempotency key, so it counts once.
 // Source: docs/browser.md. Types and their documentation: index.d.ts.
 
+import { ShoalError } from './errors.js';
 import { pathOf } from './http.js';
 import { randomHex } from './json.js';
 import { Variable } from './observable.js';
@@ -58,12 +59,18 @@ export function groupsOf({ shoal, hasUser, call, save, announce }) {
       isUsed = true;
       return mine;
     },
-    create: (kind) => change('POST', { kind, nonce: randomHex() }),
+    create: (kind) => change('POST', { kind, nonce: randomHex() }).catch((error) => {
+      throw error.code === 'forbidden' ? new ShoalError(error.code, `${error.message}: \`${kind}\``, error.problem) : error;
+    }),
     async invite(group, options) {
       const { id, secret } = await change('POST', { ...options, secret: randomHex() }, group, 'invitations');
       return { id, code: `${group}.${secret}` };
     },
-    accept: (code) => change('POST', { secret: code.split('.')[1] }, code.split('.')[0], 'members'),
+    async accept(code) {
+      const [, group, secret] = /^(\w+)\.(\w+)$/.exec(code) ?? [];
+      if (!group) throw new ShoalError('bad_request', '`accept` takes the `code` that `invite` returns, without the rest of a link');
+      return change('POST', { secret }, group, 'members');
+    },
     show: async (group) => call(pathOf('groups', group)),
     setRole: (group, user, role) => change('PUT', { role }, group, 'members', user),
     remove: (group, user) => change('DELETE', undefined, group, 'members', user),

@@ -124,7 +124,7 @@ export const FLAG = {
 export const COUNTER = {
   name: 'counter',
   shown: shows(0),
-  operations: { add: (by = 1) => ['add', 'int', whole(by)], reset: () => ['reset'] },
+  operations: { add: (by = 1) => ['add', 'int', whole(by, '`add`')], reset: () => ['reset'] },
 };
 export const SET = {
   name: 'set',
@@ -183,12 +183,12 @@ function put(value) {
 function written(element) {
   if (typeof element === 'string') return ['text', element];
   if (element instanceof Uint8Array) return ['binary', new Uint8Array(element)];
-  return ['int', whole(element)];
+  return ['int', whole(element, 'a set')];
 }
 
-function whole(number) {
+function whole(number, taker) {
   if (typeof number !== 'bigint' && !Number.isSafeInteger(number)) {
-    throw new ShoalError('bad_request', `${number} is not an exact whole number in JavaScript`);
+    throw new ShoalError('bad_request', `${taker} takes exact whole numbers, not ${number}`);
   }
   return String(number);
 }

@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { createElement } from 'react';
 import { renderToString } from 'react-dom/server';
+import { add } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 import { sandbox } from 'shoal-client/testing';
 
@@ -153,3 +154,23 @@ for (const [count, bytes] of [[10_000, 1], [64, 1 << 19]]) {
     assert.deepEqual([db.status.pending, db.outbox.rejected], [count, []]);
   });
 }
+
+test('mistakes with additions and invitations name the call', async () => {
+  const prices = await ada.documents('docs/prices').loaded();
+  await prices.insert({ id: 'tea', price: 2.5 }).acked;
+  assert.throws(() => add(1.5), /`add` takes exact whole numbers/);
+  await assert.rejects(prices.update('tea', { price: add(1) }).acked, /`add` needs/);
+  await assert.rejects(ada.groups.accept('https://example.com/#a.b'), /takes the `code`/);
+});
+
+test('repeated refusals print one warning for reads and one for writes', async (t) => {
+  const items = await ada.documents('docs/refused').loaded();
+  const { mock } = t.mock.method(console, 'warn', () => {});
+  // The sandbox forbids nothing.
+  for (const id of [1, 2]) {
+    const write = { id, keyspace: 'docs', collection: 'refused', key: 'k', what: 'delete', path: [] };
+    items.source.subscription('forbidden', 'no');
+    ada.outbox.show(null, [[id, { write, failure: { code: 'forbidden', message: 'no' } }]]);
+  }
+  assert.deepEqual(mock.calls.map((call) => call.arguments[0]), ['Shoal cannot read docs/refused: no', 'Shoal cannot write to docs/refused: no']);
+});
