@@ -219,6 +219,16 @@ fn all_watches_of_a_poll_hear_of_a_gap_and_of_a_node_that_is_cut_off() {
 }
 
 #[test]
+fn a_change_of_the_view_leaves_no_earlier_request_at_a_replica() {
+    let (mut scene, _) = Scene::watched(1);
+    let earlier: Vec<_> = scene.watches.open.keys().copied().collect();
+    assert!(!earlier.is_empty());
+
+    scene.run(|coordinator, around, out| coordinator.view_changed(ClusterView { view: ViewId(1), ..around }, out));
+    assert!(earlier.iter().all(|id| !scene.watches.open.contains_key(id)), "{}", scene.trace);
+}
+
+#[test]
 fn refusals_from_before_a_change_of_the_view_end_no_watch() {
     let (mut scene, _) = Scene::watched(1);
     let earlier = std::mem::take(&mut scene.watches.open);
