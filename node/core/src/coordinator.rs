@@ -269,13 +269,7 @@ impl<T: Copy> Coordinator<T> {
     /// Adapts all operations to a changed view: replicas of new layouts are asked as well.
     pub fn view_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for id in self.ops_of(|_| true) {
-            // A watch asks again, and its earlier requests would wait at the replicas for minutes.
-            if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != around.view)
-                && let Some(entry) = self.ops.remove(&id)
-            {
-                self.abandon_requests(around.now.instant, &entry);
-                self.ops.insert(id, entry);
-            }
+            self.abandon_outdated_poll(around, id);
             // `step` compares the views itself.
             self.step(around, id, out, |_, _| Step::Pending);
         }

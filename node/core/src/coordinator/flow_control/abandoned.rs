@@ -11,7 +11,7 @@ use shoal_protocol::time::Instant;
 
 use crate::admission::{Audit, RESPONSE_WITHIN, Reservation};
 use crate::coordinator::op::Op;
-use crate::coordinator::{Coordinator, OutgoingRequest, RunningOp};
+use crate::coordinator::{ClusterView, Coordinator, OpId, OutgoingRequest, RunningOp};
 
 /// The pages that replicas still read for scans that were given up, each with the time until which it counts.
 #[derive(Debug, Default)]
@@ -38,6 +38,16 @@ impl AbandonedPages {
 }
 
 impl<T: Copy> Coordinator<T> {
+    /// Cancels the requests that a watch has made under an earlier view. It asks again, and they would wait for minutes.
+    pub(crate) fn abandon_outdated_poll(&mut self, around: ClusterView<'_>, id: OpId) {
+        if self.ops.get(&id).is_some_and(|entry| matches!(entry.op, Op::Watch(_)) && entry.view != around.view)
+            && let Some(entry) = self.ops.remove(&id)
+        {
+            self.abandon_requests(around.now.instant, &entry);
+            self.ops.insert(id, entry);
+        }
+    }
+
     /// Gives up the open replica requests of an operation that has ended.
     pub(crate) fn abandon_requests(&mut self, now: Instant, ended: &RunningOp<T>) {
         let is_late = ended.deadline <= now && !ended.op.is_watch();
