@@ -20,6 +20,10 @@ fn the_backups_of_earlier_programs_are_restored() {
         check_content(&dev, version);
         check_definitions(&dev, version);
         dev.run(&["backup", "verify", &backup]).ok();
+        if version != REFUSED {
+            let policy = fs::read_to_string(format!("{FIXTURES}/{version}/policy.toml")).unwrap();
+            assert_eq!(dev.run(&["backup", "policy", &backup]).ok(), policy);
+        }
     }
 }
 
