@@ -1,6 +1,7 @@
 """A client of the JSON API that needs only Python's standard library. Other programs can copy `Shoal` and `Session`.
 
-The rest tests the API: api.py PID URL URL URL, with the URLs of three nodes and the process id of the last one, which the test kills.
+The rest tests the API: api.py PID URL URL URL LOGIN_URL TOKEN TOKEN, with the URLs of three nodes and the process id of the last one, which the
+test kills. LOGIN_URL is a node of another cluster, which has a policy with groups and accepts these tokens of two users.
 """
 
 import http.client
@@ -27,12 +28,13 @@ urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHa
 class Shoal:
     """Sends requests to one node. Each call returns (status, document, context)."""
 
-    def __init__(self, url):
+    def __init__(self, url, token=None):
         self.url = url
+        self.headers = {"Authorization": f"Bearer {token}"} if token else {}
 
     def call(self, method, path, body=None, context=None, content_type="application/json", session=None):
         named = {"Content-Type": content_type, "Shoal-Context": context, "Shoal-Session": session}
-        headers = {name: value for name, value in named.items() if value}
+        headers = self.headers | {name: value for name, value in named.items() if value}
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         try:
@@ -46,7 +48,7 @@ class Shoal:
 
     def events(self, path):
         """Yields each change of a collection as (event, document, id)."""
-        request = urllib.request.Request(self.url + path, headers={"Accept": "text/event-stream"})
+        request = urllib.request.Request(self.url + path, headers=self.headers | {"Accept": "text/event-stream"})
         with urllib.request.urlopen(request, timeout=30) as stream:
             event = {}
             for line in stream:
@@ -91,8 +93,8 @@ def expect(found, wanted):
 class Described(Shoal):
     """Checks every response against the node's own description of its API."""
 
-    def __init__(self, url, description):
-        super().__init__(url)
+    def __init__(self, url, description, token=None):
+        super().__init__(url, token)
         self.description = description
 
     def call(self, method, path, *rest, **named):
@@ -181,10 +183,30 @@ def queries(shoal):
     expect(succeed(shoal, "PATCH", "/v1/quotas", {"scope": "app/full:*", "limit_bytes": None}), {"quotas": []})
 
 
+def groups(admin, guest):
+    def call(user, *request):
+        while (response := user.call(*request))[0] in (503, 504):
+            pass
+        assert response[0] < 300, (request, response)
+        return response[1]
+
+    group = "/v1/groups/" + call(admin, "POST", "/v1/groups", {"kind": "project", "nonce": "0" * 32})["id"]
+    used, unused = (call(admin, "POST", f"{group}/invitations", {"role": "viewer"}) for _ in range(2))
+    call(guest, "POST", f"{group}/members", {"secret": used["secret"]})
+    member = f"{group}/members/" + call(guest, "GET", "/v1/me")["user"]
+    call(admin, "PUT", member, {"role": "admin"})
+    call(admin, "PATCH", group, {"public": True})
+    expect([(own["role"], own["public"]) for own in call(guest, "GET", "/v1/groups")["groups"]], [("admin", True)])
+    expect(len(call(admin, "GET", group)["members"]), 2)
+
+    for path in (f"{group}/invitations/{unused['id']}", member, group):
+        call(admin, "DELETE", path)
+
+
 def main():
     from openapi import Description
 
-    pid, urls = int(sys.argv[1]), sys.argv[2:]
+    pid, urls = int(sys.argv[1]), sys.argv[2:5]
     description = Description(Shoal(urls[1]).call("GET", "/v1/openapi.json")[1])
     shoal = Described(urls[1], description)
     ada = "/v1/data/app/people/ada"
@@ -362,6 +384,7 @@ def main():
 
     documents(shoal)
     queries(shoal)
+    groups(*(Described(sys.argv[5], description, token) for token in sys.argv[6:]))
 
     # Every described operation has responded by now, and takes exactly the described parameters.
     for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "repair", "tenants", "openapi.json"]:

@@ -34,11 +34,15 @@ impl HttpUser<'_> {
     }
 }
 
-#[test]
-fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
+pub(super) fn start_with_groups() -> Dev {
     let place = Place::new();
     let policy = place.write("policy.toml", POLICY);
-    let dev = Dev::start_with(&["--nodes", "1", "--policy", &policy], place, Ports::reserve());
+    Dev::start_with(&["--nodes", "1", "--policy", &policy], place, Ports::reserve())
+}
+
+#[test]
+fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
+    let dev = start_with_groups();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>());
     let [ada, bob] =
         ["ada", "bob"].map(|name| HttpUser { address: dev.address(0), token: dev.run(&["dev", "token", name]).ok() });

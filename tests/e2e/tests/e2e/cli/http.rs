@@ -2,14 +2,18 @@
 
 use std::process::Command;
 
+use super::groups::start_with_groups;
 use super::program::{Dev, Done};
 
 #[test]
 fn a_script_with_only_pythons_standard_library_can_use_the_api() {
-    let dev = Dev::start();
+    let (dev, with_login) = (Dev::start(), start_with_groups());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/cli/api.py");
     let urls = [0, 1, 2].map(|node| format!("http://{}", dev.address(node)));
-    let done: Done =
-        Command::new("python3").args(["-B", script, &dev.pids()[2].to_string()]).args(urls).output().unwrap().into();
+    let tokens = ["ada", "bob"].map(|name| with_login.run(&["dev", "token", name]).ok().trim().to_owned());
+
+    let mut python = Command::new("python3");
+    python.args(["-B", script, &dev.pids()[2].to_string()]).args(urls);
+    let done: Done = python.arg(format!("http://{}", with_login.address(0))).args(tokens).output().unwrap().into();
     assert_eq!(done.ok(), "ok\n");
 }
