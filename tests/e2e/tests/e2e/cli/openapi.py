@@ -37,8 +37,8 @@ class Description:
         responses = self.operations[fits[0]]["responses"]
         response = responses.get(str(status)) or (responses["default"] if status >= 400 else None)
         assert response, f"{method} {path}: status {status} is not described"
-        schema = self.resolve(response)["content"][content_type]["schema"]
-        wrong = self.wrong(schema, body)
+        content = self.resolve(response).get("content")
+        wrong = self.wrong(content[content_type]["schema"], body) if content else body and "a body that is not described"
         assert not wrong, f"{method} {path}: {wrong} in {json.dumps(body)}"
         if status < 400:
             self.silent.discard(fits[0])
