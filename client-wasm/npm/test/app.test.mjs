@@ -40,7 +40,7 @@ function production() {
 async function load(server, context) {
   const page = await context.newPage();
   page.on('pageerror', (error) => console.error('in the page:', error));
-  await page.goto(`http://127.0.0.1:${server.httpServer.address().port}/?nodes=${encodeURIComponent(cluster.url(0))}`, { timeout: 0 });
+  await page.goto(`http://127.0.0.1:${server.httpServer.address().port}/?nodes=${encodeURIComponent(cluster.url(0))}`);
   await until(page, () => Boolean(document.querySelector('button')), true);
   return page;
 }

@@ -14,6 +14,8 @@ const ROOT = resolve(import.meta.dirname, '../../..');
 export const PROGRAM = process.env.SHOAL_PROGRAM ?? join(ROOT, 'target/debug/shoal');
 const FILES = join(ROOT, 'client-wasm/npm/dist');
 const CHROMIUM = process.env.CHROMIUM ?? ['/usr/bin/chromium', '/usr/bin/google-chrome'].find(existsSync);
+// Only ends a wait that would otherwise hang. Playwright's own 30 s can pass on a busy machine.
+const HANG_MS = 300_000;
 
 // `shoal dev` in a directory of its own.
 export class Cluster {
@@ -118,6 +120,7 @@ export async function browser(directory = mkdtempSync(join(tmpdir(), 'shoal-prof
   const flags = ['--no-sandbox', '--disable-gpu', '--no-first-run', '--disable-background-networking', '--disable-sync'];
   const args = [...flags, '--disable-component-update', ...more];
   const context = await launch(directory, args);
+  context.setDefaultTimeout(HANG_MS);
   return Object.assign(context, { directory });
 }
 

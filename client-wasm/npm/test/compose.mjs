@@ -26,7 +26,6 @@ try {
   for (const page of tabs) await until(page, () => list.counter('visits').value, urls.length);
 
   const { page, ada, bob, logIn } = await openDemo(context, `${urls[0]}/demo/`);
-  page.setDefaultTimeout(120_000);
   await logIn(token);
   await ada.add('Milk');
   await bob.has('Milk');

@@ -3,7 +3,6 @@
 // Opens the demo in a new tab. Returns the page and its two devices.
 export async function openDemo(context, url) {
   const page = await context.newPage();
-  page.setDefaultTimeout(0);
   page.on('pageerror', (error) => console.error('in the page:', error));
   await page.goto(url);
   return {

@@ -39,7 +39,6 @@ test('oidc-client-ts signs in, renews and signs out, and the console needs no lo
     rmSync(context.directory, { recursive: true, force: true });
   });
   const [page, home] = [await context.newPage(), `${application.url}/shoal/demo/blank.html`];
-  page.setDefaultTimeout(0);
   const settings = { authority: `${login()}/main`, client_id: 'any', redirect_uri: home, post_logout_redirect_uri: `${home}?out`, loadUserInfo: true };
   async function load() {
     await page.addScriptTag({ path: join(import.meta.dirname, '../node_modules/oidc-client-ts/dist/browser/oidc-client-ts.min.js') });
