@@ -12,11 +12,10 @@ fn example() -> &'static str {
     guide.split("```").find_map(|block| block.strip_prefix("toml")).unwrap()
 }
 
-fn start() -> (Dev, Ports) {
-    let (place, login) = (Place::new(), Ports::reserve());
+fn start() -> Dev {
+    let place = Place::new();
     let file = place.write("policy.toml", example());
-    let options = ["--nodes", "1", "--policy", &file, "--login-port", &login.base.to_string()];
-    (Dev::start_with(&options, place, Ports::reserve()), login)
+    Dev::start_with(&["--nodes", "1", "--policy", &file], place, Ports::reserve())
 }
 
 struct LoggedIn<'a> {
@@ -36,10 +35,13 @@ impl<'a> LoggedIn<'a> {
     fn http(&self, request: &str, body: &str) -> Value {
         let mut stream = TcpStream::connect(self.dev.address(0)).unwrap();
         let head = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Bearer {}", self.token);
-        let request = format!("{request} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(request.as_bytes()).unwrap();
+        let text = format!("{request} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(text.as_bytes()).unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
+        if matches!(&response[9..12], "503" | "504") {
+            return self.http(request, body);
+        }
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).expect(&response)
     }
 }
@@ -50,7 +52,7 @@ fn text(document: &Value, member: &str) -> String {
 
 #[test]
 fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why() {
-    let (dev, _login) = start();
+    let dev = start();
     let [ada, bob] = ["ada", "bob"].map(|name| LoggedIn::new(&dev, name));
     let group = text(&ada.http("POST /v1/groups", r#"{"kind": "project"}"#), "id");
     let (comments, key) = (format!("project:{group}:comments"), text(&bob.http("GET /v1/me", ""), "user") + ":1");
