@@ -435,7 +435,9 @@ fn limit_words(limit: &str) -> (&'static str, &'static str) {
 }
 
 fn explain_grant(grant: &str) -> String {
-    grant.split_once(KEYS_MARK).map_or_else(
+    // `split_once` would add 3 KB to the browser client.
+    let parts = grant.bytes().position(|byte| byte == b' ').and_then(|at| grant.split_at_checked(at));
+    parts.and_then(|(scope, rest)| Some((scope, rest.strip_prefix(KEYS_MARK)?))).map_or_else(
         || format!("the grant {grant} is needed"),
         |(scope, prefix)| format!("for {scope}, the key must begin with `{prefix}`"),
     )
