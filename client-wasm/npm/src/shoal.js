@@ -397,6 +397,8 @@ export class Shoal extends Observable {
       this.#offerToken();
     } else if (type === 'dismissed') {
       this.close();
+      // This tab may have saved something since the logout.
+      remember(`${this.#name}/saved`);
     } else if (type === 'responded') {
       this.#responded(message);
     } else if (type === 'refused') {

@@ -296,7 +296,7 @@ test('a logout ends the other tabs of the account as well', async () => {
   await first.evaluate(() => shoal.logout());
   await until(second, () => shoal.status.state, 'closed');
   const left = async () => [(await indexedDB.databases()).length, localStorage.length];
-  assert.deepEqual(await first.evaluate(left), [0, 0]);
+  await until(second, left, [0, 0]);
 });
 
 test('a write is acknowledged, even if the tab that took it over never reported it', async () => {
