@@ -28,10 +28,10 @@ use shoal_protocol::peer::LinkStream;
 use shoal_storage::table::Table;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use super::load::{Load, RemoteKind};
 use crate::config::limits::LinkLimits;
+use crate::limits::time_shares::unless_stalled;
 
 /// The writing side of one connection.
 pub(crate) struct Outbox {
@@ -450,13 +450,14 @@ impl Outbox {
         let ms = self.limits.stalled_ms_max;
         let patience = Duration::from_millis(ms as u64);
         while !chunk.is_empty() {
-            let written = timeout(patience, writer.write(chunk)).await.map_err(|_| LinkEnd::StalledReader { ms })??;
+            let written =
+                unless_stalled(patience, writer.write(chunk)).await.ok_or(LinkEnd::StalledReader { ms })??;
             if written == 0 {
                 return Err(LinkEnd::Failed(io::ErrorKind::WriteZero.into()));
             }
             chunk = &chunk[written..];
         }
-        timeout(patience, writer.flush()).await.map_err(|_| LinkEnd::StalledReader { ms })??;
+        unless_stalled(patience, writer.flush()).await.ok_or(LinkEnd::StalledReader { ms })??;
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ use shoal_protocol::id::Tenant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{spawn_local, yield_now};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::connection_limit::ClientKey;
 
@@ -226,6 +226,20 @@ pub(crate) async fn step() {
     poll_fn(|_| poll_step()).await;
 }
 
+/// Returns `None` if `work` is still pending after `patience`, unless it only waits for a step. That wait is the node's
+/// doing, and no reason to end a client's connection.
+pub(crate) async fn unless_stalled<T>(patience: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    if let Ok(result) = timeout(patience, &mut work).await {
+        return Some(result);
+    }
+    poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(result) => Poll::Ready(Some(result)),
+        Poll::Pending => poll_step().map(|()| None),
+    })
+    .await
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for Stepped<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(poll_step());
@@ -319,6 +333,20 @@ mod tests {
         };
         shares.charge(|| principal("ada"), pin!(modest)).await;
         count.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_for_a_step_is_no_stall() {
+        let delayed = || async {
+            spend(SPENT_MAX);
+            step().await;
+        };
+        let task = async {
+            assert!(timeout(Duration::ZERO, delayed()).await.is_err());
+            assert_eq!(unless_stalled(Duration::ZERO, delayed()).await, Some(()));
+            assert_eq!(unless_stalled(Duration::ZERO, std::future::pending::<()>()).await, None);
+        };
+        LocalSet::new().run_until(async { TimeShares::start().charge(|| principal("ada"), pin!(task)).await }).await;
     }
 
     #[tokio::test(start_paused = true)]
