@@ -23,7 +23,7 @@ pub(crate) use self::template::{Bindings, Template};
 use crate::access::{Grant, GroupStanding, TenantLimits};
 use crate::address::KeyspaceName;
 
-/// A valid policy. The default one admits nobody.
+/// A valid policy. The default one admits no caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     file: PolicyFile,

@@ -68,7 +68,7 @@ impl Principal {
     pub fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
         let rights = &self.rights;
         match request {
-            // Anybody can be a user or anonymous. These requests describe the nodes, and most make all of them work.
+            // Users and anonymous callers are untrusted. These requests describe the nodes, and most load them all.
             ClientRequest::Cluster(ClusterRequest::Status | ClusterRequest::Explain { .. })
             | ClientRequest::Keyspace(KeyspaceRequest::Indexes { request: IndexRequest::List, .. })
                 if rights.policy().is_some() =>
