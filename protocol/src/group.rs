@@ -70,7 +70,7 @@ pub enum GroupChange {
         /// The new role.
         role: String,
     },
-    /// Remove a member.
+    /// Remove a member. This ends the invitations that demand no address, unless the caller removes itself.
     Remove(UserId),
     /// Remove the caller.
     Leave,

@@ -211,6 +211,7 @@ export interface Groups {
   accept(code: string): Promise<Membership>;
   show(group: string): Promise<Group>;
   setRole(group: string, user: string, role: string): Promise<void>;
+  /** Also ends the invitations without `email`, because the member may know their codes. */
   remove(group: string, user: string): Promise<void>;
   leave(group: string): Promise<void>;
   withdraw(group: string, invitation: string): Promise<void>;

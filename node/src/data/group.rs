@@ -50,7 +50,7 @@ pub(crate) enum Command {
         /// The new role.
         role: String,
     },
-    /// Remove a member. One admin must stay.
+    /// Remove a member, and end the invitations without an address. One admin must stay.
     Remove {
         /// The id of the group.
         group: GroupId,

@@ -139,6 +139,8 @@ pub enum Rule {
     ProposersCheckRoles,
     /// The invitations of a former admin end.
     InvitationsEndWithAdmins,
+    /// The removal of a member ends the invitations that demand no address.
+    RemovalsEndLinks,
     /// An invitation admits one user, once.
     InvitationsAreUsedUp,
     /// An invitation admits no user after its end.

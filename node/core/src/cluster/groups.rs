@@ -86,7 +86,12 @@ impl GroupEdit<'_> {
             GroupChange::SetRole { user, role } => {
                 members.get_mut(user).ok_or(GroupRefusal::UnknownMember)?.role.clone_from(role);
             }
-            GroupChange::Remove(user) => _ = members.remove(user),
+            GroupChange::Remove(user) => {
+                // The member may have seen any link, and could use it with another account.
+                if members.remove(user).is_some() && self.by != Some(*user) && !Rule::RemovalsEndLinks.is_broken() {
+                    invitations.retain(|_, open| open.email.is_some());
+                }
+            }
             GroupChange::Leave => _ = members.remove(&self.by.ok_or(GroupRefusal::UnknownMember)?),
             GroupChange::Publish(is_on) => *is_public = *is_on,
             GroupChange::Delete => {

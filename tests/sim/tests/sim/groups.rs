@@ -184,6 +184,23 @@ fn a_former_admin_neither_invites_nor_uses_its_old_links() {
 }
 
 #[test]
+fn a_removed_member_does_not_return_by_a_spare_link() {
+    play(&[Rule::RemovalsEndLinks], |teams| {
+        let group = teams.project(&[(BOB, "viewer"), (EVE, "viewer")]);
+        let (spare, addressed) = (teams.invite(ADA, group, "editor"), teams.secret());
+        let email = Some("bob@example.com".into());
+        let invite = Invite { invitation: addressed.id(), role: "viewer".into(), email, expires_in_s: 60 };
+        expect(teams, ADA, change(group, invite), "ok")?;
+        expect(teams, BOB, change(group, Remove(user_id(BOB))), "ok")?;
+        same(show(teams, ADA, group).invitations.len(), 2)?;
+
+        expect(teams, ADA, change(group, Remove(user_id(EVE))), "ok")?;
+        expect(teams, EVE, change(group, Accept(spare)), "invitation_invalid")?;
+        expect(teams, BOB, change(group, Accept(addressed)), "ok")
+    });
+}
+
+#[test]
 fn a_link_admits_one_user_once_before_its_end_and_with_its_address() {
     play(&[Rule::InvitationsAreUsedUp, Rule::InvitationsExpire, Rule::InvitationsCheckAddresses], |teams| {
         let group = teams.project(&[]);

@@ -159,6 +159,12 @@ impl Guest {
                 self.idempotency_key = Some(idempotency_key);
                 return;
             }
+            // The removal of another guest has ended the link.
+            Err(error) if error.code() == "invitation_invalid" => {
+                (self.secret, self.change, self.idempotency_key) = (secret, invitation(secret, "editor"), None);
+                self.known = Some((false, world.now));
+                return;
+            }
             Err(error) if error.is_retryable() => return world.count("changes of groups repeated"),
             Err(error) => return world.find("groups", format!("{:?} is refused: {error}", self.change)),
         }
