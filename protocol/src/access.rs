@@ -2,8 +2,8 @@
 //!
 //! Shape: a *grant* is a right to a part of the data, as text for example `write:app/user:ada`. A
 //! *credential* has a name, a proof and its grants. The proof of a token is its hash. A signing key signs
-//! tokens for users, which can have at most the grants of the key. `admin` includes `write`, and `write`
-//! includes `read`.
+//! tokens for users, which can have at most the grants of the key. Each of the rights `read`, `delete`,
+//! `write` and `admin` includes the ones before it.
 //! Source: docs/design/security.md#access.
 //! Invariant: nothing here is secret; the text of a token is known only to its owner.
 
@@ -29,6 +29,8 @@ use crate::time::WallTime;
 pub enum Right {
     /// Read data.
     Read,
+    /// Delete data, and add none.
+    Delete,
     /// Write data.
     Write,
     /// Change and drop keyspaces. On `*`, also create them and administer the cluster.
@@ -39,6 +41,7 @@ impl Right {
     const fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
+            Self::Delete => "delete",
             Self::Write => "write",
             Self::Admin => "admin",
         }
@@ -51,7 +54,8 @@ impl Right {
 /// addresses; the keyspace `*` means all keyspaces. A grant for a collection includes other collections with
 /// the same first segments: `user:ada` includes `user:ada:lists` and `user:ada/lists`, but not `user:adam`.
 ///
-/// A `write` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and still reads all.
+/// A `write` grant can end in ` keys=PREFIX`. It then writes only the keys with that prefix, and none below a collection
+/// that it names. It still reads all.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
@@ -64,7 +68,7 @@ pub struct Grant {
 /// The text is not a valid grant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid grant `{text}`: expected read, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
+    "invalid grant `{text}`: expected read, delete, write or admin, then `:` and `*`, KEYSPACE or KEYSPACE/COLLECTION; \
      ` keys=PREFIX` can follow a write to a keyspace or a collection"
 )]
 pub struct GrantError {
@@ -100,10 +104,12 @@ impl Grant {
     /// Returns whether this grant allows an action.
     #[must_use]
     pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
+        let owned = self.keys().filter(|_| right != Right::Read);
+        let reaches = |whole: &[u8], part: &[u8]| if owned.is_some() { whole == part } else { is_within(whole, part) };
         right <= self.right
             && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
-            && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| is_within(whole, part)))
-            && self.keys().is_none_or(|prefix| right == Right::Read || key.is_some_and(|key| key.starts_with(prefix)))
+            && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
+            && owned.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)))
     }
 }
 
@@ -118,7 +124,7 @@ impl FromStr for Grant {
     fn from_str(text: &str) -> Result<Self, GrantError> {
         let wrong = || GrantError { text: text.into() };
         let (right, part) = text.split_once(':').ok_or_else(wrong)?;
-        let rights = [Right::Read, Right::Write, Right::Admin];
+        let rights = [Right::Read, Right::Delete, Right::Write, Right::Admin];
         let right = rights.into_iter().find(|known| known.name() == right).ok_or_else(wrong)?;
         let (part, keys) = part.split_once(KEYS_MARK).map_or((part, None), |(part, keys)| (part, Some(keys)));
         let keys = keys.map(|encoded| Bytes::from(decode_part(encoded)));
@@ -349,7 +355,11 @@ mod tests {
             ("write:app/user:ada", "write:app/user", false),
             ("write:app/c", "write:app/c keys=ada:", true),
             ("write:app/c keys=ada:", "read:app/c", true),
-            ("write:app/c keys=ada:", "write:app/c:d keys=ada:1", true),
+            ("write:app/c keys=ada:", "write:app/c keys=ada:1", true),
+            ("write:app/c keys=ada:", "write:app/c:d keys=ada:", false),
+            ("write:app/c keys=ada:", "delete:app/c", false),
+            ("write:app/c", "delete:app/c:d", true),
+            ("delete:app/c", "write:app/c keys=ada:", false),
             ("write:app/c keys=ada:", "write:app/c keys=ada", false),
             ("write:app/c keys=ada:", "write:app/c", false),
         ];

@@ -222,3 +222,12 @@ chapter('queued writes wait for their own account while another one is used', as
   wanted.comments.push('Ada', 'Thanks');
   await agree(ada, adaToo, ben, cy);
 });
+
+chapter('an admin erases the comments and votes of a former member', async () => {
+  await adaToo.click('members');
+  await adaToo.click('Remove', 'Ben');
+  await adaToo.click('Erase', 'Ben');
+  await adaToo.click('issues');
+  Object.assign(wanted, { comments: ['Ada', 'On it', 'Ada', 'Thanks'], votes: '2' });
+  await agree(ada, adaToo, cy);
+});

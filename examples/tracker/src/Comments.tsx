@@ -4,7 +4,7 @@ import { Person } from './Person';
 import { Form, Time } from './ui';
 
 export function Comments({ project, issue }: { project: Project; issue: string }) {
-  const { comments, me, canEdit } = project;
+  const { comments, me, canEdit, isAdmin } = project;
   const rows = useShoal(comments.live({ where: { issue }, order: 'created' }));
   const add = (text: string) =>
     comments.insert({ id: `${me}:${crypto.randomUUID()}`, issue, text, created: Date.now() });
@@ -17,7 +17,7 @@ export function Comments({ project, issue }: { project: Project; issue: string }
           <div className="row">
             <Person project={project} user={ownerOf(id)} />
             <Time ms={created} />
-            {canEdit && ownerOf(id) === me && (
+            {canEdit && (isAdmin || ownerOf(id) === me) && (
               <button className="quiet" onClick={() => comments.delete(id)}>Delete</button>
             )}
           </div>

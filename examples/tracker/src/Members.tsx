@@ -4,7 +4,7 @@ import { useEffect, useState } from 'react';
 import type { Group } from 'shoal-client';
 import { useShoal } from 'shoal-client/react';
 import { db } from './db';
-import { type Project, ROLES } from './model';
+import { ownerOf, type Project, ROLES } from './model';
 import { Person } from './Person';
 import { linkTo, Message, Select, Time } from './ui';
 
@@ -21,7 +21,7 @@ export function Members({ project }: { project: Project }) {
   }, [id, isOnline, isAdmin, people.length]);
 
   const setRole = (user: string, role: string) => db.groups.setRole(id, user, role).then(reload);
-  const remove = (user: string) => confirm('Remove this member?') && db.groups.remove(id, user).then(reload);
+  const remove = (user: string) => confirm('Remove this member, and end all open links?') && db.groups.remove(id, user).then(reload);
   const leave = () => confirm('Leave this project?') && db.groups.leave(id);
 
   if (!group) return <Message title={isOnline ? 'Loading…' : 'Members are shown when you are online'} />;
@@ -41,7 +41,40 @@ export function Members({ project }: { project: Project }) {
         ))}
       </ul>
       {isAdmin && <Invitations group={group} reload={reload} />}
+      {isAdmin && <FormerMembers project={project} group={group} />}
     </fieldset>
+  );
+}
+
+// Returns the keys of all documents, valid or not.
+function useKeys({ path }: { path: string }) {
+  const source = db.collection(path);
+  return useShoal(source.live()).map(({ key }) => ({ source, key }));
+}
+
+// Owned keys outlast a membership, and count toward the project's quota.
+function FormerMembers({ project, group }: { project: Project; group: Group }) {
+  const entries = [...useKeys(project.comments), ...useKeys(project.votes), ...useKeys(project.people)];
+  const users = new Set(entries.map(({ key }) => ownerOf(key)));
+  for (const { user } of group.members) users.delete(user);
+
+  async function erase(user: string) {
+    if (!confirm('Delete all comments and votes of this person?')) return;
+    for (const { source, key } of entries) if (ownerOf(key) === user) await source.delete(key);
+  }
+
+  return users.size > 0 && (
+    <>
+      <h3>Former members</h3>
+      <ul className="list">
+        {[...users].map((user) => (
+          <li key={user}>
+            <Person project={project} user={user} />
+            <button className="quiet" onClick={() => erase(user)}>Erase</button>
+          </li>
+        ))}
+      </ul>
+    </>
   );
 }
 

@@ -131,20 +131,23 @@ async fn check(token: &str, address: &str, connect: &Connect, out: &mut Output) 
     }
     let action = |right| Action { right, keyspace, collection: collection.as_deref(), key: key.as_deref() };
     let read = explain(&client, &rights, action(Right::Read)).await?;
+    let delete = explain(&client, &rights, action(Right::Delete)).await?;
     let write = explain(&client, &rights, action(Right::Write)).await?;
 
     if out.is_json() {
         let caller = shoal_server::json::reports::caller(&rights.describe());
-        return out.document(&json!({ "caller": caller, "read": read, "write": write }));
+        return out.document(&json!({ "caller": caller, "read": read, "delete": delete, "write": write }));
     }
     if let Some(user) = rights.user() {
         out.line(format_args!("user    {} of the issuer `{}`", user.id, user.issuer))?;
         out.line(format_args!("e-mail  {}", user.email.as_deref().unwrap_or("none that is verified")))?;
     }
     rights.describe().grants.iter().try_for_each(|grant| out.line(format_args!("grant   {grant}")))?;
-    [("read", read), ("write", write)].iter().try_for_each(|(right, ExplainedVerdict { allowed, reason })| {
-        out.line(format_args!("{right:8}{}: {reason}", if *allowed { "allowed" } else { "refused" }))
-    })
+    [("read", read), ("delete", delete), ("write", write)].iter().try_for_each(
+        |(right, ExplainedVerdict { allowed, reason })| {
+            out.line(format_args!("{right:8}{}: {reason}", if *allowed { "allowed" } else { "refused" }))
+        },
+    )
 }
 
 async fn rights_of(token: &str, policy: &Arc<Policy>, connect: &Connect) -> Result<Rights, Failure> {
@@ -195,7 +198,7 @@ fn why_forbidden(rights: &Rights, action: Action<'_>) -> String {
     };
     let is_near = |grant: &&Grant| grant.keys().is_some() && grant.allows(read);
     match widest.describe().grants.iter().find(is_near) {
-        Some(grant) => format!("`{grant}` covers only the keys with that prefix"),
+        Some(grant) => format!("`{grant}` covers only the keys with that prefix, in exactly that collection"),
         None => "no grant covers this address, in any role that the caller can have".into(),
     }
 }

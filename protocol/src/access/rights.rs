@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Grant, Right};
 use crate::address::{KEYSPACE_BYTES_MAX, KeyspaceName};
+use crate::client::{DataRequest, Subject};
 use crate::error::RequestError;
 use crate::policy::{Bindings, Claims, GroupId, Policy, User};
 
@@ -129,6 +130,18 @@ impl Rights {
         CallerInfo { user: self.user().cloned(), grants }
     }
 
+    /// Returns the action for a request, given the name of its keyspace. To recognize a delete, a node must decode it. So that
+    /// counts as a write, unless the caller can have the right `delete`.
+    #[must_use]
+    pub fn action<'a>(&self, request: &'a DataRequest, keyspace: &'a KeyspaceName) -> Action<'a> {
+        let Subject { right, collection, key, .. } = request.subject();
+        let has_role = |policy: &Policy| policy.group_templates(true).any(|one| one.right == Right::Delete);
+        let is_delete = right == Right::Write
+            && (self.any(|grant| grant.right == Right::Delete) || self.policy().is_some_and(has_role))
+            && request.is_delete();
+        Action { right: if is_delete { Right::Delete } else { right }, keyspace, collection, key }
+    }
+
     /// Decides an action as far as that is possible without a group.
     #[must_use]
     pub fn decide(&self, action: Action<'_>) -> Verdict<'_> {
@@ -194,12 +207,14 @@ impl Rights {
         let (read, user) = (Action { right: Right::Read, ..action }, self.user().map(|user| user.id));
         let own =
             self.0.as_ref()?.grants.iter().filter(|grant| grant.allows(read)).find_map(|grant| grant.keys.clone());
-        own.or_else(|| {
+        let prefix = own.or_else(|| {
             self.policy()?.group_templates(user.is_some()).find_map(|template| {
                 let (_, group) = template.group_allowing(read, user)?;
                 template.grant(Bindings { user, group: Some(group), claim: None })?.keys
             })
-        })
+        });
+        // Below the granted collection, the right prefix does not help.
+        prefix.filter(|prefix| self.decide(Action { key: Some(prefix), ..action }) != Verdict::Forbidden)
     }
 
     /// Checks a right to all keys of a collection; `None` stands for the whole keyspace.

@@ -3,17 +3,18 @@
 use bytes::Bytes;
 
 use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, Scan, ScanScope};
-use crate::access::{Action, Right};
-use crate::address::{KeyspaceName, Place};
+use crate::access::Right;
+use crate::address::Place;
 use crate::causality::{Context, EncodedContext};
+use crate::conditional::Change;
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
-use crate::object::Object;
+use crate::object::{Object, Operation};
 
 /// The part of the data that a request concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subject<'a> {
-    /// The right that the client needs.
+    /// `Read` or `Write`.
     pub right: Right,
     /// The keyspace.
     pub keyspace: KeyspaceId,
@@ -21,14 +22,6 @@ pub struct Subject<'a> {
     pub collection: Option<&'a [u8]>,
     /// The key; `None` for all keys.
     pub key: Option<&'a [u8]>,
-}
-
-impl<'a> Subject<'a> {
-    /// Returns the action that rights must allow, given the name of the keyspace.
-    #[must_use]
-    pub const fn action(self, keyspace: &'a KeyspaceName) -> Action<'a> {
-        Action { right: self.right, keyspace, collection: self.collection, key: self.key }
-    }
 }
 
 impl ClientRequest {
@@ -97,6 +90,23 @@ impl DataRequest {
             Self::Backup(_) | Self::Find(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]
             Self::GetPart(get, _) => bytes_of(get.min_ctx.as_slice()),
+        }
+    }
+
+    /// Returns whether the request deletes a key. A delta can also remove only a part of it.
+    pub(crate) fn is_delete(&self) -> bool {
+        match self {
+            Self::Write(write) => !brings_content(&write.delta),
+            Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
+            Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
+            // A fencing token would stay, and refuse the owner's writes.
+            Self::Propose(proposal) => proposal
+                .write
+                .as_ref()
+                .is_some_and(|one| matches!(one.change, Change::Delete { .. }) && one.fence.is_none()),
+            Self::Get(_) | Self::Scan(_) | Self::Watch(_) => false,
+            #[cfg(any(not(target_family = "wasm"), feature = "node"))]
+            Self::Backup(_) | Self::Find(_) | Self::GetPart(..) => false,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KeyspaceName};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
-    right: Right,
+    pub(crate) right: Right,
     pub(crate) keyspace: KeyspaceName,
     /// Empty for the whole keyspace.
     segments: Vec<TemplateSegment>,
@@ -53,11 +53,12 @@ impl Template {
             return Err("write `keys=` instead of `key=`".into());
         }
         let (right, scope) = match text.split_once(':') {
-            Some(("read", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
+            Some(("read" | "delete", _)) if keys.is_some() => return Err("`keys=` limits only writes".into()),
             Some(("read", scope)) => (Right::Read, scope),
+            Some(("delete", scope)) => (Right::Delete, scope),
             Some(("write", scope)) => (Right::Write, scope),
             Some(("admin", _)) => return Err("a policy cannot grant `admin`; create a token for that".into()),
-            _ => return Err("a grant begins with `read:` or `write:`".into()),
+            _ => return Err("a grant begins with `read:`, `delete:` or `write:`".into()),
         };
         let (keyspace, collection) = scope.split_once('/').map_or((scope, None), |(name, rest)| (name, Some(rest)));
         if keyspace == "*" {
@@ -134,7 +135,8 @@ impl Template {
         if action.right > self.right || *action.keyspace != self.keyspace {
             return None;
         }
-        if let Some((before, after)) = self.keys.as_ref().filter(|_| action.right != Right::Read) {
+        let owned = self.keys.as_ref().filter(|_| action.right != Right::Read);
+        if let Some((before, after)) = owned {
             strip_user(action.key?.strip_prefix(before.as_bytes())?, user)?.strip_prefix(after.as_bytes())?;
         }
 
@@ -154,7 +156,7 @@ impl Template {
                 TemplateSegment::Claim { .. } => return None,
             };
         }
-        found.filter(|_| is_within(b"", rest))
+        found.filter(|_| if owned.is_some() { rest.is_empty() } else { is_within(b"", rest) })
     }
 
     /// Returns whether some collection fits both templates, while one of its segments has two meanings.

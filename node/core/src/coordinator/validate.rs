@@ -52,7 +52,7 @@ pub(crate) fn permit(
     if is_allowed_by_group {
         return Ok(());
     }
-    rights.permit(subject.action(&keyspace(around, subject.keyspace)?.name))
+    rights.permit(rights.action(request, &keyspace(around, subject.keyspace)?.name))
 }
 
 /// Checks the lengths of a collection's name and of a key or key prefix.

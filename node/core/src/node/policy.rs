@@ -127,9 +127,13 @@ mod tests {
 
         assert_eq!(writes.len(), 6);
         rig.is_storing = true;
-        for write in writes {
-            let refusals = callers.each_ref().map(|by| refusal(&mut rig, by, &write));
+        for write in &writes {
+            let refusals = callers.each_ref().map(|by| refusal(&mut rig, by, write));
             assert_eq!(refusals, [None, Some("forbidden"), Some("unauthenticated")], "{write:?}");
+        }
+        let [moderator, ..] = self::callers(&mut rig, "main", "delete:app");
+        for write in &writes {
+            assert_eq!(refusal(&mut rig, &moderator, write), Some("forbidden"), "{write:?}");
         }
     }
 

@@ -27,7 +27,7 @@ impl<T: Copy> Coordinator<T> {
     ) {
         let Some(need) = need_of(around, &call) else { return self.start_or_queue(around, reply, call, out) };
         let (account, deadline) = (call.account.clone(), call.deadline);
-        self.quantum.spend(account.tenant(), 0);
+        self.quantum.spend(account.tenant(), call.request.written_bytes());
         let Some(reservation) = account.reserve(OP_BYTES) else {
             return self.deliver(around, reply, Err(OVERLOADED), out);
         };
@@ -150,8 +150,8 @@ impl<T: Copy> Coordinator<T> {
 
 /// Returns what a request needs of a group; `None` if it is decided without one.
 fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
-    let subject = call.request.subject();
-    let action = subject.action(&around.keyspaces.get(&subject.keyspace)?.name);
+    let keyspace = around.keyspaces.get(&call.request.subject().keyspace)?;
+    let action = call.rights.action(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
     let Verdict::DependsOn { kind, group } = call.rights.decide(action) else { return None };
     Some(GroupNeed {

@@ -42,7 +42,8 @@ impl<'a> LoggedIn<'a> {
         if matches!(&response[9..12], "503" | "504") {
             return self.http(request, body);
         }
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).expect(&response)
+        let body = response.split_once("\r\n\r\n").unwrap().1;
+        if body.is_empty() { Value::Null } else { serde_json::from_str(body).expect(&response) }
     }
 }
 
@@ -72,25 +73,32 @@ fn the_admin_of_a_group_cannot_change_the_comment_of_a_member_and_check_says_why
     explains(&ada.token, "covers only the keys with that prefix");
 
     let forged = r#"{"text": "forged"}"#;
-    for (method, body) in [("PUT", forged), ("PATCH", forged), ("POST", r#"{"counter_add": 1}"#), ("DELETE", "")] {
+    for (method, body) in [("PUT", forged), ("PATCH", forged), ("POST", r#"{"counter_add": 1}"#)] {
         assert_eq!(text(&ada.http(&format!("{method} /v1/data/{at}"), body), "code"), "forbidden", "{method}");
     }
     let batch = ada.http("POST /v1/batch", &json!([{ "at": at, "counter_add": 1 }]).to_string());
     assert!(batch.to_string().contains("forbidden"), "{batch}");
     let record = json!({ "collection": comments, "key": format!("{key}0"), "value": { "json": { "text": "forged" } } });
     let (records, collection) = (dev.place.write("records", &format!("{record}\n")), format!("app/{comments}"));
-    let commands: [&[&str]; 5] = [
-        &["put", "--document", at, forged],
-        &["patch", at, forged],
-        &["del", at],
-        &["clear", &collection, "--yes"],
-        &["import", "app", &records],
-    ];
+    let commands: [&[&str]; 3] =
+        [&["put", "--document", at, forged], &["patch", at, forged], &["import", "app", &records]];
     for command in commands {
         let done = ada.run(command);
         assert!(done.code != Some(0) && done.err.contains("error[forbidden]"), "{command:?}: {done:?}");
     }
     assert!(ada.run(&["get", at]).ok().contains("mine"));
+
+    // Only the admin deletes the comments of others.
+    let adas = &format!("{collection}/{}:1", text(&ada.http("GET /v1/me", ""), "user"));
+    ada.run(&["put", "--document", adas, "{}"]).ok();
+    assert_eq!(text(&bob.http(&format!("DELETE /v1/data/{adas}"), ""), "code"), "forbidden");
+    assert!(bob.run(&["del", adas]).err.contains("error[forbidden]"));
+    explains(&ada.token, "delete  allowed");
+    ada.http(&format!("DELETE /v1/data/{at}"), "");
+    assert!(bob.run(&["get", at]).err.contains("not_found"));
+    bob.run(&["put", "--document", at, r#"{"text": "again"}"#]).ok();
+    ada.run(&["clear", &collection, "--yes"]).ok();
+    assert!(bob.run(&["get", at]).err.contains("not_found"));
 
     let explain = format!("explain/{at}");
     for path in ["status", &explain, "keyspaces/access", "keyspaces/app/indexes", "keyspaces/app/collections"] {
