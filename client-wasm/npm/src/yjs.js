@@ -163,16 +163,30 @@ export class ShoalProvider {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => ((this.#timer = undefined), this.#write()), this.#options.intervalMs);
 
-    // Yjs cannot take an update back, so this edit depends on the discarded ones, too.
-    const listed = new Set(this.#rejected().map(({ key }) => key));
-    const discarded = [...this.#unconfirmed].filter(([key, { isRefused }]) => isRefused && !listed.has(key));
     const update = Y.mergeUpdates(this.#buffer.splice(0));
     const isRun = this.#collection.client.status.state !== 'online' && update.length <= SMALL_BYTES_MAX;
-    const parts = [...discarded.map(([key, { bytes }]) => [key, bytes]), ...(isRun ? [this.#extendRun(update)] : this.#split('u', update))];
-    // A run's update stands for the earlier ones, too.
-    const whole = isRun ? parts.at(-1)[1] : update;
-    for (const [key, bytes] of parts) this.#unconfirmed.set(key, { bytes });
+    const parts = isRun ? [this.#extendRun(update)] : this.#split('u', update);
+    const writes = [...this.#repeatDiscarded(), ...this.#putEdits(parts)];
+    this.#written = Promise.all(writes);
+    this.#written.catch((error) => {
+      if (error.code === 'closed') return;
+      // The next write tries again. A run's update stands for the earlier ones, too.
+      this.#buffer.push(isRun ? parts[0][1] : update);
+      for (const [key] of parts) this.#unconfirmed.delete(key);
+      this.#options.onError(error);
+    });
+    acked(writes).then(() => this.#accepted(), () => {});
+  };
 
+  // Yjs cannot take an update back, so later edits depend on the discarded ones, too.
+  #repeatDiscarded() {
+    const listed = new Set(this.#rejected().map(({ key }) => key));
+    const discarded = [...this.#unconfirmed].filter(([key, { isRefused }]) => isRefused && !listed.has(key));
+    return this.#putEdits(discarded.map(([key, { bytes }]) => [key, bytes]));
+  }
+
+  #putEdits(parts) {
+    for (const [key, bytes] of parts) this.#unconfirmed.set(key, { bytes });
     const writes = this.#put(parts);
     for (const [at, write] of writes.entries()) {
       this.#volatile.set(write, parts[at]);
@@ -183,17 +197,8 @@ export class ShoalProvider {
         code === 'replaced' ? this.#unconfirmed.delete(key) : Object.assign(this.#unconfirmed.get(key) ?? {}, { isRefused: true });
       });
     }
-    this.#written = Promise.all(writes);
-    this.#written.catch((error) => {
-      if (error.code === 'closed') return;
-      // The next write tries again.
-      this.#buffer.push(whole);
-      for (const [key] of parts) this.#unconfirmed.delete(key);
-      for (const [key, part] of discarded) this.#unconfirmed.set(key, part);
-      this.#options.onError(error);
-    });
-    acked(writes).then(() => this.#accepted(), () => {});
-  };
+    return writes;
+  }
 
   // Returns the next key of the run and its value, or the first of a new run.
   #extendRun(update) {
@@ -218,6 +223,7 @@ export class ShoalProvider {
 
   // Does what needs the right to write, which an acknowledged edit has just shown.
   #accepted() {
+    if (!this.#isDestroyed) this.#repeatDiscarded();
     for (const write of this.#rejected()) if (this.#unconfirmed.has(write.key)) this.#retry(write);
     this.#compact().catch((error) => error.code === 'closed' || this.#options.onError(error));
   }

@@ -46,6 +46,8 @@ async function fill({ texts }, name = 'filler') {
   await new Promise((done) => texts.onChanges((_, isComplete) => isComplete && done()));
 }
 
+// Returns a write that is durable at once, and reaches nodes after `promise`.
+const delayed = (promise, put) => Object.assign(Promise.resolve(), { acked: promise.then(() => put().acked) });
 const isSnapshot = (key) => key.startsWith('a/s');
 const compacted = (one) => eventually(async () => (await one.keys()).length < 10 && one.db.status.pending === 0);
 
@@ -192,6 +194,18 @@ test('an edit that fails after it was durable goes with the next one', async (t)
   await ada.type('one');
   isFull = false;
   await ada.type(' two');
+  await (await editor(t, other)).shows('one two');
+});
+
+test('an edit that is discarded while a later one waits follows that one', async (t) => {
+  const [db, other] = await replicas(t);
+  const waiting = [];
+  const intercept = (_, put) => (waiting.length < 2 ? delayed(new Promise((go, refuse) => waiting.push({ go, refuse })), put) : put());
+  const ada = await editor(t, db, { intercept });
+  await ada.type('one');
+  await ada.type(' two');
+  waiting[0].refuse({ code: 'forbidden' });
+  waiting[1].go();
   await (await editor(t, other)).shows('one two');
 });
 
