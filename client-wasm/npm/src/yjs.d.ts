@@ -2,7 +2,7 @@ import type { Doc } from 'yjs';
 import type { Collection, Rejected } from './index.js';
 
 export interface ProviderOptions {
-  /** The first edit after a pause is written at once. Later ones share one key for each interval. Default: 500. */
+  /** The first edit after a pause is written at once. Later ones share one key for each interval, or fewer while nodes delay writes. Default: 500. */
   intervalMs?: number;
   /** Writes nothing. Viewers need this if their editor changes a document by itself, as those for rich text do. */
   readOnly?: boolean;

@@ -4,6 +4,7 @@
 // and random digits. A snapshot is an update that contains others.
 // Without a connection, edits form *runs*, whose ids end in `_0`, `_1` and so on. Each update of a run contains the one before, and
 // replaces it in the browser unless it may have been sent (`parking.js`).
+// With a connection, every write may have been sent. So while nodes delay writes, edits are merged in the stash (`stash.js`) instead.
 // Invariants: a key never gets another value. Compaction deletes a key only after nodes have acknowledged a snapshot, under a new
 // key, that contains it. So compactors need no coordination, and can stop at any point.
 
@@ -17,6 +18,8 @@ const PART_BYTES_MAX = 256 << 10;
 const COMPACTION_COUNT_MIN = 50;
 // A larger update is rewritten only with as many bytes of smaller ones. That bounds write amplification.
 const SMALL_BYTES_MAX = 16 << 10;
+// With this many of its updates pending, a provider writes no small ones by itself. Guess: no healthy node takes that long.
+const PENDING_COUNT_MAX = 16;
 // The last events of a page. Neither comes in all cases.
 const LEAVING = ['pagehide', 'visibilitychange'];
 
@@ -35,6 +38,9 @@ export class ShoalProvider {
   #buffer = [];
   #timer;
   #written;
+  #pendingCount = 0;
+  // The last copy of the buffer in the stash: `{ update, remove }`.
+  #stashed;
   // The key of the last update of the current run.
   #run;
   // The writes of edits that are not durable yet, with key and value.
@@ -146,7 +152,7 @@ export class ShoalProvider {
   #edited(update) {
     this.#buffer.push(update);
     // Not at once, because a write calls listeners, and the editor is still in its transaction.
-    if (!this.#timer) queueMicrotask(this.#write);
+    if (!this.#timer) queueMicrotask(this.#writeIfDue);
   }
 
   // Buffers what the stored updates lack of the document's earlier content.
@@ -157,25 +163,47 @@ export class ShoalProvider {
     this.#initial = undefined;
   }
 
+  #pause() {
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => ((this.#timer = undefined), this.#writeIfDue()), this.#options.intervalMs);
+  }
+
+  #writeIfDue = () => {
+    if (this.#timer || this.#isDestroyed) return;
+    const { client, path } = this.#collection;
+    if (this.#pendingCount < PENDING_COUNT_MAX || client.status.state !== 'online') return this.#write();
+    if (this.#buffer.every((update) => update === this.#stashed?.update)) return;
+
+    const update = Y.mergeUpdates(this.#buffer);
+    this.#buffer = [update];
+    if (update.length > SMALL_BYTES_MAX) return this.#write();
+    this.#pause();
+    this.#stashed?.remove();
+    const removed = new Promise((remove) => (this.#stashed = { update, remove }));
+    // Under a new key each time, because a tab that opens writes what it finds there.
+    client.stash?.add(path, ...this.#split('u', update)[0], removed);
+  };
+
   #write = () => {
     if (this.#buffer.length === 0) return;
     if (this.#initial) this.#bufferInitial();
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => ((this.#timer = undefined), this.#write()), this.#options.intervalMs);
+    this.#pause();
 
     const update = Y.mergeUpdates(this.#buffer.splice(0));
     const isRun = this.#collection.client.status.state !== 'online' && update.length <= SMALL_BYTES_MAX;
     const parts = isRun ? [this.#extendRun(update)] : this.#split('u', update);
     const writes = [...this.#repeatDiscarded(), ...this.#putEdits(parts)];
     this.#written = Promise.all(writes);
-    this.#written.catch((error) => {
+    this.#written.then(this.#stashed?.remove, (error) => {
       if (error.code === 'closed') return;
       // The next write tries again. A run's update stands for the earlier ones, too.
       this.#buffer.push(isRun ? parts[0][1] : update);
       for (const [key] of parts) this.#unconfirmed.delete(key);
       this.#options.onError(error);
     });
-    acked(writes).then(() => this.#accepted(), () => {});
+    this.#stashed = undefined;
+    this.#pendingCount++;
+    acked(writes).then(() => this.#accepted(), () => {}).finally(() => (this.#pendingCount--, this.#writeIfDue()));
   };
 
   // Yjs cannot take an update back, so later edits depend on the discarded ones, too.

@@ -21,10 +21,10 @@ async function replicas(t) {
   return replicas;
 }
 
-// Opens a document. `intercept(key, put)` runs in place of each put.
+// Opens a document. `intercept(key, put, bytes)` runs in place of each put.
 async function editor(t, db, { name = 'a', doc = new Y.Doc(), intercept = (_, put) => put(), ...options } = {}) {
   const texts = db.collection(`docs/texts:${t.name.replace(/\W/g, '')}`);
-  const register = (key) => ({ value: texts.register(key).value, put: (bytes) => intercept(key, () => texts.register(key).put(bytes)) });
+  const register = (key) => ({ value: texts.register(key).value, put: (bytes) => intercept(key, () => texts.register(key).put(bytes), bytes) });
   const watched = new Proxy(texts, { get: (_, name) => (name === 'register' ? register : (texts[name].bind?.(texts) ?? texts[name])) });
   const [text, errors] = [doc.getText(), []];
   const provider = new ShoalProvider(watched, name, doc, { intervalMs: NEVER_MS, onError: (error) => errors.push(error), ...options });
@@ -107,6 +107,30 @@ test('edits without a connection are each durable, and share few writes', async 
   await db.synced();
   assert.equal((await ada.keys()).length, 3);
   await (await editor(t, other)).shows(ada.text.toString());
+});
+
+test('edits that nodes delay share few writes, and are in the stash until then', async (t) => {
+  const [db, other] = await replicas(t);
+  const [written, stashed] = [[], new Map()];
+  db.stash = { add: (_, key, bytes, write) => (stashed.set(key, bytes), write.then(() => stashed.delete(key))) };
+  let resume;
+  const resumed = new Promise((go) => (resume = go));
+  const ada = await editor(t, db, { intervalMs: 0, intercept: (_, put, bytes) => (written.push(bytes), delayed(resumed, put)) });
+  const recovered = () => {
+    const doc = new Y.Doc();
+    for (const bytes of [...written, ...stashed.values()]) Y.applyUpdate(doc, bytes);
+    return doc.getText().toString();
+  };
+  for (let count = 0; count < 60; count++) {
+    ada.text.insert(ada.text.length, `${count}`.padEnd(500));
+    await eventually(() => recovered() === ada.text.toString());
+  }
+  assert.deepEqual([written.length, stashed.size], [17, 1]);
+
+  // The provider's timer is earlier than this one, so only the acknowledgements can cause the last write.
+  setTimeout(resume, 0);
+  await (await editor(t, other)).shows(ada.text.toString());
+  await eventually(() => stashed.size === 0);
 });
 
 test('a document that is written and cleared without a connection stays cleared', async (t) => {
