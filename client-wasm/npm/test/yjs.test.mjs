@@ -99,7 +99,7 @@ test('edits without a connection are each durable, and share few writes', async 
   const [db, other] = await replicas(t);
   const ada = await editor(t, db);
   await db.offline();
-  for (let count = 0; count < 300; count++) await ada.type(`${count}`.padEnd(100));
+  for (let count = 0; count < 350; count++) await ada.type(`${count}`.padEnd(100));
   ada.provider.destroy();
   assert.deepEqual([db.status.pending, db.outbox.rejected, ada.errors], [3, [], []]);
   assert.equal((await editor(t, db)).text.toString(), ada.text.toString());
