@@ -145,7 +145,8 @@ export class Leader {
   }
 
   #writeOwn(write) {
-    if (this.#detoured.size > 0 || write.replaces || this.#parking.lacks(write.keyspace)) {
+    // An inbox that could not be read may have earlier writes.
+    if (this.#detoured.size > 0 || this.#problems.inbox || write.replaces || this.#parking.lacks(write.keyspace)) {
       this.#detoured.add(write.id);
       return this.#term.post(write).then((hasFailed) => hasFailed && this.#detoured.delete(write.id));
     }
@@ -195,14 +196,13 @@ export class Leader {
   async #takeInbox() {
     if (this.#inbox.isReading) return void (this.#inbox.isReading = 'again');
     this.#inbox.isReading = true;
-    this.#problems.inbox = null;
     const posted = await this.#store.posted(this.#inbox.last).catch(({ message }) => {
       this.#problems.inbox = message;
       clearTimeout(this.#inbox.timer);
       this.#inbox.timer = setTimeout(() => this.#isStopped || this.#takeInbox(), INBOX_PAUSE_MS);
-      return [];
     });
-    for (const [key, record] of posted) {
+    if (posted) this.#problems.inbox = null;
+    for (const [key, record] of posted ?? []) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
       this.#take(key, record);

@@ -20,7 +20,7 @@ function start(t, token, { store = new MemoryStore(), tell = () => {} } = {}) {
     close() {}
   }
   const engine = { tick: () => [], closed: () => [], opened: () => [['welcomed']], wait() {}, keyspaces: () => '[]', lookUp: () => [], time: () => 0, pending: () => 0, failed: () => 0, rejected: () => ['[]'] };
-  const leader = new Leader(engine, store, { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { number: 0, tell });
+  const leader = new Leader(engine, store, { nodes }, { urls: [], webSocket, token: tokensOf({ sub: 'ada' }, token) }, { number: 0, tell, post: (write) => store.post({ write }) });
   leader.start();
   t.after(() => leader.stop());
   const pass = async (seconds) => {
@@ -92,6 +92,17 @@ test('a refused write of another tab is listed, and a refused retry leaves the i
   const post = t.mock.method(MemoryStore.prototype, 'post');
   await leader.receive({ type: 'inbox' });
   assert.deepEqual(post.mock.calls.map(({ arguments: [record, key] }) => [record && record.failure.code, key]), [['not_taken', 7], [false, 8]]);
+});
+
+test('a write does not pass an earlier one in an inbox that could not be read', async (t) => {
+  const [store, written] = [new MemoryStore(), []];
+  await store.post({ write: { id: 1 } });
+  t.mock.method(store, 'posted', () => Promise.reject(new Error('unreadable')), { times: 1 });
+  const [leader, pass, engine] = start(t, undefined, { store });
+  engine.write = (id) => (written.push(id), []);
+  leader.receive({ type: 'write', write: { id: 2 } });
+  await pass(2);
+  assert.deepEqual(written, [1, 2]);
 });
 
 // Another tab holds every lock.
