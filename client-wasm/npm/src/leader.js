@@ -202,10 +202,13 @@ export class Leader {
       this.#inbox.timer = setTimeout(() => this.#isStopped || this.#takeInbox(), INBOX_PAUSE_MS);
     });
     if (posted) this.#problems.inbox = null;
+    const ids = new Set();
     for (const [key, record] of posted ?? []) {
       if (this.#isStopped) return;
       this.#inbox.last = key;
-      this.#take(key, record);
+      // A retry gives its id to the refused record. If both are here, an earlier leading tab has performed it.
+      ids.has(record.write.id) ? this.#parking.set(key) : this.#take(key, record);
+      ids.add(record.write.id);
     }
     const isAgain = this.#inbox.isReading === 'again';
     this.#inbox.isReading = false;

@@ -93,6 +93,22 @@ test('a failed read of the inbox is reported and repeated', async (t) => {
   assert.equal(other.status.problem, null);
 });
 
+test('a retry that waits for its keyspace does not fail when another tab begins to lead', async (t) => {
+  const { store, leader, other } = await twoTabs(t);
+  await assert.rejects(other.collection('late/list', { keep: false }).counter('count').add(1).acked);
+  for (const shoal of [other, leader]) shoal.close();
+  await cluster.run(['keyspace', 'create', 'late', '--conflict', 'siblings']);
+
+  const [offline, next] = [() => new Promise(() => {}), undefined].map((dial) => new Shoal('retry', { urls, webSocket, token: async () => {}, dial }, store));
+  t.after(() => next.close());
+  await next.until(() => next.outbox.rejected.length === 1);
+  const retry = next.outbox.retry(next.outbox.rejected[0].id);
+  await offline.until(() => offline.status.pending === 1);
+  offline.close();
+  await retry.acked;
+  assert.deepEqual([await cluster.run(['counter', 'get', 'late/list/count']), await store.posted(0)], ['1', []]);
+});
+
 test('text that is typed without a connection shows in other tabs, and outlives them', async (t) => {
   const { store, leader, other } = await twoTabs(t);
   const edit = (options) => {
