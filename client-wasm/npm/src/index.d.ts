@@ -26,7 +26,10 @@ export type Element = string | number | bigint | Uint8Array;
 export interface Options {
   /** URLs of some nodes; the client finds the others through them. Default: the server of the page. */
   nodes?: string | URL | (string | URL)[];
-  /** Names the stored data in this browser. Default: the origin of the first node. If that changes, set this to the old one. */
+  /**
+   * Names the stored data in this browser. Only needed if pages of one origin use several clusters: a client that finds the data of
+   * another cluster closes with `config`. Changing the name leaves unsent writes behind; changing `nodes` does not.
+   */
   name?: string;
   /**
    * The user to whom the data belongs: issuer and subject, as in the claims of an ID token. A text is the subject of tokens

@@ -37,6 +37,16 @@ export async function discover(urls, wanted, onOther) {
   }
 }
 
+// Returns true if `urls` lead to the cluster that was at `known`, and false if no node responds. Otherwise fails with
+// `config`. `id` is that cluster's, if it was ever reached.
+export async function isSameCluster(urls, known, id) {
+  const [asked, former] = [urls, known].map((urls) => discover(urls).then(({ cluster }) => cluster, () => {}));
+  const found = await asked;
+  const wanted = (found && id) ?? (await former);
+  if (wanted && found !== wanted) throw new ShoalError('config', `the cluster of the stored data does not respond at ${urls}: open each cluster with another \`name\``);
+  return !!found;
+}
+
 // Returns the addresses of a cluster's nodes.
 export const addresses = (cluster) => cluster.nodes.flatMap(({ websocket }) => websocket.map((url) => url.replace(/^ws/, 'http')));
 

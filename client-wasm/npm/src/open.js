@@ -1,6 +1,6 @@
 // Opens the replica of a browser.
 //
-// Invariant: the name of the store follows from the options alone, so opening needs neither a node nor a token.
+// Invariant: the name of the store follows from `name` and the account alone, so opening needs neither a node nor a token.
 
 import { ShoalError } from './errors.js';
 import { isText } from './json.js';
@@ -11,7 +11,7 @@ import { claims, tokensOf } from './token.js';
 
 export function open(options = {}) {
   const { nodes = globalThis.location?.origin, storage, wasm, signal, transport, webSocket = globalThis.WebSocket } = options;
-  const urls = [nodes].flat().filter(Boolean);
+  const urls = [nodes].flat().filter(Boolean).map((url) => new URL(url).origin);
   if (urls.length === 0) throw new ShoalError('config', 'name a node: open({ nodes: "http://host:7400" })');
   signal?.throwIfAborted();
 
@@ -20,7 +20,8 @@ export function open(options = {}) {
   if (token && given !== null && !sub) throw new ShoalError('config', 'give `account`: { iss, sub }, or null without a user');
 
   // Each account has its own store, so that the next person who uses this browser does not find the data of the last one.
-  const name = `shoal/${JSON.stringify([options.name ?? new URL(urls[0]).origin, iss, sub])}`;
+  // A client in memory must neither use nor delete what is saved beside a store.
+  const name = storage === 'memory' ? 'shoal' : `shoal/${JSON.stringify([options.name, iss, sub])}`;
   const loading = load(wasm);
   // Only the tab that leads needs the module, and reports its failure.
   loading.catch(() => {});

@@ -11,7 +11,7 @@ import { Collection } from './collection.js';
 import { Documents } from './documents.js';
 import { groupsOf } from './groups.js';
 import { Leader, TAB_PROTOCOL } from './leader.js';
-import { addresses } from './link.js';
+import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed, nextTask, notifyNow } from './observable.js';
 import { Outbox } from './outbox.js';
@@ -48,7 +48,7 @@ export class Shoal extends Observable {
   #isTold = false;
   #store;
   #status = { state: 'connecting', auth: 'unknown', user: null, storage: 'ok', node: null, transport: null, pending: 0, problem: null, leads: false, persisted: false, degraded: null };
-  // What is stored beside the replica: `cluster`, `user` and `groups`.
+  // What is stored beside the replica: `cluster`, the `urls` by which pages have named it, `user` and `groups`.
   #saved = { cluster: { nodes: [] } };
   #name;
   #options;
@@ -84,7 +84,6 @@ export class Shoal extends Observable {
     });
     this.groups = this.#groups.groups;
     this.#save();
-    this.#saved.cluster.isStored = true;
     this.#groups.mine.set(this.#saved.groups);
     this.#started = this.#start(store).catch(({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }));
   }
@@ -92,6 +91,13 @@ export class Shoal extends Observable {
   async #start(opening) {
     const store = (this.#store = await opening);
     store.onlost = () => this.abandon({ storage: 'failing', problem: 'the browser has deleted the stored data: reload' });
+    await this.#checkNodes().catch((error) => {
+      console.error(error);
+      store.close();
+      this.#fail(error);
+      for (const write of this.#writes.values()) write.become('failed', error);
+      throw error;
+    });
     const lead = async (term) => {
       try {
         await this.#options.loading;
@@ -113,13 +119,29 @@ export class Shoal extends Observable {
     await this.#tabs.start();
   }
 
+  // Fails if the store belongs to another cluster. This comes before the first write is stored, because any tab may send that.
+  async #checkNodes() {
+    this.#save();
+    const [{ urls }, { urls: known = [], cluster }] = [this.#options, this.#saved];
+    if (this.#hasNewNodes() && !(await isSameCluster(urls, known, cluster.cluster))) return;
+    if (urls.some((url) => !known.includes(url))) this.#save({ urls: [...new Set([...known, ...urls])] });
+    this.#saved.cluster.isStored = true;
+  }
+
+  // Returns whether the store has so far been used with other nodes only.
+  #hasNewNodes() {
+    return this.#saved.urls?.every((url) => !this.#options.urls.includes(url));
+  }
+
   // Takes over what other tabs have saved, and adds `values`.
   #save(values) {
     if (this.isOver) return;
     const place = `${this.#name}/saved`;
     const { cluster, user = null } = Object.assign(this.#saved, JSON.parse(recall(place) ?? null), values);
     if (values && this.#store?.isLasting) remember(place, JSON.stringify(this.#saved));
-    const urls = [...this.#options.urls, ...addresses(cluster)].map((url) => new URL(url).origin);
+    // The stored addresses may be those of a cluster that this page does not mean.
+    if (this.#hasNewNodes()) this.#saved.cluster = { ...cluster, nodes: [] };
+    const urls = [...this.#options.urls, ...addresses(this.#saved.cluster)].map((url) => new URL(url).origin);
     this.http.urls.splice(0, Infinity, ...new Set([...this.http.urls.filter((url) => urls.includes(url)), ...urls]));
     this.#tell({ user });
   }

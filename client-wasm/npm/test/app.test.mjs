@@ -117,8 +117,9 @@ test('keystrokes survive a page that ends before IndexedDB has them', async () =
     IDBDatabase.prototype.transaction = () => ({ objectStore: () => table, commit() {} });
   });
   await page.keyboard.type('abc');
-  // This page has another store, and so leaves the stash alone.
-  await page.goto(new URL('/?nodes=http://127.0.0.1:1', page.url()).href);
+  // This page has no client, and so leaves the stash alone.
+  await page.route('**/blank', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
+  await page.goto(new URL('/blank', page.url()).href);
   await until(page, () => Object.keys(localStorage).filter((key) => key.includes('/stash/')).length, 2);
 
   const next = await editor(context, 'left');

@@ -3,7 +3,7 @@
 import { open } from 'shoal-client';
 import { forgetLogin, profile, token } from './login';
 
-export const db = open({ name: 'tracker', nodes: import.meta.env.VITE_NODES.split(','), account: profile, token });
+export const db = open({ nodes: import.meta.env.VITE_NODES.split(','), account: profile, token });
 
 /** Deletes the user's data from this browser, and forgets the login. */
 export async function signOut() {
