@@ -1,14 +1,35 @@
 // Starts `shoal dev` with the policy of examples/tracker, and builds and serves a copy of that application.
+//
+// If $TRACKER_CONTAINERS names the containers of n1 to n3, the running compose cluster is used instead.
 
-import { execFileSync } from 'node:child_process';
-import { cpSync, mkdirSync, readdirSync, symlinkSync } from 'node:fs';
+import { execFile, execFileSync } from 'node:child_process';
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
+import { promisify } from 'node:util';
 import { Cluster } from '../../client-wasm/npm/test/cluster.mjs';
+import { codeFlow } from '../../client-wasm/npm/test/oidc.mjs';
 
 const EXAMPLE = join(import.meta.dirname, '../../examples/tracker');
+const CONTAINERS = process.env.TRACKER_CONTAINERS?.split(' ');
 
-export const startCluster = () => Cluster.start('--policy', join(EXAMPLE, 'policy.toml'));
+export const startCluster = () => (CONTAINERS ? new ComposeCluster() : Cluster.start('--policy', join(EXAMPLE, 'policy.toml')));
+
+class ComposeCluster extends Cluster {
+  base = 7400;
+  directory = mkdtempSync(join(tmpdir(), 'shoal-tracker-'));
+
+  // Does what `shoal dev token`, `stop` or `start` does.
+  async run([, command, name]) {
+    if (command === 'token') return (await codeFlow(`${this.url(-1)}/main`, [{ name }])).access_token;
+    await promisify(execFile)('docker', [command, CONTAINERS[name.slice(1) - 1]]);
+  }
+
+  stop() {
+    rmSync(this.directory, { recursive: true });
+  }
+}
 
 // Returns the server of the built files. They lie in the directory of the cluster, and are deleted with it.
 export async function serve(cluster) {
