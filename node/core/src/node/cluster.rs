@@ -75,9 +75,26 @@ impl ClusterState {
         }
     }
 
+    /// Derives the rings and the replaced stores from changed metadata. Returns whether the rings are new.
+    ///
+    /// No operation may run before this. It would note the new view, and keep the quorums of the old one.
+    pub(super) fn follow_layouts(&mut self) -> bool {
+        self.replaced = self.metadata.state().replaced();
+        let layouts = self.metadata.layouts();
+        if self.rings.as_ref().is_some_and(|rings| rings.are_of(layouts)) {
+            return false;
+        }
+        let Some(rings) = Rings::new(layouts, self.rings.as_ref()) else { return false };
+        let target = rings.target().layout().id();
+        tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
+        self.rings = Some(rings);
+        true
+    }
+
     /// Returns what coordinator and proposer know; `None` until there is a layout.
     pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
         let (rings, keys) = (self.rings.as_ref()?, self.metadata.keys()?);
+        debug_assert!(rings.are_of(self.metadata.layouts()), "the rings are those of the view");
         Some(ClusterView {
             now,
             clock_ahead_ms: self.peers.clocks.is_off_by_ms().unwrap_or(0),

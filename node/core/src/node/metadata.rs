@@ -20,7 +20,6 @@ use super::indexes::IndexClient;
 use super::work::StepContext;
 use super::{ClientTag, Effect, METADATA_BLOB, Node, PeerTag, SPREADING_BLOB, clients};
 use crate::cluster::metadata::{MetadataEffect, MetadataInput, MetadataRequest, MetadataResponse};
-use crate::cluster::ring::Rings;
 use crate::cluster::{leases, rebalancing};
 use crate::decommission;
 use crate::gc;
@@ -154,7 +153,7 @@ impl Node {
 
     /// Updates everything that follows from the durable cluster metadata.
     pub(super) fn metadata_changed(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.cluster.replaced = self.cluster.metadata.state().replaced();
+        let has_new_rings = self.cluster.follow_layouts();
         self.follow_policy();
         self.follow_clocks(now.instant);
         // No request may be served at a new horizon before the partitions that are behind it are known.
@@ -164,13 +163,7 @@ impl Node {
         self.cells.serve_under(self.cluster.metadata.view(), &mut refusals);
         self.route(StepContext { now, work: refusals, out });
 
-        let layouts = self.cluster.metadata.layouts();
-        if self.cluster.rings.as_ref().is_none_or(|rings| !rings.are_of(layouts))
-            && let Some(rings) = Rings::new(layouts, self.cluster.rings.as_ref())
-        {
-            let target = rings.target().layout().id();
-            tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
-            self.cluster.rings = Some(rings);
+        if has_new_rings {
             self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
             self.run_decommission(now, decommission::Input::Changed, out);
             self.notify_leases(now, leases::Input::Changed, out);

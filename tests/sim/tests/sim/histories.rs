@@ -167,6 +167,12 @@ fn a_keyspace_that_was_shown_survives_the_loss_of_its_creators_disk() {
     play([3_849], MIX);
 }
 
+/// In this history a write waited for its coordinator's disk while two nodes joined, and was acknowledged by the old holders alone.
+#[test]
+fn a_write_that_waits_while_the_layout_changes_needs_the_new_quorum() {
+    play([91], Options { tenants: true, ..MIX });
+}
+
 /// In this history the hints of earlier faults once left no space for those of a write that had to succeed.
 #[test]
 fn old_hints_are_handed_off_before_their_space_is_needed() {
