@@ -65,8 +65,17 @@ impl Sim {
         let weeks = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64 * WORK_DAYS);
         let documents = (0..DOCUMENTS_COUNT).map(|index| self.draw_document(index)).collect();
         let (sessions, in_flight, outbox, reads, searches) = Default::default();
-        let mut application =
-            Application { sim: self, documents, sessions, in_flight, outbox, reads, searches, latest: 0 };
+        let mut application = Application {
+            sim: self,
+            documents,
+            sessions,
+            in_flight,
+            outbox,
+            reads,
+            searches,
+            latest: 0,
+            deadline: DEADLINE,
+        };
         application.work(if has_days { weeks } else { WORK }, STEPS_COUNT);
 
         application.sim.calm();
@@ -117,6 +126,8 @@ struct Application<'a> {
     searches: Vec<Search>,
     /// The document of the last step.
     latest: usize,
+    /// The time that each request has.
+    deadline: Duration,
 }
 
 /// What a response belongs to.
@@ -214,6 +225,7 @@ impl Application<'_> {
         for IndexInfo { index, .. } in built {
             let is_wide = index.spec.across && self.searches_keyspaces();
             let scope = if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
+            self.deadline = if is_wide { WIDE_DEADLINE } else { DEADLINE };
             let order = PATHS.into_iter().find(|path| *path == index.spec.path.to_string());
             let scan = Scan::new(self.sim.history.spaces[space].id, scope, 100);
             let is_used = (0..TRIES_MAX).any(|_| {
@@ -248,7 +260,7 @@ impl Application<'_> {
     }
 
     fn call(&mut self, grant: SessionGrant, request: ClientRequest, awaited: Awaited) {
-        let call = ClientCall { deadline_ms: DEADLINE.as_millis() as u32, request };
+        let call = ClientCall { deadline_ms: self.deadline.as_millis() as u32, request };
         self.post(ClientMessage::Call(grant, Box::new(call)), awaited);
     }
 
@@ -272,7 +284,9 @@ impl Application<'_> {
                 self.on_outcome(attempt, outcome);
             }
         }
-        while let Some((attempt, _)) = self.in_flight.first_key_value().filter(|(_, (at, _))| *at + DEADLINE < until) {
+        while let Some((attempt, _)) =
+            self.in_flight.first_key_value().filter(|(_, (at, _))| *at + self.deadline < until)
+        {
             self.on_outcome(*attempt, Outcome::Lost);
         }
     }
@@ -370,6 +384,8 @@ const DOCUMENTS_COUNT: usize = 24;
 const STEPS_COUNT: u32 = 800;
 const WORK: Duration = Duration::from_secs(20);
 const DEADLINE: Duration = Duration::from_secs(2);
+/// Time for a page of a whole keyspace that must succeed. The slowest simulated store needs 2 s for its 256 lookups alone.
+const WIDE_DEADLINE: Duration = Duration::from_secs(10);
 /// The final errors that a correct application can get for its data.
 const REFUSALS: [&str; 4] = ["session_expired", "not_found", "counter_changed", "superseded"];
 /// Time in which a cluster without faults builds its indexes.
