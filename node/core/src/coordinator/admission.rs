@@ -141,8 +141,13 @@ impl<T: Copy> Coordinator<T> {
                     // The write keeps at least half of the client's time.
                     let deadline = around.now.instant + deadline.since(around.now.instant) / 2;
                     let reply = ReplySlot { origin: Origin::Write(id), caller, reservation: account.reservation() };
-                    let id = self.insert(around, reply, deadline, read);
-                    self.step(around, id, out, Op::start);
+                    match read {
+                        Ok(read) => {
+                            let id = self.insert(around, reply, deadline, read);
+                            self.step(around, id, out, Op::start);
+                        }
+                        Err(error) => self.deliver(around, reply, Err(error), out),
+                    }
                 } else {
                     self.step(around, id, out, Op::start);
                 }

@@ -71,10 +71,11 @@ impl Op {
         }
     }
 
-    /// Returns the read that this operation waits for, if it needs one and enough replicas can be reached.
-    pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Self> {
+    /// Returns the read that this operation waits for, if it needs one, or why that read cannot start.
+    pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Result<Self, RequestError>> {
         let Self::Write(write) = self else { return None };
-        Some(Self::Read(Box::new(Read::partial(around, write.read_before(around)?, write.footprint()).ok()?)))
+        let read = Read::partial(around, write.read_before(around)?, write.footprint());
+        Some(read.map(|read| Self::Read(Box::new(read))))
     }
 
     /// Returns the partition of a read or a write.

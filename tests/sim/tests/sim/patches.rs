@@ -4,9 +4,11 @@ use shoal_core::gc::GcConfig;
 use shoal_protocol::client::KeyspaceSpec;
 use shoal_protocol::document::Document;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::ReplicationClass;
 use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, Patch, Path, Value};
 use shoal_protocol::time::WallTime;
+use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
 
 fn put(path: &[&str], json: &str) -> (Path, Operation) {
@@ -41,6 +43,17 @@ fn every_node_patches_and_replaces_a_document_without_a_context() {
             assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":7},"votes":18}"#, "{name}");
         }
     }
+}
+
+#[test]
+fn a_whole_write_is_refused_if_too_few_replicas_are_alive_for_its_read() {
+    let mut stage = Stage::new(3);
+    let keyspace = stage.create_as("app", KeyspaceSpec { class: ReplicationClass { n: 3, r: 3, w: 1 }, ..USUAL });
+    stage.act(Act::Lose(2));
+    stage.pause(30);
+
+    assert_eq!(stage.operate(0, keyspace, 0, creation()), Err(RequestError::Unavailable { replied: 2, needed: 3 }));
+    assert_eq!(stage.write_through(0, keyspace, 1), Ok(()));
 }
 
 #[test]
