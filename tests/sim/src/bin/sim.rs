@@ -1,7 +1,6 @@
 //! Runs simulated histories. Prints their scenarios, how often which event happened, and every broken rule.
 //!
-//! `sim 0 --count 10000 --mix` takes a night on two cores: it uses all cores, and each history has all kinds of
-//! faults at once.
+//! `sim 0 --count 10000 --mix` uses all cores, and each history has all kinds of faults at once. Build it with `--profile sim`.
 //! The exit code is 0 if no rule was broken, 1 if one was, 2 for wrong usage. The same seed always gives the
 //! same history.
 

@@ -1,6 +1,5 @@
 //! Simulated histories: new ones with a fixed range of seeds, and old ones that once broke a rule.
-//! A night is enough for 10,000 histories with all kinds of faults:
-//! `cargo run --bin sim -- 0 --count 10000 --mix`.
+//! `scripts/test histories` runs many more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
