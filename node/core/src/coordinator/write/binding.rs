@@ -92,8 +92,8 @@ impl Write {
     }
 
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
-    /// But a removal whose client has no capacity for the object has none for its context either. And a patch that needs the
-    /// read goes on only if its client has chosen a weak or a sloppy quorum.
+    /// But a removal whose client has no capacity for the object has none for its context either. And a removal or patch that
+    /// needs the read goes on only if its client has chosen a weak or a sloppy quorum.
     pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
         let Err(error) = self.take_read(cx.around, read) else { return self.start(cx) };
         self.stage = WriteStage::Settled;
@@ -112,7 +112,7 @@ impl Write {
         };
         let mut needs_context = observed.is_none() && removes_seen(operation, conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
-        let needs_read = is_patch && (needs_context || operation.needs_document(conflict));
+        let needs_read = needs_context || is_patch && operation.needs_document(conflict);
         let got = match read {
             Ok(ClientResponse::Got(got)) => got,
             Err(error @ RequestError::Overloaded { .. }) if needs_context => return Err(error),
