@@ -6,7 +6,8 @@ use shoal_sim::cluster::overload::{WORKLOADS, Workload};
 use shoal_testkit::tier;
 
 /// The workloads that lower tiers run, too. They cover each queue, and take little real time.
-const FIRST: [&str; 7] = ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches"];
+const FIRST: [&str; 8] =
+    ["subjects", "two-readers", "large-reads", "two-writers", "batches", "reports", "watches", "hang-ups"];
 /// The most idle time of the workloads that keep no single device 95 % busy; see docs/decisions/0083.
 const UNSATURATED: [(&str, f64); 4] =
     [("merges", 0.2), ("amplified-deletes", 0.15), ("cold-patches", 0.2), ("conditional", 0.2)];

@@ -80,7 +80,8 @@ impl<T> WriteQueue<T> {
     pub(crate) fn passage(&self, store: &Store, incoming: &IncomingRequest<T>) -> Option<Passage> {
         let Some(kind) = WriteKind::of(&incoming.request) else { return Some(Passage::Free) };
         // It has waited for its row since. In the queue, it would be behind later writes of its key.
-        if incoming.is_released && store.pressure() < PRESSURE_CEILING {
+        // But it has taken no room meanwhile, so the whole queue may have been released with it.
+        if incoming.is_released && spares_reserve(store) && store.unsynced_bytes() < 2 * self.window.bytes() {
             return Some(Passage::Released);
         }
         let fills_wal = kind != WriteKind::Immediate && self.window.is_full(store);
@@ -107,11 +108,11 @@ impl<T> WriteQueue<T> {
         }
 
         // Waiting writes take all room that a flush makes, so those that cannot wait get their share of it in advance.
-        // Their debt shrinks by weight as the waiting ones are served. Half of the reserve stays for small writers.
+        // Their debt shrinks by weight as the waiting ones are served.
         let (next, _) = self.waiting.peek().filter(|_| kind == WriteKind::Immediate)?;
         let debt_max = store.reserve_bytes() as u64 / 2 * u64::from(tenant.weight) / u64::from(next.weight.max(1));
         let is_due = self.waiting.debt(tenant).saturating_add(bytes as u64) <= debt_max;
-        (is_due && store.pressure() < PRESSURE_FULL.midpoint(PRESSURE_CEILING)).then_some(Passage::Advance)
+        (is_due && spares_reserve(store)).then_some(Passage::Advance)
     }
 
     /// Lets a write wait, if it can. Refuses writes of the tenant with the most while the queue is too large.
@@ -207,6 +208,11 @@ impl<T: Clone> Replica<T> {
 
 fn has_memory(store: &Store) -> bool {
     store.pressure() < PRESSURE_FULL && !store.is_flush_behind()
+}
+
+/// Returns whether half of the reserve is left for small writers.
+fn spares_reserve(store: &Store) -> bool {
+    store.pressure() < PRESSURE_FULL.midpoint(PRESSURE_CEILING)
 }
 
 const OVERLOADED: Refusal = Refusal::Request(RequestError::overloaded(Resource::Writes));

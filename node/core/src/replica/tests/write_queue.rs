@@ -128,3 +128,19 @@ fn a_released_write_that_waits_for_its_row_keeps_its_turn() {
     assert!(waiting_count > 0 && bench.replica.store.last_appended() > before);
     assert!(bench.replica.writes.take_all().all(|write| matches!(write.request, ReplicaRequest::Apply { .. })));
 }
+
+#[test]
+fn released_writes_whose_rows_were_evicted_leave_room_for_a_small_one() {
+    let mut bench = Bench::with(SMALL);
+    let (tenant, deadline) = (Tenant::of(HOG), bench.now.instant + Duration::from_secs(60));
+    for key in 100..200 {
+        let evicted = IncomingRequest::new(HOG, deadline, PARTITION, Some(tenant), new(place(key), 200_000));
+        bench.replica.writes.push(bench.now.instant, evicted, &mut bench.out);
+    }
+    bench.sync();
+    assert_eq!(bench.replica.parked.len(), 100);
+
+    while !bench.complete(&Object::default()).is_empty() {}
+    assert!(bench.replica.writes.len() > 0 && bench.replica.store.pressure() < PRESSURE_CEILING);
+    assert!(bench.is_written(OTHER, new, 1));
+}
