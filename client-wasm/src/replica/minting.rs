@@ -35,6 +35,9 @@ pub(super) struct StoredIdentity {
     /// session nor `session`, the store is an older copy.
     witnessed: Option<Actor>,
     correction_ms: i64,
+    /// The entry in that witness. If the witness is lost, later ones must still cover it.
+    #[serde(default)]
+    last_entry: EntryId,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +47,7 @@ pub(super) struct Minter {
     is_full: bool,
     witnessed: Option<Actor>,
     /// The outbox entry in the last witness.
-    last_entry: EntryId,
+    pub(super) last_entry: EntryId,
     /// The time of the last node that was connected, minus that of the browser's clock.
     correction_ms: i64,
 }
@@ -61,7 +64,7 @@ impl Minter {
             (Some(_) | None, _) => witness.map(|witness| witness.actor) == stored.witnessed,
         };
         let session = session.filter(|_| is_current);
-        let last_entry = witness.map_or(EntryId(0), |witness| witness.entry);
+        let last_entry = witness.map_or(stored.last_entry, |witness| witness.entry);
         let witnessed = witness.map(|witness| witness.actor);
         let minter = Self { session, is_full: false, witnessed, last_entry, correction_ms: stored.correction_ms };
         let sent_through = witness.map_or(EntryId(u64::MAX), |witness| witness.entry);
@@ -69,8 +72,8 @@ impl Minter {
     }
 
     pub(super) fn stored(&self) -> StoredIdentity {
-        let Self { witnessed, correction_ms, .. } = *self;
-        StoredIdentity { session: self.session.clone().map(Session::suspend), witnessed, correction_ms }
+        let Self { witnessed, correction_ms, last_entry, .. } = *self;
+        StoredIdentity { session: self.session.clone().map(Session::suspend), witnessed, correction_ms, last_entry }
     }
 
     /// Returns the time of the cluster when the browser's clock shows `wall`.

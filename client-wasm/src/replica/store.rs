@@ -17,7 +17,7 @@ use super::journal::{Journal, Record};
 use super::minting::{Minter, StoredIdentity};
 use super::outbox::{Entry, Outbox};
 use super::pages::blob;
-use super::{Blob, Effect, EntryId, Outcome, Replica, StoredRecord, Table, Witness};
+use super::{Blob, Effect, Outcome, Replica, StoredRecord, Table, Witness};
 
 /// Why a store cannot be loaded. Nothing was written to it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +80,7 @@ impl Replica {
         }
 
         let (minter, doubtful) = Minter::load(identity, witness);
-        let outbox = Outbox::load(entries, witness.map_or(EntryId(0), |witness| witness.entry));
+        let outbox = Outbox::load(entries, minter.last_entry);
         let sent = outbox.iter().filter(|(_, entry)| entry.is_bound() || entry.is_sessionless());
         let loaded = outbox.last();
         let mut delivery = Delivery::new(seed, sent.map(|(id, _)| id).collect());

@@ -398,6 +398,20 @@ fn bits(sum: i64) -> Items {
     (0..BITS_MAX).filter(|bit| sum >> (2 * bit) & 1 == 1).collect()
 }
 
+#[test]
+fn no_write_counts_twice_if_the_witness_is_lost_and_the_store_is_later_rolled_back() {
+    let [clear, add] = [Move::Write { key: 8, kind: 0 }, Move::Write { key: 7, kind: 2 }];
+    for back in 1..16 {
+        let mut world = World::new();
+        let restart = Move::Restart { got_through: false, back };
+        for step in [clear, add, Move::Settle, Move::WitnessIsLost, clear, Move::Settle, restart] {
+            world.step(1, step);
+        }
+        world.settle();
+        world.check();
+    }
+}
+
 /// Number of additions to one counter that can be told apart.
 const BITS_MAX: u32 = 31;
 
