@@ -367,13 +367,16 @@ impl ClusterMetadata {
     /// Joins a peer's durable state. `requested_in` is the round of the request that it responds to, if any. Returns
     /// false for malformed bytes.
     fn learn(&mut self, from: NodeId, requested_in: Option<u64>, bytes: &Bytes, out: &mut Vec<MetadataEffect>) -> bool {
-        let state = match MetadataState::decode(bytes) {
-            Ok(state) => state,
+        // Every peer passes a change on, so many states that arrive are already stored here.
+        let decoded = (*bytes != self.copies.bytes).then(|| MetadataState::decode(bytes));
+        let decoded = match decoded.transpose() {
+            Ok(decoded) => decoded,
             Err(error) => {
                 out.push(MetadataEffect::Distrust { node: from, error });
                 return false;
             }
         };
+        let state = decoded.as_ref().unwrap_or(&self.copies.durable);
 
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
             peer.has_responded = true;
@@ -387,14 +390,14 @@ impl ClusterMetadata {
         // A store announces itself in the first state that it stores. So the state's own entry for its sender
         // names the sender's store.
         if let Some(store) = state.incarnation(from) {
-            self.changes.stored(from, store, &state);
-            self.intents.stored(from, store, &state);
+            self.changes.stored(from, store, state);
+            self.intents.stored(from, store, state);
             if let Some(round) = requested_in {
                 self.intents.heard(from, store, round);
             }
         }
 
-        if self.copies.working.join(&state) {
+        if self.copies.working.join(state) {
             self.copies.version += 1;
         }
         let may_teach = state.incarnation(from).is_some() && state.may_teach(from);

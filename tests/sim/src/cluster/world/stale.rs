@@ -154,17 +154,16 @@ impl World {
             return;
         }
         let Some(process) = &self.hosts[node].process else { return };
-        if process.node.status(self.now).serving.is_err() {
+        let incarnation = process.node.incarnation();
+        let is_recognized_copy = is_copy && self.stale.copied != Some(incarnation);
+        if is_recognized_copy || process.node.status(self.now).serving.is_err() {
             return;
         }
 
-        let incarnation = process.node.incarnation();
         if is_copy {
-            if self.stale.copied == Some(incarnation) {
-                self.count("copies taken for their original");
-                self.crash(node);
-                self.hosts[node].is_lost = true;
-            }
+            self.count("copies taken for their original");
+            self.crash(node);
+            self.hosts[node].is_lost = true;
         } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
             && began == Some(incarnation)
             && !witnesses.is_empty()
