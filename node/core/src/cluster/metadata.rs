@@ -170,7 +170,7 @@ impl ClusterMetadata {
             MetadataInput::Persisted { version } => self.persisted(version, out),
             MetadataInput::Change(change) => {
                 let request = change.request;
-                let started = self.changes.begin(now.wall, change, &mut self.copies.working, &mut self.rng);
+                let started = self.changes.begin(now, change, &mut self.copies.working, &mut self.rng);
                 match started {
                     Some(verdict) => out.push(MetadataEffect::Verdict { request, verdict }),
                     None => self.copies.version += 1,
@@ -481,7 +481,7 @@ impl ClusterMetadata {
             || working.rejoin(self.node, self.incarnation, self.met.keys().copied())
             || working.unite()
             || self.joining.advance(now, working, &self.peers)
-            || self.changes.advance(now, working, &mut verdicts)
+            || self.changes.advance(now, working, &self.peers, &mut verdicts)
             || self.intents.advance(now, working, &mut self.peers, &mut intended)
         {
             self.copies.version += 1;

@@ -249,7 +249,7 @@ async fn each_kind_of_error_has_its_own_code() {
     assert_eq!(code(one.register().add_sibling(&large).await), "limit");
     client.drop_keyspace("app").await.unwrap();
     assert_eq!(code(one.read().await), "keyspace_gone");
-    // The drop has waited only for a majority, and any node may serve the next requests.
+    // The drop does not wait long for a slow node, and any node may serve the next requests.
     for index in 0..3 {
         let client = cluster.client_of(index).await.unwrap();
         while client.list_keyspaces().await.unwrap().len() != 1 {}

@@ -7,11 +7,14 @@
 //! it sees an established competitor or an older proposed one; the oldest proposal waits until the others are
 //! gone. Any two majorities share a member, so of two competitors at least one sees the other before it
 //! establishes.
+//! The verdict on a drop or a new setting also waits a short time for the other reachable nodes, because the caller's
+//! next request can go to any of them. A creation need not wait: nodes look up the keyspaces that they do not know.
 //! A change has a deadline, after which the caller is told what is true then.
 //! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one keyspace of a name is established; every change gets exactly one verdict.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::address::KeyspaceName;
@@ -19,9 +22,10 @@ use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumM
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
-use shoal_protocol::time::{Hlc, Instant, WallTime};
+use shoal_protocol::time::{Hlc, Instant, Now};
 
 use super::keyspaces::{KeyspaceRecord, Marker};
+use super::peers::MetadataPeers;
 use super::state::MetadataState;
 
 /// A client's command about a keyspace.
@@ -59,6 +63,8 @@ pub struct KeyspaceCall {
 struct PendingChange {
     request: RequestId,
     deadline: Instant,
+    /// Until this time, which is not after `deadline`, the verdict waits for all reachable nodes.
+    waits_for_all_until: Option<Instant>,
     /// The keyspace when the change began.
     info: KeyspaceInfo,
     step: ChangeStage,
@@ -91,7 +97,12 @@ impl PendingChange {
     }
 
     /// Returns the verdict when there is one. May start the next step in `state`.
-    fn advance(&mut self, now: Instant, state: &mut MetadataState) -> Option<KeyspaceResult> {
+    fn advance(&mut self, now: Instant, state: &mut MetadataState, reachable: &[NodeId]) -> Option<KeyspaceResult> {
+        self.waits_for_all_until.take_if(|until| *until <= now);
+        if self.waits_for_all_until.is_some() && !reachable.iter().all(|node| self.stored.contains_key(node)) {
+            return None;
+        }
+
         let id = self.info.id;
         let (stored, needed) = state.majority(&self.stored);
         let (acked, needed_u8) = (saturating_u8(stored), saturating_u8(needed));
@@ -183,7 +194,7 @@ impl Changes {
     /// Begins a change: alters `state`, or returns the verdict at once.
     pub(super) fn begin(
         &mut self,
-        wall: WallTime,
+        now: Now,
         change: KeyspaceCall,
         state: &mut MetadataState,
         rng: &mut ChaCha8Rng,
@@ -191,7 +202,7 @@ impl Changes {
         if state.formed().is_none() {
             return Some(Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() }));
         }
-        self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(wall);
+        self.hlc = self.hlc.max(state.keyspaces.newest_hlc()).next(now.wall);
         let marker = Marker(self.hlc, self.store);
         let started = match change.command {
             KeyspaceCommand::Create { name, spec } => self.create(name, spec, state, rng),
@@ -202,10 +213,16 @@ impl Changes {
             Err(error) => Some(Err(error)),
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
-                let request = change.request;
-                let deadline = change.deadline;
-                let stored = BTreeMap::new();
-                self.pending.push(PendingChange { request, deadline, info, step, stored, has_response: false });
+                let wait = WAIT_FOR_ALL_MAX.min(change.deadline.since(now.instant) / 2);
+                self.pending.push(PendingChange {
+                    request: change.request,
+                    deadline: change.deadline,
+                    waits_for_all_until: (!matches!(step, ChangeStage::Propose)).then_some(now.instant + wait),
+                    info,
+                    step,
+                    stored: BTreeMap::new(),
+                    has_response: false,
+                });
                 None
             }
         }
@@ -223,6 +240,7 @@ impl Changes {
         &mut self,
         now: Instant,
         state: &mut MetadataState,
+        peers: &MetadataPeers,
         verdicts: &mut Vec<(RequestId, KeyspaceResult)>,
     ) -> bool {
         let left_over = self.left_over(state);
@@ -233,7 +251,8 @@ impl Changes {
             return !left_over.is_empty();
         }
         let before = state.keyspaces.clone();
-        self.pending.retain_mut(|pending| match pending.advance(now, state) {
+        let reachable: Vec<NodeId> = peers.responsive().chain([self.node]).collect();
+        self.pending.retain_mut(|pending| match pending.advance(now, state, &reachable) {
             Some(verdict) => {
                 let is_unknown = matches!(verdict, Err(RequestError::Unknown { .. }));
                 if !std::mem::replace(&mut pending.has_response, true) {
@@ -252,7 +271,8 @@ impl Changes {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pending.iter().filter(|pending| !pending.has_response).map(|pending| pending.deadline).min()
+        let waiting = self.pending.iter().filter(|pending| !pending.has_response);
+        waiting.map(|pending| pending.waits_for_all_until.unwrap_or(pending.deadline)).min()
     }
 
     /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
@@ -266,6 +286,7 @@ impl Changes {
         self.pending.extend(established.map(|info| PendingChange {
             request: RequestId(0),
             deadline: Instant(0),
+            waits_for_all_until: None,
             info,
             step: ChangeStage::Establish,
             stored: BTreeMap::from([(self.node, self.store)]),
@@ -368,5 +389,7 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
     Err(RequestError::BadRequest { reason: reason.into() })
 }
 
+/// Longest delay of a verdict by nodes that the majority does not need. Guess: much longer than a round trip and a sync.
+const WAIT_FOR_ALL_MAX: Duration = Duration::from_secs(1);
 /// The same limit as in the ring.
 const REPLICAS_MAX: u8 = 15;

@@ -84,6 +84,43 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
     assert!(world.metadata(1).state().is_dropped(info.id));
 }
 
+/// Runs until the first node has acknowledged a change, and returns the keyspace in its verdict.
+fn acknowledged(world: &mut World, command: KeyspaceCommand) -> KeyspaceInfo {
+    let request = world.change(0, command);
+    while !world.verdicts.contains_key(&request) {
+        world.run_for(Duration::from_micros(100));
+    }
+    world.verdicts[&request].clone().unwrap()
+}
+
+#[test]
+fn every_reachable_node_shows_an_acknowledged_setting_or_drop() {
+    let mut world = formed_world(1, 5);
+    let shown = |world: &World| [0, 1, 2, 3, 4].map(|node| world.metadata(node).keyspace_by_name(&name("app")));
+    acknowledged(&mut world, create("app"));
+
+    let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(60)) };
+    let changed = acknowledged(&mut world, KeyspaceCommand::Set { name: name("app"), change });
+    assert_eq!(shown(&world)[..], vec![Some(changed); 5]);
+
+    acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+    assert_eq!(shown(&world), [const { None }; 5]);
+}
+
+#[test]
+fn a_silent_node_delays_a_drop_by_a_second_and_an_unreachable_one_does_not() {
+    let seconds_of_drop = |fault: fn(&mut World)| {
+        let mut world = formed_world(1, 3);
+        acknowledged(&mut world, create("app"));
+        fault(&mut world);
+        let began = world.now;
+        acknowledged(&mut world, KeyspaceCommand::Drop { name: name("app") });
+        world.now.since(began).as_secs()
+    };
+    assert_eq!(seconds_of_drop(|world| _ = world.links.remove(&(0, 2))), 1);
+    assert_eq!(seconds_of_drop(|world| world.link(0, 2, false)), 0);
+}
+
 #[test]
 fn a_name_that_a_pending_creation_has_taken_is_not_reported_as_unknown() {
     let mut world = formed_world(1, 3);
