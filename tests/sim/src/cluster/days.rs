@@ -104,7 +104,7 @@ impl Sim {
         };
         let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
         let day = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64);
-        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX;
+        let until = self.world.now.max(self.world.repair_deadline) + day * (u32::from(days) + 2) + ROUND_MAX;
         while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
             if self.world.now > until {
                 self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));

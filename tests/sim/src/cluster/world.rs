@@ -92,6 +92,8 @@ pub struct World {
     exchanges: MutantExchanges,
     /// Whether clients keep their connections open.
     pub calm: bool,
+    /// The latest deadline of a request of repair that was sent during faults. If it was lost, its sender waits until then.
+    pub repair_deadline: Instant,
     pub work: Work,
     stale: Stale,
     /// The number of events from which the history counts as an endless loop.
@@ -213,6 +215,7 @@ impl World {
             shadows: BTreeMap::new(),
             exchanges: MutantExchanges::default(),
             calm: false,
+            repair_deadline: Instant(0),
             work: Work::default(),
             stale: Stale::default(),
             events_max: EVENTS_MAX,

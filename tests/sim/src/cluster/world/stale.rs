@@ -120,7 +120,10 @@ impl World {
     pub(super) fn duplicate(&mut self, node: usize, disk: SimDisk) {
         let Some(duplicate) = self.profile.duplicate_of(node) else { return };
         self.count(if disk.files().is_empty() { "empty duplicates" } else { "copies" });
-        if let Some(original) = &self.hosts[node].process {
+        // Of two processes that are not confirmed yet, either may stay (docs/decisions/0040).
+        if let Some(original) = &self.hosts[node].process
+            && original.node.status(self.now).serving.is_ok()
+        {
             self.stale.originals.entry(node).or_insert(original.node.incarnation());
         }
         self.crash(duplicate);

@@ -164,6 +164,10 @@ impl World {
             _ if is_repair(&call.request) => Some(Talk::Repair),
             _ => None,
         };
+        if talk == Some(Talk::Repair) && !self.calm {
+            let deadline = self.now + Duration::from_millis(call.deadline_ms.into());
+            self.repair_deadline = self.repair_deadline.max(deadline);
+        }
         if talk.is_some() && [from, to].iter().any(|node| self.hosts[*node].hushed == talk) {
             return;
         }
