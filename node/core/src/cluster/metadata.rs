@@ -368,8 +368,7 @@ impl ClusterMetadata {
     /// false for malformed bytes.
     fn learn(&mut self, from: NodeId, requested_in: Option<u64>, bytes: &Bytes, out: &mut Vec<MetadataEffect>) -> bool {
         // Every peer passes a change on, so many states that arrive are already stored here.
-        let decoded = (*bytes != self.copies.bytes).then(|| MetadataState::decode(bytes));
-        let decoded = match decoded.transpose() {
+        let decoded = match (*bytes != self.copies.bytes).then(|| MetadataState::decode(bytes)).transpose() {
             Ok(decoded) => decoded,
             Err(error) => {
                 out.push(MetadataEffect::Distrust { node: from, error });
