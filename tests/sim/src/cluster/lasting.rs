@@ -26,6 +26,10 @@ impl Sim {
     pub(super) fn demand_progress_of_two(&mut self) {
         let third = self.world.dice.index(3);
         self.calm();
+        // A store that has given way to a second process needs both other nodes to catch up.
+        if self.world.has_early_duplicate() && !self.wait_until_serving() {
+            return;
+        }
         if self.world.dice.percent(50) {
             self.run_for(Duration::from_millis(500));
         }

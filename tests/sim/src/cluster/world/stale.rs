@@ -27,6 +27,7 @@ pub(super) struct Stale {
     copied: Option<Actor>,
     /// Nodes with a second process, and their incarnations when that process started.
     originals: BTreeMap<usize, Actor>,
+    has_early_duplicate: bool,
     /// The disks for `Act::Mount`, by machine.
     set_aside: BTreeMap<usize, SimDisk>,
     /// Nodes whose write-ahead logs were deleted.
@@ -120,17 +121,23 @@ impl World {
     pub(super) fn duplicate(&mut self, node: usize, disk: SimDisk) {
         let Some(duplicate) = self.profile.duplicate_of(node) else { return };
         self.count(if disk.files().is_empty() { "empty duplicates" } else { "copies" });
-        // Of two processes that are not confirmed yet, either may stay (docs/decisions/0040).
-        if let Some(original) = &self.hosts[node].process
-            && original.node.status(self.now).serving.is_ok()
-        {
-            self.stale.originals.entry(node).or_insert(original.node.incarnation());
+        if let Some(original) = &self.hosts[node].process {
+            if original.node.status(self.now).serving.is_ok() {
+                self.stale.originals.entry(node).or_insert(original.node.incarnation());
+            } else {
+                self.stale.has_early_duplicate = true;
+            }
         }
         self.crash(duplicate);
         self.hosts[duplicate].disk = disk;
         self.hosts[duplicate].is_lost = false;
         self.stale.copied = None;
         self.boot(duplicate);
+    }
+
+    /// Returns whether a second process has started before the first one served. Then either may stay (docs/decisions/0040).
+    pub const fn has_early_duplicate(&self) -> bool {
+        self.stale.has_early_duplicate
     }
 
     /// Checks the nodes with a second process: the first process must still serve, as the same incarnation.
