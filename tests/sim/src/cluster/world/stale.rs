@@ -156,11 +156,11 @@ impl World {
     }
 
     /// Ends a process that serves from a stale disk if no reachable node could have told it so. Without random
-    /// faults this cannot happen.
+    /// faults this cannot happen to a copy: scripts let nodes stay away only if there is no second process.
     pub(super) fn end_unrecognized(&mut self, node: usize) {
-        let is_copy = self.is_copy(node);
+        let is_copy = self.is_copy(node) && !self.profile.faults.kinds.is_empty();
         let is_restored = self.profile.loser == Some(node) && self.stale.restored.is_some();
-        if self.profile.faults.kinds.is_empty() || !(is_copy || is_restored) {
+        if !(is_copy || is_restored) {
             return;
         }
         let Some(process) = &self.hosts[node].process else { return };
