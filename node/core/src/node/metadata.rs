@@ -165,9 +165,10 @@ impl Node {
 
         if has_new_rings {
             self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
+            // A node that has left must be searching for its rows before it says whether it may stop.
+            self.run_rebalancing(now, rebalancing::Input::LayoutsChanged, out);
             self.run_decommission(now, decommission::Input::Changed, out);
             self.notify_leases(now, leases::Input::Changed, out);
-            self.run_rebalancing(now, rebalancing::Input::LayoutsChanged, out);
             self.prune_pending_handoffs();
         }
 

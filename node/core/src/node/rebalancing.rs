@@ -57,13 +57,13 @@ impl Node {
                     self.notify_rebalancing(cx, rebalancing::Input::PullsWithdrawn);
                 }
                 rebalancing::Effect::Forget(node) => self.gossip(cx.now, GossipInput::Forget(node), cx.out),
-                rebalancing::Effect::ListPartitions => self.list_partitions(cx.out),
+                rebalancing::Effect::ListPartitions => self.list_partitions(cx),
                 rebalancing::Effect::ExchangeLeftovers => {
                     if let Some(held) = self.newly_held() {
                         self.notify_repair(cx, RepairInput::Held(held));
                     }
+                    self.notify_decommission(cx, decommission::Input::Changed);
                 }
-                rebalancing::Effect::LeftoverExchanged => self.notify_decommission(cx, decommission::Input::Changed),
                 rebalancing::Effect::NoteLoss(partitions) => self.refill(cx, &partitions),
                 rebalancing::Effect::Drop(partition) => self.drop_partition(cx, partition),
             }
@@ -85,8 +85,10 @@ impl Node {
         is_searching || !self.rebalancing.unsynced_leftovers().is_empty()
     }
 
-    fn list_partitions(&mut self, out: &mut Vec<Effect>) {
-        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Rebalancing, out));
+    fn list_partitions(&mut self, cx: &mut StepContext<'_>) {
+        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Rebalancing, cx.out));
+        let unflushed = self.cells.iter().flat_map(|(_, replica)| replica.store().unflushed_partitions()).collect();
+        self.notify_rebalancing(cx, rebalancing::Input::Listed(unflushed));
     }
 
     /// Asks a store for the partitions that have rows. A store that has failed does not respond.

@@ -46,6 +46,11 @@ impl Store {
         self.memtables.holds(partition)
     }
 
+    /// Returns the partitions of which a memtable has data, possibly several times. `list_partitions` can lack them.
+    pub fn unflushed_partitions(&self) -> impl Iterator<Item = Partition> {
+        self.memtables.tables().into_iter().flatten().flat_map(|memtable| memtable.entries.partitions())
+    }
+
     pub(crate) fn flushed(&mut self, replay_from: Option<Lsn>, paused_at: Option<RowKey>, out: &mut Vec<StoreEffect>) {
         if let Some(left) = paused_at {
             let keys = self.memtables.paused(&left);

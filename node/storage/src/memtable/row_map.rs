@@ -45,6 +45,10 @@ impl<V> RowMap<V> {
         self.position(partition).is_ok()
     }
 
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = Partition> {
+        self.partitions.iter().map(|(partition, _)| *partition)
+    }
+
     /// Returns the number of values in a partition.
     pub(crate) fn len_of(&self, partition: Partition) -> usize {
         self.position(partition).map_or(0, |at| self.partitions[at].1.len())

@@ -75,7 +75,6 @@ impl DroppedPartitions {
             self.give_up([partition].into(), out);
         }
         out.push(Effect::ExchangeLeftovers);
-        out.push(Effect::LeftoverExchanged);
     }
 
     /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is durable.

@@ -19,10 +19,8 @@ pub(crate) enum Effect {
     Forget(NodeId),
     /// Ask each store for its partitions. `Input::Listed` follows for each.
     ListPartitions,
-    /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners.
+    /// Let repair run anti-entropy on `Rebalancing::unsynced_leftovers` with their owners. Without any, a leaving node may stop.
     ExchangeLeftovers,
-    /// A leftover was compared, so a leaving node may be ready to stop.
-    LeftoverExchanged,
     /// Note durably that the rows of these partitions are lost. `Input::LossNoted` follows.
     NoteLoss(BTreeSet<Partition>),
     /// Delete the rows of a partition. `Input::Dropping` follows at once, unless the store has failed.
