@@ -134,10 +134,10 @@ impl Repair {
             }
             RepairInput::Restart => self.restart(Rule::SettlesByLaterWalks, out),
             RepairInput::Horizon { horizon, behind } => {
-                (self.states.horizon, self.states.behind) = (horizon, behind);
+                (self.states.horizon, self.states.behind, self.states.is_listed) = (horizon, behind, false);
                 self.restart(Rule::HorizonsEndWalks, out);
             }
-            RepairInput::Behind(partitions) => self.states.behind = partitions,
+            RepairInput::Behind(partitions) => (self.states.behind, self.states.is_listed) = (partitions, true),
             RepairInput::Response { request_id, response } => self.on_response(request_id, response, out),
             RepairInput::Ingested { request_id } => self.on_response(request_id, PeerResponse::Same, out),
             RepairInput::Damaged { keys } => self.damaged(keys, out),

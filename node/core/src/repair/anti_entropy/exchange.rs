@@ -80,6 +80,8 @@ pub(crate) struct PartitionStates {
     pub(crate) horizon: Day,
     /// Partitions that are behind the horizon.
     pub(crate) behind: BTreeSet<Partition>,
+    /// Whether the stores have listed their rows at this horizon. Until then, partitions without rows count as behind.
+    pub(crate) is_listed: bool,
 }
 
 impl Exchange {

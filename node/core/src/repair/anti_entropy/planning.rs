@@ -45,7 +45,7 @@ impl Repair {
     fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
         self.held.contains_key(&partition)
             || !self.states.keyspaces.contains_key(&partition.class)
-            || self.states.behind.contains(&partition)
+            || self.states.is_listed && self.states.behind.contains(&partition)
             || self.schedule.is_wanted(partition, peer)
             || Rule::CopiesNothingBack.is_broken()
     }
