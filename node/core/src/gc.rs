@@ -158,11 +158,14 @@ impl TombstoneGc {
         let Record { counted, isolated: (from, until), .. } = &self.record;
         let settled =
             counted.as_ref().and_then(|counted| Some((counted.day, of_cell(&counted.synced)?))).unwrap_or_default();
+        let attested = self.record.settled.as_ref().filter(|settled| settled.day > view.stability().horizon.day);
         Unshared {
             partitions: Arc::clone(&self.following.unshared),
             settled,
             has_late_hints: settled.0 < view.stability().horizon.day,
             isolated: after(from)..after(until),
+            settling: self.settling.day(),
+            attested: attested.map(|settled| (settled.partitions.clone(), settled.day)).unwrap_or_default(),
         }
     }
 

@@ -59,6 +59,10 @@ pub enum Rule {
     ActorsEnd,
     /// A store closes a day only when it has delivered the hints from before.
     HintsFirst,
+    /// A store closes a day only when the owners have the partitions that it gave away.
+    LeftoversFirst,
+    /// A store repeats the exchanges of a round if a write of its day has arrived during them.
+    SharesLateWrites,
     /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
     SettlesByAntiEntropy,
     /// A round has enough holders of every partition.
@@ -237,9 +241,11 @@ impl Rule {
     ];
 
     /// The rules of tombstone GC.
-    pub const GC: [Self; 13] = [
+    pub const GC: [Self; 15] = [
         Self::ActorsEnd,
         Self::HintsFirst,
+        Self::LeftoversFirst,
+        Self::SharesLateWrites,
         Self::SettlesByAntiEntropy,
         Self::EnoughHolders,
         Self::BehindWaits,

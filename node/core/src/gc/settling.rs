@@ -1,11 +1,12 @@
 //! Tombstone GC: closes and settles days.
 //!
 //! Shape: replicas refuse the actors of a day as soon as the next day has begun. The store *closes* the day when it has also
-//! delivered the hints from before. When all stores of a round have closed a day, all writes of its actors are on holders.
+//! delivered the hints from before, and the partitions that it gave away. When all stores of a round have closed a day, the
+//! writes of its actors are on holders. Only a node outside the round, or a change of the layout, can bring a *late write*.
 //! The store *settles* the day by running anti-entropy on each of its partitions with each other holder in the round.
 //! Source: docs/design/tombstone-gc.md#rounds.
-//! Invariants: only anti-entropy exchanges count that began after all stores of the round had closed the day. A store
-//! settles each day at most once, so that two rounds cannot end with the same day.
+//! Invariants: only anti-entropy exchanges count that began after all stores of the round had closed the day, and after
+//! the last late write. A store settles each day at most once, so that two rounds cannot end with the same day.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,8 @@ struct RoundExchanges {
     left: BTreeMap<NodeId, BTreeSet<Partition>>,
     request_at: Instant,
     synced: Vec<Lsn>,
+    /// `StoreReadiness::late_count` when the exchanges began.
+    late_count: u64,
 }
 
 impl Settling {
@@ -48,6 +51,7 @@ impl Settling {
     ) {
         let done = record.settled_day().max(view.stability().horizon.day);
         let round = round.filter(|round| round.day > done && round.stores.contains_key(&view.me));
+        self.running.take_if(|running| running.must_be_repeated(view));
         if self.running.as_ref().map(|running| &running.round) != round {
             self.running = round.map(|round| RoundExchanges::of(view, round));
             out.extend(round.map(|_| Effect::RestartAntiEntropy));
@@ -64,6 +68,11 @@ impl Settling {
             running.request_at = view.now + ANTI_ENTROPY_RETRY;
             out.push(Effect::AntiEntropy(running.left.clone()));
         }
+    }
+
+    /// Returns the day that this store is settling, if any.
+    pub(super) fn day(&self) -> Day {
+        self.running.as_ref().map_or(Day::NONE, |running| running.round.day)
     }
 
     /// Notes in `news` the days that this store has closed and, durably, settled.
@@ -93,6 +102,11 @@ impl Settling {
             return;
         }
         let (day, since) = *self.closing.get_or_insert((over, view.now));
+        // Rows that cannot be handed over must not stop tombstone GC. They become late writes.
+        let is_moving = view.own.has_leftovers || view.rings.is_some_and(|rings| !rings.older().is_empty());
+        if is_moving && over < day.plus(HANDOVER_DAYS_MAX) && !Rule::LeftoversFirst.is_broken() {
+            return;
+        }
         if view.own.oldest_hint.is_none_or(|stored| stored > since) || Rule::HintsFirst.is_broken() {
             (self.closed, self.closing) = (day, None);
         }
@@ -107,6 +121,7 @@ impl RoundExchanges {
             left: BTreeMap::new(),
             request_at: view.now,
             synced: view.own.synced.clone(),
+            late_count: view.own.late_count,
         };
         let Some(rings) = view.rings else { return exchanges };
         for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
@@ -121,4 +136,12 @@ impl RoundExchanges {
         }
         exchanges
     }
+
+    /// Returns whether the exchanges are over, and the earlier ones may have missed a write.
+    fn must_be_repeated(&self, view: &GcView<'_>) -> bool {
+        self.left.is_empty() && self.late_count != view.own.late_count && !Rule::SharesLateWrites.is_broken()
+    }
 }
+
+/// Days for which a day stays open because partitions move. Guess: as long as the horizon waits for a node that is away.
+const HANDOVER_DAYS_MAX: u16 = 3;

@@ -46,6 +46,10 @@ pub(crate) struct StoreReadiness {
     pub(crate) purged: Day,
     /// When the oldest hint that is not delivered yet was stored.
     pub(crate) oldest_hint: Option<Instant>,
+    /// Whether the node may have rows of partitions that it gave away, which their owners lack.
+    pub(crate) has_leftovers: bool,
+    /// The writes that repair has brought after the stores had begun to settle their day.
+    pub(crate) late_count: u64,
 }
 
 impl GcView<'_> {

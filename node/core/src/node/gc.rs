@@ -135,6 +135,8 @@ impl Node {
             synced: stores().map(Store::synced).collect(),
             purged: stores().map(Store::purged).min().unwrap_or_default(),
             oldest_hint: self.repairs.handoff.pending_hints().1,
+            has_leftovers: self.has_leftovers(),
+            late_count: self.cells.iter().map(|(_, replica)| replica.salvage.late_count).sum(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Shape: a merge with a floor or a sum drops content that the delta has never seen. In a partition that has missed a
 //! horizon, such a merge first reads its row. The content of ended actors in a late hint is compared with the row, too.
+//! So is a *late write*: one that repair brings after the store has begun to settle its day.
 //! Source: docs/design/tombstone-gc.md#salvage.
 //! Invariant: the lines go to the engine before the WAL record that drops their content. Without space for them, the
 //! delta is refused.
@@ -39,6 +40,11 @@ pub(crate) struct Unshared {
     pub(crate) has_late_hints: bool,
     /// The changes that were made while the node last had no majority.
     pub(crate) isolated: Range<Lsn>,
+    /// The day that the store is settling, if any.
+    pub(crate) settling: Day,
+    /// The partitions that the store has settled beyond the horizon, and through which day. The other holders may purge
+    /// that day at any time.
+    pub(crate) attested: (BTreeSet<Partition>, Day),
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +56,8 @@ pub(crate) struct Salvage {
     pub(crate) rows_count: u64,
     /// Hashes of the latest ones. A hint is delivered again until all its receivers have taken it.
     pub(super) recent: BTreeSet<u128>,
+    /// The late writes that were merged since the process began.
+    pub(crate) late_count: u64,
 }
 
 /// Content that is about to be dropped.
@@ -66,17 +74,29 @@ impl Salvage {
         self.unshared.partitions.contains_key(&partition)
             || self.unshared.has_late_hints && is_hint_partition(partition)
     }
+
+    fn attested_day(&self, partition: Partition) -> Day {
+        let (partitions, day) = &self.unshared.attested;
+        if partitions.contains(&partition) { *day } else { Day::NONE }
+    }
+
+    /// Returns the last day whose writes are late if they reach this partition now.
+    fn late_through(&self, partition: Partition) -> Day {
+        if is_hint_partition(partition) { Day::NONE } else { self.unshared.settling.max(self.attested_day(partition)) }
+    }
 }
 
 impl<T: Clone> Replica<T> {
     /// Merges ascending rows of a partition without the WAL, as `Store::ingest` does.
     ///
     /// # Errors
-    /// A row could drop content that must be saved, the disk is full, or the store does not serve. Nothing was merged. The
-    /// caller may send each row as an `Apply`, which reads the stored one first.
+    /// A row could drop or bring content that must be saved, the disk is full, or the store does not serve. Nothing was
+    /// merged. The caller may send each row as an `Apply`, which reads the stored one first.
     pub fn ingest(&mut self, partition: Partition, rows: Vec<(RowKey, Bytes)>) -> Result<IngestId, Refusal> {
-        let drops_nothing = |bytes| Object::decode_shared(bytes).is_ok_and(|row| row.purged_through().is_none());
-        if self.salvage.guards(partition) && !rows.iter().all(|(_, bytes)| drops_nothing(bytes)) {
+        let (is_guarded, late) = (self.salvage.guards(partition), self.salvage.late_through(partition));
+        let is_safe = |row: Object| (!is_guarded || row.purged_through().is_none()) && !row.has_ended_content(late);
+        let are_safe = || rows.iter().all(|(_, bytes)| Object::decode_shared(bytes).is_ok_and(is_safe));
+        if (is_guarded || !late.is_none()) && !are_safe() {
             return Err(Refusal::NotSynced);
         }
         if self.store.free_space() == DiskSpace::None {
@@ -113,6 +133,34 @@ impl<T: Clone> Replica<T> {
         let content = visible.object().missing_in(&kept, &(day.plus(1)..=delta.purged_through()), info.spec.conflict);
         let is_lost = isolated.contains(&visible.lsn()) && !content.may_be_summed_in(&kept);
         self.save(cx.now.wall, &DroppedContent { place, content, is_lost })
+    }
+
+    /// Counts a repair that brings a late write, so that the store repeats the exchanges of its round. Saves the write if
+    /// they are over: the floor of a holder that lacks it would drop it.
+    pub(super) fn note_late_write(
+        &mut self,
+        cx: &RequestContext<'_, T>,
+        key: &RowKey,
+        delta: &Object,
+    ) -> Result<(), Unserved> {
+        let late = self.salvage.late_through(cx.partition);
+        if late.is_none() || !delta.has_ended_content(late) {
+            return Ok(());
+        }
+        let info = self.salvage.keyspaces.get(&key.keyspace());
+        let Some(info) = info.filter(|info| !info.spec.is_consistent()) else { return Ok(()) };
+        let mut visible = match cx.load(&mut self.store, key, &mut self.store_effects) {
+            // A partition with a damaged row is not settled.
+            Err(Unserved::Refused(Refusal::NotSynced)) => return Ok(()),
+            loaded => loaded?,
+        };
+
+        let row = visible.object();
+        let merged = merge(row, delta);
+        let new_through = |day| merged.missing_in(row, &(self.calendar.horizon.plus(1)..=day), info.spec.conflict);
+        self.salvage.late_count += u64::from(new_through(late).has_ended_content(late));
+        let content = new_through(self.salvage.attested_day(cx.partition));
+        self.save(cx.now.wall, &DroppedContent { place: key.place(), content, is_lost: false })
     }
 
     /// Returns a hint without the content of the actors that have ended by the horizon, because its removal may be purged;

@@ -395,6 +395,9 @@ impl<T: Clone> Replica<T> {
             (*bytes, delta) = (sifted.encode(), sifted);
         }
         self.salvage_row(&cx, key, &delta)?;
+        if !is_write {
+            self.note_late_write(&cx, key, &delta)?;
+        }
         // A hint is kept for another node, so it repairs nothing here.
         if !is_hint_partition(partition) {
             self.repaired.count(cause, bytes.len());

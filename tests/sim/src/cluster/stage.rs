@@ -71,6 +71,7 @@ impl Stage {
 
     /// Moves the nodes into these zones.
     pub fn set_zones(&mut self, zones: &[&str]) {
+        self.0.admin.forget_session();
         for (node, zone) in zones.iter().enumerate() {
             let change = RoleChange { zone: Some((*zone).to_owned()), ..RoleChange::default() };
             let set = LayoutChange::Set { node: self.id(node), role: change, staged: false };

@@ -115,3 +115,17 @@ fn a_row_that_could_drop_content_is_not_ingested() {
     };
     assert_eq!([added(1, 7), purged(added(1, 7))].map(ingest), [None, Some(Refusal::NotSynced)]);
 }
+
+#[test]
+fn only_the_new_part_of_a_late_write_is_saved_and_it_is_not_ingested() {
+    let (mut bench, both) = (behind(Conflict::Siblings), merge(&added(1, 7), &added(2, 5)));
+    bench.replica.set_calendar(Calendar { today: Day(6), horizon: Day(2), trusted: Some(Day(6)) });
+    apply(&mut bench, &added(1, 7), ApplyCause::AntiEntropy);
+    bench.replica.salvage.unshared = Unshared { attested: ([PARTITION].into(), Day(3)), ..Unshared::default() };
+
+    let rows = vec![(RowKey::new(PARTITION, &place(0)), both.encode())];
+    assert_eq!(bench.replica.ingest(PARTITION, rows).err(), Some(Refusal::NotSynced));
+    assert_eq!(apply(&mut bench, &both, ApplyCause::ReadRepair), ["app.unsure Counter(5)", "append"]);
+    assert_eq!(apply(&mut bench, &both, ApplyCause::Handoff), ["append"]);
+    assert_eq!(bench.replica.salvage.late_count, 1);
+}

@@ -1,7 +1,11 @@
 //! Splits and absences of many days: the horizon waits, or the dropped rows are saved, and the status says which.
 
+use shoal_protocol::causality::Dot;
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, Operate};
-use shoal_protocol::object::Value;
+use shoal_protocol::member::Presence;
+use shoal_protocol::object::{Mint, Object, Value, bind};
+use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::time::Hlc;
 
 use super::*;
 
@@ -12,6 +16,8 @@ scripts! {
     an_intact_node_saves_what_old_copies_make_it_drop: rows_of_the_intact_node_are_saved needs Salvages;
     a_context_from_the_far_side_drops_no_weak_write: a_later_floor_is_refused needs FloorsAreKnown;
     a_take_over_does_not_wait_for_hinted_handoff: a_take_over_begins_at_once needs TakesOverAtOnce;
+    a_day_stays_open_until_a_past_owner_has_handed_its_rows_over: rows_of_a_past_owner_stay needs LeftoversFirst;
+    a_late_write_is_shared_and_saved_by_a_store_that_has_settled: a_late_write_is_saved needs SharesLateWrites, Salvages;
 }
 
 /// Cuts `side` off from the other nodes, and waits until all have noticed. Returns the act that ends the split.
@@ -136,6 +142,60 @@ fn a_take_over_begins_at_once() -> bool {
     stage.act(heal);
     stage.pause(20);
     stage.gc(2).horizon >= horizon && stage.gc(2).behind_partitions == 0
+}
+
+/// A node takes writes alone while its partitions move away. The horizon waits for it.
+fn rows_of_a_past_owner_stay() -> bool {
+    let mut stage = Stage::with_days(4, GcConfig { away_days: 1_000, ..DAYS });
+    let keyspace = stage.create_as("app", USUAL);
+    stage.purge(0);
+    let heal = split(&mut stage, 4, &[3]);
+    let written_count = KEYS.filter(|key| stage.send(3, DataRequest::Operate(weak(keyspace, *key))).is_ok()).count();
+    stage.set_zones(&["a", "b", "c", "c"]);
+    stage.act(heal);
+    stage.purge(1);
+    shown_count(&mut stage, keyspace) == written_count && stage.salvaged_counts() == [0, 0]
+}
+
+/// Node 0 has settled a day. Node 1 has compared its partitions with it, and waits for node 2 when the write arrives.
+fn a_late_write_is_saved() -> bool {
+    let (mut stage, keyspace) = cluster(3, USUAL);
+    let links = vec![(1, 2), (2, 1)];
+    stage.act(Act::Stop(links.clone()));
+    stage.pause(2 * DAY_S);
+    let dot = Dot { actor: Actor::incarnation(1 << 32).until(stage.gc(1).horizon.plus(1)), n: 1 };
+    let mint = Mint { dot, prev: 0, hlc: Hlc(1), total: None };
+    let Operate { place, operation, .. } = weak(keyspace, 0);
+    let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
+    let apply = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::Hint });
+    assert!(matches!(stage.request_as(0, 1, apply), PeerResponse::Applied(_)));
+    assert_eq!(stage.salvaged_counts(), [0, 0]);
+
+    stage.act(Act::Free(links));
+    stage.purge(1);
+    stage.salvaged_counts() == [0, 1]
+}
+
+#[test]
+fn a_node_that_has_left_may_not_stop_while_only_its_memtables_have_a_write() {
+    let mut stage = Stage::new(4);
+    let keyspace = stage.create_as("app", USUAL);
+    let heal = split(&mut stage, 4, &[3]);
+    assert!(KEYS.into_iter().any(|key| stage.send(3, DataRequest::Operate(weak(keyspace, key))).is_ok()));
+    stage.begin_leave(3);
+    stage.pause(20);
+    stage.act(Act::Hush(3, Talk::Repair));
+    stage.act(heal);
+    stage.pause(40);
+    let leaver = stage.id(3);
+    let presence = |stage: &mut Stage| {
+        stage.status(0).members.iter().find(|member| member.endpoint.node == leaver).map(|member| member.presence)
+    };
+    assert_eq!(presence(&mut stage), Some(Presence::Parting));
+
+    stage.act(Act::Hear(3));
+    stage.pause(120);
+    assert_eq!(presence(&mut stage), Some(Presence::Parted));
 }
 
 #[test]
