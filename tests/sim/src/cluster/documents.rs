@@ -20,7 +20,7 @@ use shoal_protocol::client::{
     ScanScope, SessionGrant,
 };
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::Actor;
+use shoal_protocol::id::{Actor, PARTITIONS_COUNT};
 use shoal_protocol::index::{IndexInfo, IndexRequest, IndexSpec};
 use shoal_protocol::object::{Conflict, Limits, Object};
 use shoal_protocol::time::Instant;
@@ -85,7 +85,7 @@ impl Sim {
         if sim.see_leavers_off() && sim.wait_until_serving() && (!has_days || sim.await_horizon(Actor::BIND_DAYS)) {
             application.work(WORK / 10, STEPS_COUNT / 10);
             application.drain();
-            (0..=usize::from(application.searches_keyspaces())).for_each(|space| application.read_indexes(space));
+            (0..=usize::from(application.must_read_keyspaces())).for_each(|space| application.read_indexes(space));
         }
 
         let Application { documents, reads, searches, .. } = application;
@@ -191,6 +191,13 @@ impl Application<'_> {
         self.sim.scenario.seed % 2 == 1
     }
 
+    /// Returns whether such pages must succeed in the end. Each horizon makes a page begin again, so it must fit into a day.
+    fn must_read_keyspaces(&self) -> bool {
+        let (storage, day_ms) = (&self.sim.scenario.storage, self.sim.scenario.tombstone_gc.day_ms);
+        let lookup_us = storage.read_us.1 / 2 + storage.done_us.1 / 2;
+        self.searches_keyspaces() && lookup_us * u64::from(PARTITIONS_COUNT) < day_ms as u64 * 1_000
+    }
+
     fn change_index(&mut self) {
         let dice = &mut self.sim.world.dice;
         let (space, path) = (dice.pick(&[0, 0, 1]), dice.pick(&PATHS));
@@ -223,7 +230,7 @@ impl Application<'_> {
         let Some(built) = built else { return self.sim.world.find("progress", "an index is not built") };
 
         for IndexInfo { index, .. } in built {
-            let is_wide = index.spec.across && self.searches_keyspaces();
+            let is_wide = index.spec.across && self.must_read_keyspaces();
             let scope = if is_wide { ScanScope::Keyspace } else { ScanScope::Collection("room".into()) };
             self.deadline = if is_wide { WIDE_DEADLINE } else { DEADLINE };
             let order = PATHS.into_iter().find(|path| *path == index.spec.path.to_string());
