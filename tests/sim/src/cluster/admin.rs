@@ -136,7 +136,10 @@ impl Sim {
         };
         let deadline_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         match self.attempt(node, ClientMessage::Call(grant, Box::new(ClientCall { deadline_ms, request })), wait)? {
-            Outcome::Response(response) => Some(response),
+            Outcome::Response(response) => {
+                self.admin.grant.take_if(|_| response == Err(RequestError::SessionExpired));
+                Some(response)
+            }
             Outcome::Welcome(_) | Outcome::NotSent | Outcome::Lost => None,
         }
     }
