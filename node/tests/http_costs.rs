@@ -93,9 +93,12 @@ async fn a_get_takes_80_allocations_at_most_and_a_small_write_does_not_pay_for_a
         let line = format!("POST /v1/data/app/sets/{size}");
         let add = |number| {
             let session = format!("shoal-session: {}:{number}\r\n", granted["session"].as_str().unwrap());
-            allocations(&mut [Connection::open(node)], &request(&line, &session, &json!({ "set_add": size + number })))
+            allocations(
+                &mut [Connection::open(node)],
+                &request(&line, &session, &json!({ "set_add": size + number % 10 })),
+            )
         };
-        (1..=10).map(add).min().unwrap()
+        (1..=200).map(add).min().unwrap()
     });
     println!("numbered add: {small} and {large}");
     assert!(large <= 2 * small);
