@@ -4,7 +4,7 @@
 #   kubectl create secret generic shoal-backup --from-env-file=backup.env
 #   kubectl apply -f deploy/kubernetes/backup.yaml
 #
-# backup.env sets REPOSITORY, SHOAL_URL, SHOAL_TOKEN and the AWS_* variables.
+# backup.env sets REPOSITORY, SHOAL_URL, SHOAL_TOKEN and the AWS_* variables. Set `image` as in shoal.yaml.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -1,6 +1,9 @@
 # Three nodes in Kubernetes. These manifests are tested against the schemas of Kubernetes (deploy/test.py), but
 # have not run in a cluster yet.
 #
+# The image is not published. Build it, push it to your registry, and set `image` below to that name:
+#
+#   docker build -t REGISTRY/shoal:0.3.0 . && docker push REGISTRY/shoal:0.3.0
 #   kubectl create secret generic shoal --from-literal=cluster="$(head -c 32 /dev/urandom | base64)"
 #   kubectl apply -f deploy/kubernetes/shoal.yaml
 #   kubectl exec shoal-0 -- shoal connect-info
