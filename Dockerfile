@@ -8,6 +8,9 @@ FROM ${RUNTIME_IMAGE} AS certificates
 RUN apt-get update -qq && apt-get install -qq --no-install-recommends ca-certificates
 
 FROM ${RUNTIME_IMAGE} AS base
+LABEL org.opencontainers.image.title="Shoal" \
+      org.opencontainers.image.description="A leaderless, Dynamo-style database" \
+      org.opencontainers.image.licenses="MIT OR Apache-2.0"
 # For HTTPS to login providers and to S3. The package itself would bring OpenSSL and dated logs.
 COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # With this date, `useradd` writes the same files on any day (scripts/release).
