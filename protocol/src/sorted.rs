@@ -1,5 +1,5 @@
-//! Ordered maps and sets that need little memory for one entry, and little code in browsers. Used instead of
-//! `BTreeMap` in all code that browsers load.
+//! Ordered maps and sets that need little memory for one entry, and little code. Used instead of `BTreeMap` in all code
+//! that browsers load, and for the small maps of a node, because they compile faster.
 //!
 //! Shape: sorted vectors (*runs*) of at most `RUN_MAX` entries, one after the other. Almost every map has one
 //! run. A search first finds the run and then searches in it. An insertion moves the entries of one run, and
@@ -13,6 +13,7 @@
 
 use std::borrow::Borrow;
 use std::fmt::{Debug, Formatter};
+use std::ops::Index;
 use std::{slice, vec};
 
 /// Values by key, in order.
@@ -79,6 +80,21 @@ impl<K, V> SortedMap<K, V> {
             step(1);
             (&*key, value)
         })
+    }
+
+    /// Iterates over the mutable values in the order of their keys.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+
+    /// Iterates over the owned values in the order of their keys.
+    pub fn into_values(self) -> impl Iterator<Item = V> {
+        self.into_iter().map(|(_, value)| value)
+    }
+
+    /// Removes all entries.
+    pub fn clear(&mut self) {
+        *self = Self::new();
     }
 
     /// Returns the last entry.
@@ -179,6 +195,12 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.slot(key).1
     }
 
+    /// Returns the value of `key`, mutable. Inserts the result of `make` if it is missing.
+    pub fn or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
+        let (run, at) = self.find(&key).unwrap_or_else(|(run, at)| self.add(run, at, key, make()));
+        &mut self.run_mut(run)[at].1
+    }
+
     /// Does the same as `or_default`, and also returns the key that the map holds.
     pub fn slot(&mut self, key: &K) -> (&K, &mut V)
     where
@@ -200,6 +222,15 @@ impl<K: Ord, V> SortedMap<K, V> {
             self.more_mut().remove(number - 1);
         }
         Some(value)
+    }
+
+    /// Removes and returns the entries for which `take` returns true, in order.
+    pub fn take_if(&mut self, mut take: impl FnMut(&K, &V) -> bool) -> Vec<(K, V)>
+    where
+        K: Clone,
+    {
+        let keys: Vec<K> = self.iter().filter(|(key, value)| take(key, value)).map(|(key, _)| key.clone()).collect();
+        keys.into_iter().filter_map(|key| self.remove(&key).map(|value| (key, value))).collect()
     }
 
     /// Iterates over the entries from `key` on.
@@ -402,6 +433,15 @@ impl<'a, K, V> IntoIterator for &'a SortedMap<K, V> {
     }
 }
 
+impl<K: Ord, V> Index<&K> for SortedMap<K, V> {
+    type Output = V;
+
+    /// Panics if `key` is missing.
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the caller has inserted the key")
+    }
+}
+
 impl<K: Ord, V> Extend<(K, V)> for SortedMap<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
         for (key, value) in entries {
@@ -539,21 +579,25 @@ mod tests {
     enum Step {
         Insert(u16),
         Default(u16),
+        OrInsert(u16),
         Remove(u16),
         /// Inserts keys in ascending order, as when a map is decoded.
         Run(u16, u16),
         Pop,
         Retain(u16),
+        Take(u16),
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             8 => any::<u16>().prop_map(Step::Insert),
             2 => any::<u16>().prop_map(Step::Default),
+            2 => any::<u16>().prop_map(Step::OrInsert),
             8 => any::<u16>().prop_map(Step::Remove),
             2 => (any::<u16>(), 0..500_u16).prop_map(|(from, count)| Step::Run(from, count)),
             4 => Just(Step::Pop),
             1 => (1..8_u16).prop_map(Step::Retain),
+            1 => (1..8_u16).prop_map(Step::Take),
         ]
     }
 
@@ -591,6 +635,14 @@ mod tests {
                 match step {
                     Step::Insert(key) => prop_assert_eq!(map.insert(key, at), expected.insert(key, at)),
                     Step::Default(key) => prop_assert_eq!(map.or_default(&key), expected.entry(key).or_default()),
+                    Step::OrInsert(key) => {
+                        prop_assert_eq!(map.or_insert_with(key, || at), expected.entry(key).or_insert(at));
+                        prop_assert_eq!(*map.or_insert_with(key, || at + 1), expected[&key]);
+                    }
+                    Step::Take(part) => {
+                        let taken = Vec::from_iter(expected.extract_if(.., |key, _| key % part == 0));
+                        prop_assert_eq!(map.take_if(|key, _| key % part == 0), taken);
+                    }
                     Step::Remove(key) => prop_assert_eq!(map.remove(&key), expected.remove(&key)),
                     Step::Run(from, count) => {
                         let keys = from..from.saturating_add(count);

@@ -32,6 +32,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
@@ -62,7 +63,7 @@ pub struct Repair {
     held: BTreeMap<Partition, Holding>,
     states: PartitionStates,
     schedule: Schedule,
-    exchanges: BTreeMap<NodeId, Exchange>,
+    exchanges: SortedMap<NodeId, Exchange>,
     exchanges_count: u64,
     calls: RepairCalls,
     alive: BTreeSet<NodeId>,
@@ -95,7 +96,7 @@ impl Repair {
                 ..PartitionStates::default()
             },
             schedule: Schedule::new(Duration::from_millis(config.anti_entropy_period_ms as u64), schedule_seed),
-            exchanges: BTreeMap::new(),
+            exchanges: SortedMap::new(),
             exchanges_count: 0,
             calls: RepairCalls::default(),
             alive: BTreeSet::new(),

@@ -18,12 +18,12 @@ mod status;
 mod topic;
 mod view;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::id::{NodeId, Tenant};
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 use self::key_reads::KeyReads;
@@ -81,7 +81,7 @@ pub(crate) struct GatherRequest<T> {
 struct Gathering<T> {
     request: GatherRequest<T>,
     until: Instant,
-    waiting: BTreeMap<u64, Respondent>,
+    waiting: SortedMap<u64, Respondent>,
     responses: Responses,
 }
 
@@ -145,7 +145,7 @@ impl<T> Gatherings<T> {
         // The response must reach the client before the deadline.
         let until = now + request.deadline.since(now) / 2;
         let tenant = request.reservation.as_ref().map(|reservation| reservation.account().tenant());
-        let mut waiting = BTreeMap::new();
+        let mut waiting = SortedMap::new();
         for respondent in view.respondents(&request.topic) {
             let to = respondent.node;
             if to == view.own.node || view.alive.contains(&to) {

@@ -5,13 +5,14 @@
 //! Source: docs/design/backups.md.
 //! Invariant: the replicas of a response are a read quorum in each active layout, or there are none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_protocol::backup::{ChangedKeys, FeedPosition, ListChanges, PeerChanges};
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
@@ -27,7 +28,7 @@ pub(crate) struct ChangeListing {
     r: Option<u8>,
     tally: Tally,
     /// The replicas that have not responded, each with the client's position.
-    waiting: BTreeMap<NodeId, Option<FeedPosition>>,
+    waiting: SortedMap<NodeId, Option<FeedPosition>>,
     /// Those of them that must be asked, or asked again.
     unasked: BTreeSet<NodeId>,
     /// The replicas that can be read, with or without a position.
@@ -49,7 +50,7 @@ impl ChangeListing {
 
         let partition = Partition { class: spec.class, index };
         let readable = around.readable_replicas(partition);
-        let waiting: BTreeMap<_, _> = match after {
+        let waiting: SortedMap<_, _> = match after {
             Some(after) => {
                 after.into_iter().filter(|at| readable.contains(&at.node)).map(|at| (at.node, Some(at))).collect()
             }

@@ -17,6 +17,7 @@ use shoal_protocol::backup::FEED_KEYS_BYTES;
 use shoal_protocol::error::Resource;
 use shoal_protocol::id::{NodeId, RequestId, Tenant};
 use shoal_protocol::peer::{ApplyCause, LinkStream, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchRequest;
 use shoal_storage::invariants::{Violation, ensure_count};
@@ -28,7 +29,7 @@ use crate::admission::{FairQueue, Held, Meter, RESPONSE_WITHIN, SWEEP_EVERY, Sha
 /// The requests in flight to all other nodes, and those that wait.
 #[derive(Debug)]
 pub(super) struct Flow<T> {
-    windows: BTreeMap<NodeId, PeerWindow>,
+    windows: SortedMap<NodeId, PeerWindow>,
     /// Requests that count and have no response yet, each with the time until which it counts.
     open: BTreeMap<RequestId, (WindowClaim, Instant)>,
     waiting: BTreeMap<RequestId, (WindowClaim, OutgoingRequest<T>)>,
@@ -88,7 +89,7 @@ impl<T> Flow<T> {
         let class = self.classify(&mut request, bytes);
         let claim = WindowClaim { to: request.to, class, tenant: request.tenant.unwrap_or(Tenant::BACKGROUND), bytes };
 
-        let PeerWindow { in_flight, queues } = self.windows.entry(claim.to).or_default();
+        let PeerWindow { in_flight, queues } = self.windows.or_default(&claim.to);
         let queue = &mut queues[class as usize];
         if queue.size_of(claim.tenant) == 0 && claim.fits(in_flight) {
             self.open.insert(request.request_id, claim.begin(now, in_flight, &mut request));
@@ -242,7 +243,7 @@ impl WindowClaim {
         (self, until)
     }
 
-    fn release(&self, windows: &mut BTreeMap<NodeId, PeerWindow>) {
+    fn release(&self, windows: &mut SortedMap<NodeId, PeerWindow>) {
         if let Some(window) = windows.get_mut(&self.to) {
             window.in_flight[self.class as usize].remove(self.tenant, self.bytes);
         }

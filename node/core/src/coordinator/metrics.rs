@@ -5,12 +5,12 @@
 //! Invariants: a replica request is counted once: as served, refused, late or lost. Watches and scans are not
 //! timed, because a watch waits on purpose, and pages differ in size.
 
-use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::sorted::SortedMap;
 
 use super::op::Op;
 
@@ -23,7 +23,7 @@ pub struct CoordinatorMetrics {
     /// Counts that operations add while they run.
     pub noted: StepCounters,
     /// How each node responded, this one included.
-    pub replicas: BTreeMap<NodeId, ReplicaMetrics>,
+    pub replicas: SortedMap<NodeId, ReplicaMetrics>,
 }
 
 /// Counts that operations add while they run.
@@ -91,7 +91,7 @@ impl CoordinatorMetrics {
     }
 
     pub(super) fn of(&mut self, replica: NodeId) -> &mut ReplicaMetrics {
-        self.replicas.entry(replica).or_default()
+        self.replicas.or_default(&replica)
     }
 }
 

@@ -7,10 +7,11 @@
 //! cannot serve before its exchanges. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
 //! ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
@@ -19,7 +20,7 @@ use super::{DecommissionView, Effect};
 /// When each peer returned, and which peers repair was last told to leave alone.
 #[derive(Debug, Default)]
 pub(super) struct Returning {
-    returned_at: BTreeMap<NodeId, Instant>,
+    returned_at: SortedMap<NodeId, Instant>,
     told: BTreeSet<NodeId>,
 }
 
@@ -36,7 +37,7 @@ impl Returning {
 
     /// Notes a request of a peer. It can come before this node can reach the peer, or although it never can.
     pub(super) fn on_request(&mut self, now: Instant, node: NodeId) {
-        self.returned_at.entry(node).or_insert(now);
+        self.returned_at.or_insert_with(node, || now);
     }
 
     /// Tells repair which peers are getting pending handoffs, if that has changed.

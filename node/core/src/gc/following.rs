@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Day, Instant};
 use shoal_storage::CellId;
 
@@ -25,7 +26,7 @@ pub(super) struct Following {
     horizon: Day,
     stage: Stage,
     /// The partitions that are behind, each with the holders that cannot be taken over from.
-    behind: BTreeMap<Partition, BTreeSet<NodeId>>,
+    behind: SortedMap<Partition, BTreeSet<NodeId>>,
     /// The same partitions, and those that go on without a take-over; see `Unshared::partitions`.
     pub(super) unshared: Arc<BTreeMap<Partition, bool>>,
 }

@@ -13,10 +13,10 @@
 
 mod trust;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
 use shoal_storage::rules::Rule;
 
@@ -26,9 +26,9 @@ use self::trust::TrustedTime;
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
     own: NodeClock,
-    others: BTreeMap<NodeId, NodeClock>,
+    others: SortedMap<NodeId, NodeClock>,
     /// The last clocks of nodes whose link has ended. They do not vote, but show whether the next report is late.
-    disconnected: BTreeMap<NodeId, NodeClock>,
+    disconnected: SortedMap<NodeId, NodeClock>,
     /// The last reading of this node's clocks.
     last: Now,
     /// How far this node's clock is ahead of the majority's; 0 if the difference is small.
@@ -137,7 +137,7 @@ impl Clocks {
 
     pub(super) fn forget(&mut self, node: NodeId) {
         self.disconnected.retain(|_, clock| self.last.instant.since(clock.heard_at) < LATE_FOR);
-        self.disconnected.extend(self.others.remove_entry(&node));
+        self.disconnected.extend(self.others.remove(&node).map(|clock| (node, clock)));
         self.compare();
     }
 

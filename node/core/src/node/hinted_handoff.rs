@@ -15,6 +15,7 @@ use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, Tenant};
 use shoal_protocol::member::Presence;
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{
     CellId, CellPlace, DiskSpace, DropId, FeedContent, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey,
@@ -33,13 +34,13 @@ use crate::repair::{
 /// The requests of handoff that wait for a response.
 #[derive(Debug, Default)]
 pub(super) struct HandoffCalls {
-    feeds: BTreeMap<(CellId, FeedId), JobId>,
+    feeds: SortedMap<(CellId, FeedId), JobId>,
     /// Each with the last lsn of its store when the scan began.
-    scans: BTreeMap<(CellId, ScanId), (JobId, Lsn)>,
-    drops: BTreeMap<(CellId, DropId), JobId>,
-    deliveries: BTreeMap<RequestId, (DeliveryId, NodeId)>,
+    scans: SortedMap<(CellId, ScanId), (JobId, Lsn)>,
+    drops: SortedMap<(CellId, DropId), JobId>,
+    deliveries: SortedMap<RequestId, (DeliveryId, NodeId)>,
     /// Searches for stored hints, which each store needs after it was opened.
-    searches: BTreeMap<CellId, ScanId>,
+    searches: SortedMap<CellId, ScanId>,
     notices: Notices,
     /// Pending handoffs that were dropped because their target, or this node, is catching up.
     left_to_repair: BTreeMap<NodeId, BTreeSet<Partition>>,

@@ -14,13 +14,14 @@
 //! Bound: these requests count as requests in flight. Invariant: each is served once, at its deadline at
 //! the latest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, ReceivedResponse};
@@ -60,7 +61,7 @@ pub(super) struct Lookups {
 #[derive(Debug)]
 struct LookupRound {
     /// Peer requests that have no response yet.
-    waiting: BTreeMap<RequestId, NodeId>,
+    waiting: SortedMap<RequestId, NodeId>,
     /// Nodes that had the same cluster metadata as this node, or have sent theirs.
     heard: BTreeSet<NodeId>,
     /// The end of the round. No request waits for a node's response beyond it.
@@ -158,7 +159,7 @@ impl Node {
         let fingerprint = self.cluster.metadata.state().fingerprint();
         let peers: Vec<NodeId> =
             self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
-        let mut waiting = BTreeMap::new();
+        let mut waiting = SortedMap::new();
         for to in peers {
             let id = self.routing.calls.fresh(Owner::Lookups);
             waiting.insert(id, to);

@@ -5,13 +5,14 @@
 //! Invariant: when the durable cluster metadata changes, everything that follows from it changes at once (the
 //! rings, the digest key, the `lww` and the dropped keyspaces).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Now;
 use shoal_storage::{LwwKeyspaces, PersistId};
 
@@ -28,14 +29,14 @@ use crate::gc;
 #[derive(Debug, Default)]
 pub(super) struct MetadataCalls {
     /// Requests to other nodes, each with its round.
-    in_flight: BTreeMap<RequestId, (NodeId, u64)>,
+    in_flight: SortedMap<RequestId, (NodeId, u64)>,
     /// Requests of other nodes, by the ids under which the cluster metadata knows them.
-    links: BTreeMap<RequestId, PeerTag>,
+    links: SortedMap<RequestId, PeerTag>,
     /// Clients' changes of keyspaces, by the ids under which the cluster metadata knows them.
-    pub(super) changes: BTreeMap<RequestId, ClientTag>,
+    pub(super) changes: SortedMap<RequestId, ClientTag>,
     /// Operators' other changes, each with a function that creates the response once the change is stored.
-    pub(super) intents: BTreeMap<RequestId, (ClientTag, Report)>,
-    pub(super) indexes: BTreeMap<RequestId, IndexClient>,
+    pub(super) intents: SortedMap<RequestId, (ClientTag, Report)>,
+    pub(super) indexes: SortedMap<RequestId, IndexClient>,
     /// The pending write to the home store: its id, and the version and bytes of the state.
     persisting: Option<(PersistId, u64, bytes::Bytes)>,
 }

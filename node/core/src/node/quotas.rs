@@ -4,12 +4,12 @@
 //! before it started or their pattern was set. Without quotas it does neither.
 //! Source: docs/design/quotas.md.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::quota::UsageRequest;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, UsageSearch, UsageSum, UsageTask};
 
@@ -23,9 +23,9 @@ pub(super) struct Measuring {
     rounds: UsageRounds,
     tasks_count: u64,
     /// The request of each node that the stores work on.
-    served: BTreeMap<NodeId, ServedUsage>,
+    served: SortedMap<NodeId, ServedUsage>,
     /// The search in each store, and when its next step is due.
-    searches: BTreeMap<CellId, (UsageSearch, Instant)>,
+    searches: SortedMap<CellId, (UsageSearch, Instant)>,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Node {
         if self.measuring.next_at.is_none_or(|at| now < at) {
             return;
         }
-        let late: Vec<_> = self.measuring.served.extract_if(.., |_, served| served.deadline <= now).collect();
+        let late = self.measuring.served.take_if(|_, served| served.deadline <= now);
         for (_, served) in late {
             self.respond_with_usage(now, served.peer, None, out);
         }
@@ -118,14 +118,14 @@ impl Node {
             self.respond_with_usage(now, Some(earlier), None, out);
         }
 
-        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        let mut parts = SortedMap::<_, Vec<_>>::new();
         for &partition in &request.partitions {
             let cell = self.cells.id_of(partition);
             let is_held = self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(self.config.node, partition));
             if !is_held || !self.cells.get(cell).store().is_serving() {
                 return self.respond_with_usage(now, peer, None, out);
             }
-            parts.entry(cell).or_default().extend((0..request.subtrees.len()).map(|index| (partition, index)));
+            parts.or_default(&cell).extend((0..request.subtrees.len()).map(|index| (partition, index)));
         }
         if parts.is_empty() {
             return self.respond_with_usage(now, peer, Some(Vec::new()), out);
@@ -205,8 +205,7 @@ impl Node {
             let (keyspace, lowest) = (patterns[0].0, patterns.iter().map(|pattern| pattern.2).min().unwrap_or(0));
             let Ok(class) = self.class_of(keyspace) else { continue };
             for partition in (0..PARTITIONS_COUNT).map(|index| Partition { class, index }) {
-                let (search, _) =
-                    self.measuring.searches.entry(self.cells.id_of(partition)).or_insert_with(|| new.clone());
+                let (search, _) = self.measuring.searches.or_insert_with(self.cells.id_of(partition), || new.clone());
                 search.left.push((partition, keyspace, lowest / SEARCHED_PART));
             }
         }

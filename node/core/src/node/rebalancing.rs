@@ -1,9 +1,10 @@
 //! Connects `crate::cluster::rebalancing` with repair, the cluster metadata and this node's stores.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use shoal_gossip::Input as GossipInput;
 use shoal_protocol::id::{Lsn, NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Now;
 use shoal_storage::{CellId, Extent};
 
@@ -26,7 +27,7 @@ pub(super) enum ListedFor {
 /// The modules that wait for each store's list of partitions. Only the first one's is being read: reads end in any order, and a
 /// list that is older than its request could lack a partition.
 #[derive(Debug, Default)]
-pub(super) struct PendingLists(BTreeMap<CellId, VecDeque<ListedFor>>);
+pub(super) struct PendingLists(SortedMap<CellId, VecDeque<ListedFor>>);
 
 impl PendingLists {
     pub(super) fn clear(&mut self, cell: CellId) {
@@ -94,7 +95,7 @@ impl Node {
     /// Asks a store for the partitions that have rows. A store that has failed does not respond.
     pub(super) fn list_partitions_of(&mut self, cell: CellId, requester: ListedFor, out: &mut Vec<Effect>) {
         if self.cells.get(cell).store().is_serving() {
-            let waiting = self.routing.lists.0.entry(cell).or_default();
+            let waiting = self.routing.lists.0.or_default(&cell);
             waiting.push_back(requester);
             if waiting.len() == 1 {
                 self.read_partitions(cell, out);

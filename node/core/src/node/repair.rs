@@ -14,6 +14,7 @@ use shoal_protocol::id::{
 };
 use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairRequest;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 use shoal_storage::{CellId, IngestId, RepairEvent, RowKey};
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,7 +38,7 @@ pub(super) struct Repairs {
     pub(super) handoff: Handoff,
     pub(super) handoff_calls: HandoffCalls,
     server: RowServer<Requester>,
-    ingests: BTreeMap<(CellId, IngestId), RequestId>,
+    ingests: SortedMap<(CellId, IngestId), RequestId>,
     /// The inputs from which the partitions of this node were last computed.
     held_by: Option<HeldBy>,
 }
@@ -60,7 +61,7 @@ impl Repairs {
             handoff: Handoff::new(config.limits.handoff),
             handoff_calls: HandoffCalls::default(),
             server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX), xxh3_64(&seed)),
-            ingests: BTreeMap::new(),
+            ingests: SortedMap::new(),
             held_by: None,
         }
     }

@@ -1,9 +1,10 @@
 //! The requests of repair that have no response yet, each with its purpose and its deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerScan;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
@@ -13,7 +14,7 @@ use super::anti_entropy::step::{ExchangeSide, Tag};
 /// Requests without a response yet.
 #[derive(Debug, Default)]
 pub(super) struct RepairCalls {
-    open: BTreeMap<RequestId, RepairCall>,
+    open: SortedMap<RequestId, RepairCall>,
     by_deadline: BTreeSet<(Instant, RequestId)>,
     next: u64,
 }
@@ -67,10 +68,10 @@ impl RepairCalls {
 
     /// Returns the number of peers whose roots take long, although this node has made its own cut.
     pub(super) fn long_waits_count(&self, now: Instant) -> usize {
-        let mut waits: BTreeMap<NodeId, bool> = BTreeMap::new();
+        let mut waits: SortedMap<NodeId, bool> = SortedMap::new();
         for call in self.open.values() {
             if let CallPurpose::Exchange { with, side, tag: Tag::Roots } = call.purpose {
-                *waits.entry(with.peer).or_insert(true) &=
+                *waits.or_insert_with(with.peer, || true) &=
                     side == ExchangeSide::There && now.since(call.began) >= CALL_MAX;
             }
         }

@@ -18,13 +18,14 @@ pub(crate) mod pace;
 pub(crate) mod pending;
 mod report;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, NodeId, Partition, Tenant};
 use shoal_protocol::object::Digest;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{FeedPage, FeedRow, data_partition};
 
@@ -44,11 +45,11 @@ pub struct Handoff {
     hints: Hints,
     limits: HandoffLimits,
     budget: RateLimit,
-    jobs: BTreeMap<JobId, HandoffJob>,
+    jobs: SortedMap<JobId, HandoffJob>,
     /// How many objects each target takes at once.
-    paces: BTreeMap<NodeId, Pace>,
+    paces: SortedMap<NodeId, Pace>,
     /// When the next job may begin for a target.
-    rest: BTreeMap<NodeId, Instant>,
+    rest: SortedMap<NodeId, Instant>,
     /// Targets whose next job delivers hints, so that pending handoffs that never end do not hold those up.
     hints_next: BTreeSet<NodeId>,
     /// Targets that can take their pending handoffs and hints now.
@@ -102,9 +103,9 @@ impl Handoff {
             hints: Hints::new(limits),
             limits,
             budget: RateLimit::new(limits.bytes_per_s as u64, u64::MAX),
-            jobs: BTreeMap::new(),
-            paces: BTreeMap::new(),
-            rest: BTreeMap::new(),
+            jobs: SortedMap::new(),
+            paces: SortedMap::new(),
+            rest: SortedMap::new(),
             hints_next: BTreeSet::new(),
             reachable: BTreeSet::new(),
             hands_on: false,
@@ -334,7 +335,7 @@ impl Handoff {
         if outcome == DeliveryOutcome::Taken {
             // Only syncs are measured. A refusal comes at once, and would make the target look faster than it
             // is.
-            self.paces.entry(job.target).or_default().on_response(now.since(sent_at));
+            self.paces.or_default(&job.target).on_response(now.since(sent_at));
         }
 
         match outcome {
@@ -388,7 +389,7 @@ impl Handoff {
     fn give(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobStage::Giving(delivery) = &mut job.stage else { return };
-        let window = self.paces.entry(job.target).or_default().window();
+        let window = self.paces.or_default(&job.target).window();
 
         while let Some(bytes) = delivery.next(window).map(OutgoingRow::bytes) {
             let ready_at = self.budget.ready_at(now);
@@ -484,7 +485,7 @@ impl Handoff {
 
     /// Plans a job for `target` after a short wait, in which more pending handoffs can arrive.
     fn wake_for(&mut self, now: Instant, target: NodeId) {
-        let at = *self.rest.entry(target).or_insert(now + GATHER);
+        let at = *self.rest.or_insert_with(target, || now + GATHER);
         if self.reachable.contains(&target) {
             self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
         }

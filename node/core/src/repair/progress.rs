@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use shoal_protocol::healing::RepairProgress;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct ProgressMeter {
     me: NodeId,
     /// The last sizes that each node has told, this one included.
-    pub(super) sizes: BTreeMap<NodeId, BTreeMap<Partition, u64>>,
+    pub(super) sizes: SortedMap<NodeId, BTreeMap<Partition, u64>>,
     /// Bytes of the objects that this node's walks have moved.
     pub(super) moved_bytes: u64,
     /// The most that each partition has lacked. It also shows what has arrived by the walks of peers.
@@ -46,7 +47,7 @@ pub(super) enum SourceNeed {
 impl ProgressMeter {
     pub(super) fn new(me: NodeId, now: Instant) -> Self {
         let samples = [(now, RepairProgress::default())].into();
-        Self { me, sizes: BTreeMap::new(), moved_bytes: 0, peaks: BTreeMap::new(), samples }
+        Self { me, sizes: SortedMap::new(), moved_bytes: 0, peaks: BTreeMap::new(), samples }
     }
 
     pub(super) fn sample(&mut self, now: Instant, sources: &[OpenSource]) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use shoal_protocol::healing::FailingRepair;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 /// A partition, and the peer with which it is compared.
@@ -18,7 +19,7 @@ pub(super) type ReplicaPair = (Partition, NodeId);
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
-    setbacks: BTreeMap<ReplicaPair, Setback>,
+    setbacks: SortedMap<ReplicaPair, Setback>,
     /// When any walk last merged an object.
     merged_at: Instant,
     /// The number of merges and good verdicts with each peer.
@@ -65,7 +66,7 @@ impl Stalls {
         let successes_count = self.successes.get(&pair.1).copied().unwrap_or(0);
         // A cut may take all the time that it was given for its flush.
         let since = if step.kind == FailedStepKind::Cut { step.at } else { step.began };
-        let setback = self.setbacks.entry(pair).or_insert_with(|| Setback { since, ..Setback::default() });
+        let setback = self.setbacks.or_insert_with(pair, || Setback { since, ..Setback::default() });
         (setback.last, setback.merged_count, setback.successes_count) = (Some(step.clone()), 0, successes_count);
 
         // If all walks with a peer time out one after the other, none is tried again for long.

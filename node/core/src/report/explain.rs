@@ -4,14 +4,13 @@
 //! docs/cli.md#repair.
 //! Invariant: a holder that does not respond, or refuses to show its object, is listed with the reason.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use shoal_protocol::conditional::{Ballot, Standing};
 use shoal_protocol::healing::{Explanation, Held, HintView, ReplicaRole, ReplicaView};
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::{Object, Versioned, merge};
 use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
 use super::topic::{Respondent, Responses};
@@ -49,8 +48,8 @@ impl OperatorView<'_> {
 
     /// Returns the name of the node that each store belongs or belonged to, as far as layouts and members
     /// tell it.
-    fn known_stores(&self) -> BTreeMap<Actor, String> {
-        let mut stores = BTreeMap::new();
+    fn known_stores(&self) -> SortedMap<Actor, String> {
+        let mut stores = SortedMap::new();
         for layout in self.metadata.state().formed().into_iter().chain(self.metadata.layouts()) {
             stores.extend(layout.stores().iter().map(|(node, store)| (store.incarnation, self.name_of(*node))));
         }

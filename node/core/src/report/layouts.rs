@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::cluster::{ClassMoves, LayoutNode, LayoutWait, Layouts};
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
 use shoal_protocol::layout::{Intent, Layout};
+use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
 use crate::cluster::rebalancing;
@@ -34,10 +35,10 @@ impl OperatorView<'_> {
 
         let classes = self.metadata.state().classes();
         let shares = |ring: &Ring| {
-            let mut shares: BTreeMap<NodeId, DataShare> = BTreeMap::new();
+            let mut shares: SortedMap<NodeId, DataShare> = SortedMap::new();
             for partition in classes.iter().flat_map(|class| partitions(*class)) {
                 for node in &ring.preference(partition).primaries {
-                    let share = shares.entry(*node).or_default();
+                    let share = shares.or_default(node);
                     share.partitions += 1;
                     share.bytes += size(sizes, partition);
                 }
@@ -52,7 +53,7 @@ impl OperatorView<'_> {
             classes.iter().map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0)).sum()
         };
         let node = |node: NodeId| {
-            let share = |shares: &BTreeMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
+            let share = |shares: &SortedMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
             let (now, then) = (share(&now), share(&then));
             LayoutNode {
                 node,

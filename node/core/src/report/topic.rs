@@ -11,6 +11,7 @@ use shoal_protocol::id::{KeyspaceId, NodeId, Partition};
 use shoal_protocol::index::{Index, IndexInfo, IndexNode};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::repair::{RepairRequest, RepairResponse};
+use shoal_protocol::sorted::SortedMap;
 
 use super::OperatorView;
 
@@ -83,7 +84,7 @@ impl Respondent {
     }
 }
 
-pub(super) type Responses = BTreeMap<Respondent, PeerResponse>;
+pub(super) type Responses = SortedMap<Respondent, PeerResponse>;
 
 impl OperatorView<'_> {
     /// Returns the nodes to ask about a topic.

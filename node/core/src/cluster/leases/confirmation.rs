@@ -2,12 +2,13 @@
 //!
 //! Shape: one request covers all stores. It is repeated until it has a response, and replaced when a lease changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::peer::{LeaseSeen, NodeRequest, PeerResponse, Refusal};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, CellPlace};
 
@@ -16,9 +17,9 @@ use super::{Effect, LeaseCheck, LeaseResponse, Leases, LeasesView};
 /// The request that checks whether this node's leases are confirmed.
 #[derive(Debug)]
 pub(super) struct Confirmation {
-    stores: BTreeMap<CellId, StoreLease>,
+    stores: SortedMap<CellId, StoreLease>,
     confirmed_by: BTreeSet<NodeId>,
-    in_flight: BTreeMap<u64, NodeId>,
+    in_flight: SortedMap<u64, NodeId>,
     /// When the nodes that have not responded are asked again.
     again_at: Instant,
     has_response: bool,
@@ -41,7 +42,7 @@ impl<T: Copy> Leases<T> {
         }
         let own = view.stores.all();
         let cells = own.iter().filter_map(|(cell, store)| Some((*cell, store.lease_to_confirm()?)));
-        let stores: BTreeMap<CellId, StoreLease> = cells.collect();
+        let stores: SortedMap<CellId, StoreLease> = cells.collect();
         if stores.is_empty() || view.is_renewing || !self.witness.is_listed {
             // When a new lease is durable, the request is sent again.
             self.confirmation = None;
@@ -53,7 +54,7 @@ impl<T: Copy> Leases<T> {
         let mut confirmation = confirmation.unwrap_or_else(|| Confirmation {
             stores,
             confirmed_by: BTreeSet::from([me]),
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             again_at: now,
             has_response: false,
             is_taken: false,

@@ -9,11 +9,10 @@
 //! Invariants: only a process with confirmed leases can stop another one; a process that does not respond
 //! within a second counts as ended.
 
-use std::collections::BTreeMap;
-
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::{EARLIER_MAX, STORES_COUNT_MAX};
 use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
@@ -23,14 +22,14 @@ use super::{Claim, Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, Leases
 #[derive(Debug)]
 pub(super) struct DuplicateClaims<T> {
     /// The claims by the number of the request, each with the end of its wait.
-    disputed: BTreeMap<u64, (Claim<T>, Instant)>,
+    disputed: SortedMap<u64, (Claim<T>, Instant)>,
     /// Whether a witness has reported another running process of this node.
     has_own: bool,
 }
 
 impl<T> DuplicateClaims<T> {
     pub(super) const fn new() -> Self {
-        Self { disputed: BTreeMap::new(), has_own: false }
+        Self { disputed: SortedMap::new(), has_own: false }
     }
 
     /// Ends the wait for a process, because the connection to it is lost.
@@ -111,7 +110,7 @@ impl<T: Copy> Leases<T> {
     /// Accepts the claims for which the other process did not respond in time.
     pub(super) fn expire_claim_probes(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
         let disputed = &mut self.duplicate_claims.disputed;
-        let gone: Vec<_> = disputed.extract_if(.., |_, (_, until)| *until <= now).collect();
+        let gone = disputed.take_if(|_, (_, until)| *until <= now);
         gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_leases(claim, out));
     }
 

@@ -9,13 +9,13 @@
 //! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
 //! accepts another one only if the first has given that confirmation up or cannot be asked.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Member;
 use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::CellId;
 
@@ -25,9 +25,9 @@ use super::{Effect, GONE_AFTER, LeaseCheck, LeaseResponse, Leases, LeasesView};
 #[derive(Debug, Default)]
 pub(super) struct DuplicateConnections {
     /// Connected processes that were asked whether they still run, by node.
-    in_flight: BTreeMap<NodeId, Inquiry>,
+    in_flight: SortedMap<NodeId, Inquiry>,
     /// The process of each node that last asked for a confirmation, and when.
-    claimants: BTreeMap<NodeId, (u64, Instant)>,
+    claimants: SortedMap<NodeId, (u64, Instant)>,
     /// Until this time, this process assumes that another process of its node is running.
     refused_until: Option<Instant>,
     /// Whether another process was seen to run under this node's id.

@@ -3,14 +3,13 @@
 //! Shape of the blob: a version byte, the processes that used the directory, the last noted lease of each
 //! store with its process, sorted by store, and the positions of `acked`.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
 use shoal_protocol::id::Actor;
 use shoal_protocol::member::{EARLIER_MAX, StoreLease};
 use shoal_protocol::peer::{LeaseSeen, PeerResponse};
+use shoal_protocol::sorted::SortedMap;
 use shoal_storage::rules::Rule;
 
 use super::acked::Acked;
@@ -19,7 +18,7 @@ use super::acked::Acked;
 pub(super) struct LeaseNotes {
     /// The processes that used this data directory, this one last.
     pub(super) processes: Vec<u64>,
-    seen: BTreeMap<Actor, LeaseSeen>,
+    seen: SortedMap<Actor, LeaseSeen>,
     pub(super) acked: Acked,
     /// Whether a lease was noted since the last write began.
     pub(super) is_behind: bool,
@@ -89,7 +88,7 @@ impl LeaseNotes {
     /// Notes leases under an earlier process, unless the stores have notes already.
     pub(super) fn keep(&mut self, stores: &[StoreLease], boot_nonce: u64) {
         for &store in stores {
-            self.seen.entry(store.incarnation).or_insert_with(|| {
+            self.seen.or_insert_with(store.incarnation, || {
                 self.is_behind = true;
                 LeaseSeen { store, boot_nonce }
             });

@@ -9,9 +9,10 @@
 //! Source: docs/design/layouts.md#rebalancing.
 //! Invariant: a partition stays as long as any active layout lists this node as its holder.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, DropId};
 
@@ -25,7 +26,7 @@ pub(super) struct DroppedPartitions {
     /// Partitions to delete as soon as their loss is noted durably.
     partitions: BTreeSet<Partition>,
     /// Partitions that are being deleted. This node does not count as their holder, and pulls none of them.
-    dropping: BTreeMap<(CellId, DropId), Partition>,
+    dropping: SortedMap<(CellId, DropId), Partition>,
 }
 
 /// Asks the stores for their partitions, to find those that this node no longer owns.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::id::{Actor, NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 /// A partition, and how many of its sources it must be pulled from.
@@ -40,11 +41,11 @@ pub(super) struct Pulls {
     /// Pending pulls.
     wanted: BTreeSet<PullSource>,
     /// The steps that are not complete, each with the pulls that it still needs.
-    missing: Vec<(PullPurpose, BTreeMap<Partition, PartitionPull>)>,
+    missing: Vec<(PullPurpose, SortedMap<Partition, PartitionPull>)>,
     /// The newest store of each member. Completed pulls count only for these stores.
     stores: BTreeMap<NodeId, Actor>,
     /// Sources that could not deliver a partition, each with the time until which others are preferred.
-    avoided: BTreeMap<PullSource, Instant>,
+    avoided: SortedMap<PullSource, Instant>,
 }
 
 /// Reasons to prefer other sources to a node.
@@ -61,7 +62,7 @@ pub(super) struct Drawbacks {
 pub(super) type PullSource = (Partition, NodeId);
 
 /// The nodes from which each partition was pulled.
-type Pulled = BTreeMap<Partition, BTreeSet<NodeId>>;
+type Pulled = SortedMap<Partition, BTreeSet<NodeId>>;
 
 impl PartitionPull {
     /// Returns from how many further sources the partition must be pulled.
@@ -120,7 +121,7 @@ impl Pulls {
         drawbacks: impl Fn(NodeId) -> Drawbacks,
         wanted: &mut BTreeSet<PullSource>,
     ) -> bool {
-        let missing: BTreeMap<Partition, PartitionPull> = pulls
+        let missing: SortedMap<Partition, PartitionPull> = pulls
             .into_iter()
             .filter(|pull| pull.missing(self.pulled_for(purpose)) > 0)
             .map(|pull| (pull.partition, pull))
@@ -157,8 +158,8 @@ impl Pulls {
             return false;
         }
         let (partition, node) = source;
-        self.incoming.entry(partition).or_default().insert(node);
-        self.recovered.entry(partition).or_default().insert(node);
+        self.incoming.or_default(&partition).insert(node);
+        self.recovered.or_default(&partition).insert(node);
         let mut has_all = false;
         for (purpose, pulls) in &mut self.missing {
             let pulled = if *purpose == PullPurpose::Incoming { &self.incoming } else { &self.recovered };

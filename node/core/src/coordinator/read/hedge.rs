@@ -4,23 +4,23 @@
 //! `REFRESH_COUNT` samples. Units: `Duration` on the monotonic clock. Source: Dean & Barroso, The Tail at
 //! Scale (2013), hedged requests.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 
 /// Recent latencies of replica reads.
 #[derive(Debug, Default)]
 pub(crate) struct Hedge {
     all: Latencies,
-    by_node: BTreeMap<NodeId, Latencies>,
+    by_node: SortedMap<NodeId, Latencies>,
 }
 
 impl Hedge {
     /// Adds the latency of a replica's response.
     pub(crate) fn record(&mut self, node: NodeId, latency: Duration) {
         self.all.record(latency);
-        self.by_node.entry(node).or_default().record(latency);
+        self.by_node.or_default(&node).record(latency);
     }
 
     /// Returns how long to wait for the replicas that were asked first.

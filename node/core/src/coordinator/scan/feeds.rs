@@ -5,9 +5,10 @@
 //! Invariant: a list has a head only when a quorum of feeds has shown its next row or its end. Otherwise a feed could
 //! still bring an earlier one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::sorted::SortedMap;
 use shoal_storage::rules::Rule;
 
 use super::copies::Content;
@@ -23,7 +24,7 @@ pub(super) struct Feeds {
     /// The replicas of each layout, and how many of them must be read.
     pub(super) tally: Tally,
     candidates: Vec<NodeId>,
-    pub(super) feeds: BTreeMap<NodeId, Feed>,
+    pub(super) feeds: SortedMap<NodeId, Feed>,
     /// Whether a replica has refused because it has not built the index.
     pub(super) lacks_index: bool,
     /// The rows that the walk has taken from this list.
@@ -61,7 +62,7 @@ impl Feed {
 impl Feeds {
     pub(super) fn new(around: ClusterView<'_>, selection: &Selection, plan: &QueryPlan, list: List) -> Self {
         let tally = selection.pinned.clone().unwrap_or_else(|| Tally::new(Vec::new()));
-        let (candidates, feeds) = (Vec::new(), BTreeMap::new());
+        let (candidates, feeds) = (Vec::new(), SortedMap::new());
         let mut feeds = Self { list, tally, candidates, feeds, lacks_index: false, taken_count: 0, taken_bytes: 0 };
         feeds.add_layouts(around, selection, plan);
         feeds
@@ -113,7 +114,7 @@ impl Feeds {
         if self.is_short(Feed::is_ready) {
             return false;
         }
-        self.candidates.extend(self.feeds.extract_if(.., |_, feed| !feed.is_ready()).map(|(node, _)| node));
+        self.candidates.extend(self.feeds.take_if(|_, feed| !feed.is_ready()).into_iter().map(|(node, _)| node));
         true
     }
 

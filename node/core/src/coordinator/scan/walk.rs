@@ -179,7 +179,7 @@ impl ListWalk {
             let portion = self.portion(cx, &self.lists[at], wanted);
             let Feeds { list, feeds, .. } = &mut self.lists[at];
             let sender = feeds.keys().copied().find(|node| *node != cx.around.me);
-            for (node, feed) in feeds {
+            for (node, feed) in feeds.iter_mut() {
                 let low_count = if reads_ahead { feed.received_count / 2 } else { 0 };
                 if feed.state != FeedState::Idle || feed.rows.len() > low_count || !cx.around.alive.contains(node) {
                     continue;

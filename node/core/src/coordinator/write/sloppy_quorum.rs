@@ -5,10 +5,11 @@
 //! Source: Dynamo §4.6; docs/design/requests.md#sloppy-writes.
 //! Invariant: no node stands in for two primaries of one write.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use shoal_protocol::client::QuorumMode;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 
 use crate::coordinator::ClusterView;
 
@@ -18,7 +19,7 @@ pub(crate) struct Fallbacks {
     /// Fallbacks that were not asked yet.
     fallbacks: VecDeque<NodeId>,
     /// The fallbacks that were asked, each with its primary.
-    chosen: BTreeMap<NodeId, NodeId>,
+    chosen: SortedMap<NodeId, NodeId>,
     /// The fallbacks that have stored the write.
     holding: BTreeSet<NodeId>,
     /// Whether a fallback refused because its hint store is full.

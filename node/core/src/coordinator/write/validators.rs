@@ -7,11 +7,10 @@
 //! the write.
 //! Invariant: if several replicas validate the write, only the first response causes it to be sent to the others.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
-use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Instant;
 
 use crate::coordinator::ClusterView;
@@ -31,7 +30,7 @@ pub(crate) struct Validators {
 
 /// The replicas that have lately refused a write for lack of disk space, each with the time of its last refusal.
 #[derive(Debug, Default)]
-pub(crate) struct FullReplicas(BTreeMap<NodeId, Instant>);
+pub(crate) struct FullReplicas(SortedMap<NodeId, Instant>);
 
 impl FullReplicas {
     pub(crate) fn note(&mut self, node: NodeId, now: Instant) {

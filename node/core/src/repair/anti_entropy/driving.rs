@@ -109,7 +109,9 @@ impl Repair {
     /// Ends the exchanges with some peers.
     pub(in crate::repair) fn give_up_exchanges(&mut self, with: impl Fn(NodeId) -> bool, out: &mut Vec<RepairEffect>) {
         for peer in self.exchanges.keys().copied().filter(|peer| with(*peer)).collect::<Vec<_>>() {
-            self.exchanges.entry(peer).and_modify(|exchange| exchange.give_up(&WalkFailure::Interrupted));
+            if let Some(exchange) = self.exchanges.get_mut(&peer) {
+                exchange.give_up(&WalkFailure::Interrupted);
+            }
             self.settle(peer, out);
         }
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition, ReplicationClass};
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::repair::{CutId, CutRoots, ROOTS_MAX, RepairRequest, RepairResponse, Root};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
 use shoal_storage::rules::Rule;
 
@@ -30,7 +31,7 @@ pub(crate) struct Exchange {
     outdated: BTreeSet<Partition>,
     /// Those that have waited for a new cut for that reason. They do so once, because the other walks may never stop.
     recut: BTreeSet<Partition>,
-    walks: BTreeMap<Partition, Walk>,
+    walks: SortedMap<Partition, Walk>,
     pages_count: u64,
     /// New verdicts, each with whether the peer was complete.
     pub(crate) verdicts: Vec<(Partition, PartitionVerdict, bool)>,
@@ -222,7 +223,7 @@ impl Exchange {
 
     /// Removes partitions from the walks and the present cut, and returns them.
     fn take_out(&mut self, which: impl Fn(Partition) -> bool) -> BTreeSet<Partition> {
-        let mut taken: BTreeSet<_> = self.walks.extract_if(.., |of, _| which(*of)).map(|(of, _)| of).collect();
+        let mut taken: BTreeSet<_> = self.walks.take_if(|of, _| which(*of)).into_iter().map(|(of, _)| of).collect();
         match &mut self.stage {
             ExchangeStage::Idle => {}
             ExchangeStage::Cutting { partitions, .. } => {

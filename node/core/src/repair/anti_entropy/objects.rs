@@ -6,13 +6,14 @@
 //! synced their parts. If one fails, the others are merged nevertheless.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Day;
 use shoal_storage::RowKey;
 use shoal_storage::rules::Rule;
@@ -25,7 +26,7 @@ use crate::repair::rate_limit::Moved;
 pub(super) struct Objects {
     page: PageId,
     todo: VecDeque<(RowKey, FoundOn)>,
-    cases: BTreeMap<u32, Case>,
+    cases: SortedMap<u32, Case>,
     /// The steps that open cases take next.
     steps: VecDeque<ExchangeAction>,
     cases_count: u32,

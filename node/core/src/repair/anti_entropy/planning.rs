@@ -34,7 +34,7 @@ impl Repair {
         self.held = held.partitions;
 
         let mut exchanges = std::mem::take(&mut self.exchanges);
-        for (node, exchange) in &mut exchanges {
+        for (node, exchange) in exchanges.iter_mut() {
             exchange.abandon_unless(|partition| self.is_needed(partition, *node));
         }
         self.exchanges = exchanges;

@@ -8,13 +8,13 @@
 //! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an exchange that
 //! began after the pull was first wanted.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 
@@ -25,8 +25,8 @@ use crate::repair::calls::ExchangeId;
 pub(crate) struct Schedule {
     period: Duration,
     rng: ChaCha8Rng,
-    peers: BTreeMap<NodeId, PeerSchedule>,
-    wanted: BTreeMap<(Partition, NodeId), WantedPull>,
+    peers: SortedMap<NodeId, PeerSchedule>,
+    wanted: SortedMap<(Partition, NodeId), WantedPull>,
     /// Peers that handoff is delivering to.
     given_to: BTreeSet<NodeId>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct Schedule {
 struct PeerSchedule {
     is_alive: bool,
     /// The partitions that both nodes hold.
-    shared: BTreeMap<Partition, Clean>,
+    shared: SortedMap<Partition, Clean>,
     /// When the next routine exchange of all shared partitions is due.
     due_at: Instant,
     /// Partitions to compare before that, at `soon_at`.
@@ -53,7 +53,7 @@ struct PeerSchedule {
     /// See `take_optional`.
     optional: BTreeSet<Partition>,
     /// How often each partition has backed off since it was last clean.
-    backoffs: BTreeMap<Partition, u32>,
+    backoffs: SortedMap<Partition, u32>,
 }
 
 /// When a partition was last equal on this node and on a peer.
@@ -82,13 +82,13 @@ impl Schedule {
 
     /// Sets which partitions this node shares with each peer.
     pub(crate) fn hold(&mut self, now: Instant, shared: &BTreeMap<NodeId, BTreeSet<Partition>>) {
-        for (node, peer) in &mut self.peers {
+        for (node, peer) in self.peers.iter_mut() {
             let kept = shared.get(node);
             peer.shared.retain(|partition, _| kept.is_some_and(|kept| kept.contains(partition)));
         }
         for (node, partitions) in shared {
             let due_at = now + self.soonish();
-            let peer = self.peers.entry(*node).or_insert_with(|| PeerSchedule { due_at, ..PeerSchedule::default() });
+            let peer = self.peers.or_insert_with(*node, || PeerSchedule { due_at, ..PeerSchedule::default() });
             for partition in partitions {
                 if !peer.shared.contains_key(partition) {
                     peer.shared.insert(*partition, Clean { since: now, at: None });
@@ -101,7 +101,7 @@ impl Schedule {
     /// Plans an exchange of all shared partitions with a peer that can be reached again.
     pub(crate) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
         let due_at = now + self.soonish();
-        let peer = self.peers.entry(node).or_default();
+        let peer = self.peers.or_default(&node);
         (peer.is_alive, peer.returned_at) = (true, now);
         peer.failures_count = 0;
         peer.due_at = peer.began_at.map_or(due_at, |began| due_at.max(began + GAP_MIN));
@@ -121,7 +121,7 @@ impl Schedule {
 
     /// Plans an exchange of some partitions with a peer for now.
     pub(crate) fn hurry(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
-        let peer = self.peers.entry(node).or_default();
+        let peer = self.peers.or_default(&node);
         peer.soon.extend(partitions);
         peer.soon_at = now;
         peer.failures_count = 0;
@@ -130,7 +130,7 @@ impl Schedule {
     /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
     /// the exchange waits for a multiple of the time that the last one has taken.
     pub(crate) fn suspect(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
-        let peer = self.peers.entry(node).or_default();
+        let peer = self.peers.or_default(&node);
         peer.suspected.extend(partitions);
         peer.rests_until = peer.rests_until.max(now);
         peer.failures_count = 0;
@@ -138,7 +138,7 @@ impl Schedule {
 
     /// Takes back partitions that are being walked with another peer, so that their exchange does not hold its place.
     pub(crate) fn defer(&mut self, node: NodeId, partitions: Vec<Partition>) {
-        self.peers.entry(node).or_default().deferred.extend(partitions);
+        self.peers.or_default(&node).deferred.extend(partitions);
     }
 
     /// Plans an exchange of the deferred partitions that are no longer walked.
@@ -155,8 +155,8 @@ impl Schedule {
     pub(crate) fn want(&mut self, now: Instant, last: u64, pulls: &BTreeSet<(Partition, NodeId)>) {
         self.wanted.retain(|pull, _| pulls.contains(pull));
         for (partition, node) in pulls {
-            if let Entry::Vacant(new) = self.wanted.entry((*partition, *node)) {
-                new.insert(WantedPull { after: last, is_done: false });
+            if !self.wanted.contains_key(&(*partition, *node)) {
+                self.wanted.insert((*partition, *node), WantedPull { after: last, is_done: false });
                 self.hurry(now, *node, [*partition]);
             }
         }
@@ -226,13 +226,13 @@ impl Schedule {
     ) -> bool {
         let ExchangeId { peer: node, number } = exchange;
         let is_wanted = self.is_wanted(partition, node);
-        let peer = self.peers.entry(node).or_default();
+        let peer = self.peers.or_default(&node);
         if let Some(began) = peer.began_at.filter(|_| verdict.is_pulled()) {
             peer.rests_until = now + (now.since(began) * REST_FACTOR).min(REST_MAX);
         }
         let is_again = match verdict {
             PartitionVerdict::BackedOff => {
-                *peer.backoffs.entry(partition).or_default() += 1;
+                *peer.backoffs.or_default(&partition) += 1;
                 true
             }
             PartitionVerdict::Clean => {
@@ -258,7 +258,7 @@ impl Schedule {
 
         if is_again {
             let retry_after = self.jittered(RETRY);
-            let peer = self.peers.entry(node).or_default();
+            let peer = self.peers.or_default(&node);
             if peer.soon.is_empty() {
                 peer.failures_count += 1;
                 peer.soon_at = now + retry_after * (1 << peer.failures_count.min(FAILURES_MAX));

@@ -16,6 +16,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::repair::{
     CutId, CutRoots, KeySpan, ROOTS_MAX, RepairRequest, RepairResponse, Root, TREE_PAGE_BYTES_MAX,
 };
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::rules::Rule;
 use shoal_storage::{CellId, CellPlace, TreeRead, TreeResult, TreeTask};
@@ -45,14 +46,14 @@ pub struct Shown {
 #[derive(Debug)]
 pub struct RowServer<T> {
     cells_count: u8,
-    queries: BTreeMap<u64, OpenQuery<T>>,
+    queries: SortedMap<u64, OpenQuery<T>>,
     /// The number of the last request.
     last: u64,
     /// Its value for each cell at the start of the process, or when the store last failed.
     opened_at: Vec<u64>,
     /// Its value when each partition last lost rows.
     lost_at: BTreeMap<Partition, u64>,
-    cuts: BTreeMap<CutId, HeldCut>,
+    cuts: SortedMap<CutId, HeldCut>,
 }
 
 #[derive(Debug)]
@@ -68,7 +69,7 @@ struct OpenQuery<T> {
     shown: Shown,
     /// The cells that have not responded yet.
     cells: BTreeSet<CellId>,
-    roots: BTreeMap<Partition, Root>,
+    roots: SortedMap<Partition, Root>,
 }
 
 #[derive(Debug)]
@@ -106,8 +107,8 @@ impl<T> RowServer<T> {
         }
         self.last += 1;
         let (id, mut out) = (self.last, Vec::new());
-        let mut by_cell: BTreeMap<CellId, Vec<Partition>> = BTreeMap::new();
-        shown.shown.iter().for_each(|of| by_cell.entry(CellPlace::of(*of, self.cells_count)).or_default().push(*of));
+        let mut by_cell: SortedMap<CellId, Vec<Partition>> = SortedMap::new();
+        shown.shown.iter().for_each(|of| by_cell.or_default(&CellPlace::of(*of, self.cells_count)).push(*of));
         let cells = by_cell.keys().copied().collect();
         let ask_cells = |work: &dyn Fn(Vec<Partition>) -> TreeTask| {
             by_cell.into_iter().map(|(cell, partitions)| ServeEffect::Store(cell, work(partitions))).collect()
@@ -124,9 +125,9 @@ impl<T> RowServer<T> {
             _ if self.queries.len() >= QUERIES_MAX => return vec![refuse(from, Refusal::overloaded(Resource::Disk))],
             RepairRequest::Page(_) if shown.shown.is_empty() => return vec![refuse(from, Refusal::NotSynced)],
             RepairRequest::Page(request) => {
-                self.cuts
-                    .entry(request.cut)
-                    .and_modify(|held| held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX));
+                if let Some(held) = self.cuts.get_mut(&request.cut) {
+                    held.ends_at = (now + CUT_IDLE_MAX).min(held.made_at + CUT_AGE_MAX);
+                }
                 out = ask_cells(&|_| TreeTask::Read(TreeRead::Page { id, request: request.clone() }));
                 About::Page { first_cut: request.first_cut }
             }
@@ -143,7 +144,7 @@ impl<T> RowServer<T> {
                 About::Sizes
             }
         };
-        out.extend(self.collect(now, id, OpenQuery { from, about, shown, cells, roots: BTreeMap::new() }));
+        out.extend(self.collect(now, id, OpenQuery { from, about, shown, cells, roots: SortedMap::new() }));
         out
     }
 
@@ -180,7 +181,7 @@ impl<T> RowServer<T> {
     pub fn failed(&mut self, cell: CellId) -> Vec<ServeEffect<T>> {
         self.opened_at[usize::from(cell.0)] = self.last;
         let mut out = Vec::new();
-        for (id, query) in self.queries.extract_if(.., |_, query| query.cells.contains(&cell)).collect::<Vec<_>>() {
+        for (id, query) in self.queries.take_if(|_, query| query.cells.contains(&cell)) {
             self.release(CutId(id), &mut out);
             out.push(refuse(query.from, Refusal::Storage));
         }
@@ -196,7 +197,7 @@ impl<T> RowServer<T> {
     /// Ends the snapshots that are too old, or no longer used.
     pub fn expire(&mut self, now: Instant) -> Vec<ServeEffect<T>> {
         let mut out = Vec::new();
-        for (cut, _) in self.cuts.extract_if(.., |_, held| held.ends_at <= now).collect::<Vec<_>>() {
+        for (cut, _) in self.cuts.take_if(|_, held| held.ends_at <= now) {
             self.release(cut, &mut out);
         }
         out

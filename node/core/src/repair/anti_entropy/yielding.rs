@@ -8,10 +8,10 @@
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 use super::step::{ExchangeSide, Tag};
@@ -35,13 +35,13 @@ pub(crate) struct Yielding {
     span: (Instant, u64),
     has_clients: bool,
     /// The shortest duration of a request to each node.
-    trips: BTreeMap<NodeId, Duration>,
+    trips: SortedMap<NodeId, Duration>,
     paused_until: Instant,
     window_bytes_max: u32,
     /// The window of each peer that has sent pages lately, and when it was set.
-    windows: BTreeMap<NodeId, (u32, Instant)>,
+    windows: SortedMap<NodeId, (u32, Instant)>,
     /// How long the last request to each node has waited for a flush.
-    flush_waits: BTreeMap<NodeId, Duration>,
+    flush_waits: SortedMap<NodeId, Duration>,
     /// The size of this node's memtables. Its peers take the same writes, so theirs are similar.
     pub(crate) memtables_bytes: usize,
 }
@@ -123,7 +123,7 @@ impl Yielding {
 
     /// Notes that `node` has done a step of an exchange, which was requested `took` ago.
     pub(crate) fn stepped(&mut self, now: Instant, node: NodeId, took: Duration) {
-        let trip = self.trips.entry(node).or_insert(took);
+        let trip = self.trips.or_insert_with(node, || took);
         *trip = took.min(*trip);
         if self.has_clients {
             self.paused_until = self.paused_until.max(now + (took - *trip).min(PAUSE_MAX));

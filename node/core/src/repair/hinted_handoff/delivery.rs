@@ -2,10 +2,11 @@
 //!
 //! Invariant: a delivery is done only when every receiver has synced every object of the page.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 use super::effect::{DeliveryId, HandoffRow};
@@ -26,7 +27,7 @@ pub(crate) struct OutgoingRow {
 pub(crate) struct Delivery {
     waiting: VecDeque<OutgoingRow>,
     /// Objects that were sent and are not confirmed: size in bytes, and time of sending.
-    open: BTreeMap<DeliveryId, (usize, Instant)>,
+    open: SortedMap<DeliveryId, (usize, Instant)>,
 }
 
 impl OutgoingRow {
@@ -38,7 +39,7 @@ impl OutgoingRow {
 
 impl Delivery {
     pub(crate) fn new(outgoing: impl IntoIterator<Item = OutgoingRow>) -> Self {
-        Self { waiting: outgoing.into_iter().collect(), open: BTreeMap::new() }
+        Self { waiting: outgoing.into_iter().collect(), open: SortedMap::new() }
     }
 
     /// Returns the object to send next, if fewer than `window` are unconfirmed.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::{NodeId, Partition, Tenant};
 use shoal_protocol::object::Digest;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 use super::effect::HandoffLimits;
@@ -17,11 +18,11 @@ use crate::admission::{Held, Shares};
 
 #[derive(Debug)]
 pub(crate) struct Hints {
-    held: BTreeMap<(NodeId, Partition), HeldHints>,
+    held: SortedMap<(NodeId, Partition), HeldHints>,
     bytes_by_target: BTreeMap<NodeId, u64>,
     bytes: u64,
     /// The bytes that each tenant has brought since a target last had no hints.
-    shares: BTreeMap<NodeId, Shares>,
+    shares: SortedMap<NodeId, Shares>,
     /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
     /// that a client cannot aim at the slot of another client's key.
     slots: BTreeMap<u128, usize>,
@@ -41,10 +42,10 @@ pub(crate) struct HeldHints {
 impl Hints {
     pub(crate) fn new(limits: HandoffLimits) -> Self {
         Self {
-            held: BTreeMap::new(),
+            held: SortedMap::new(),
             bytes_by_target: BTreeMap::new(),
             bytes: 0,
-            shares: BTreeMap::new(),
+            shares: SortedMap::new(),
             slots: BTreeMap::new(),
             limits,
         }
@@ -65,7 +66,7 @@ impl Hints {
             );
         if fits {
             self.count(to, HeldHints::one(now, bytes));
-            self.shares.entry(to.0).or_default().add(of, bytes);
+            self.shares.or_default(&to.0).add(of, bytes);
         }
         fits
     }
@@ -115,7 +116,7 @@ impl Hints {
     /// Drops the counts of some partitions, for example because a store was opened again and is searched for
     /// hints.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
-        let gone: Vec<_> = self.held.extract_if(.., |(_, partition), _| is_gone(*partition)).collect();
+        let gone = self.held.take_if(|(_, partition), _| is_gone(*partition));
         gone.into_iter().for_each(|((target, _), held)| self.uncount(target, held));
     }
 
@@ -141,7 +142,7 @@ impl Hints {
     }
 
     fn count(&mut self, to: (NodeId, Partition), more: HeldHints) {
-        let held = self.held.entry(to).or_insert(HeldHints { count: 0, bytes: 0, ..more });
+        let held = self.held.or_insert_with(to, || HeldHints { count: 0, bytes: 0, ..more });
         held.count += more.count;
         held.bytes += more.bytes;
         held.oldest = held.oldest.min(more.oldest);

@@ -3,10 +3,11 @@
 //! Shape: notices wait for a moment, so that many writes of a partition need only one.
 //! Invariant: a notice is sent again until it is confirmed, or until one of its nodes no longer holds the partition.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 /// A notice to a node that another one has missed writes of a partition.
@@ -22,8 +23,8 @@ pub(crate) struct HandoffNotice {
 /// must run anti-entropy on the partition.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    unsent: BTreeMap<HandoffNotice, Option<Lsn>>,
-    sent: BTreeMap<RequestId, (HandoffNotice, Option<Lsn>)>,
+    unsent: SortedMap<HandoffNotice, Option<Lsn>>,
+    sent: SortedMap<RequestId, (HandoffNotice, Option<Lsn>)>,
     send_at: Option<Instant>,
 }
 
@@ -42,7 +43,7 @@ impl Notices {
         if self.send_at.is_none_or(|at| now < at) {
             return;
         }
-        for (notice, after) in self.unsent.extract_if(.., |notice, _| alive.contains(&notice.by)) {
+        for (notice, after) in self.unsent.take_if(|notice, _| alive.contains(&notice.by)) {
             self.sent.insert(send(notice, after), (notice, after));
         }
         self.send_at = (!self.unsent.is_empty()).then(|| now + SEND_AGAIN_AFTER);
@@ -59,7 +60,7 @@ impl Notices {
 
     /// Queues the notices again that a lost node has not responded to.
     pub(crate) fn peer_lost(&mut self, now: Instant, node: NodeId) {
-        let pending: Vec<_> = self.sent.extract_if(.., |_, (notice, _)| notice.by == node).collect();
+        let pending = self.sent.take_if(|_, (notice, _)| notice.by == node);
         for (_, (notice, after)) in pending {
             self.queue(now + SEND_AGAIN_AFTER, notice, after);
         }
@@ -83,7 +84,7 @@ impl Notices {
     fn queue(&mut self, send_at: Instant, notice: HandoffNotice, after: Option<Lsn>) {
         // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the pending handoffs.
         if self.unsent.len() < COUNT_MAX || self.unsent.contains_key(&notice) {
-            let known = self.unsent.entry(notice).or_insert(after);
+            let known = self.unsent.or_insert_with(notice, || after);
             // `None` is the smallest: anti-entropy finds every pending handoff.
             *known = after.min(*known);
         }

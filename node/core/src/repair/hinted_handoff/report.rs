@@ -1,10 +1,9 @@
 //! The report on what this node still has to deliver to each other node: pending handoffs and hints, also those being
 //! delivered.
 
-use std::collections::BTreeMap;
-
 use shoal_protocol::healing::{Amount, HandoffBacklog};
 use shoal_protocol::id::NodeId;
+use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 
 use super::{Handoff, JobSource};
@@ -13,7 +12,7 @@ impl Handoff {
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
     pub fn undelivered(&self, now: Instant) -> Vec<HandoffBacklog> {
-        let mut report: BTreeMap<NodeId, HandoffBacklog> = BTreeMap::new();
+        let mut report: SortedMap<NodeId, HandoffBacklog> = SortedMap::new();
         let nothing =
             |target| HandoffBacklog { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
         let giving = self.jobs.values().filter_map(|job| match &job.source {
@@ -21,13 +20,13 @@ impl Handoff {
             JobSource::Feed { .. } => None,
         });
         for (target, held) in self.hints.waiting().chain(giving) {
-            let report = report.entry(target).or_insert_with(|| nothing(target));
+            let report = report.or_insert_with(target, || nothing(target));
             report.hints.keys += held.count();
             report.hints.bytes += held.bytes();
             report.hints_oldest_s = report.hints_oldest_s.max(now.since(held.oldest()).as_secs());
         }
         for (target, partition) in self.pending_handoffs.iter() {
-            report.entry(target).or_insert_with(|| nothing(target)).partitions.push(partition);
+            report.or_insert_with(target, || nothing(target)).partitions.push(partition);
         }
         report.into_values().collect()
     }
