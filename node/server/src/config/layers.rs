@@ -45,11 +45,10 @@ impl Settings {
 
     /// Returns the layer that sets only `key`. Commas separate the items of a list.
     fn from_text(key: &str, text: &str) -> Result<Self, String> {
-        let is_list = Figment::from(Serialized::default(key, Vec::<String>::new())).extract::<Self>().is_ok();
+        let is_list = extract(&Figment::from(Serialized::default(key, Vec::<String>::new()))).is_ok();
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
         let value = if is_list { Value::from(items.collect::<Vec<_>>()) } else { Value::from(text) };
-        let layer = Figment::from(Serialized::default(key, value)).extract_lossy();
-        layer.map_err(|error| error.kind.to_string())
+        extract(&Figment::from(Serialized::default(key, value)))
     }
 
     /// Combines layers; later ones override earlier ones. The secret and its file count as one setting: a layer
@@ -72,8 +71,14 @@ impl Settings {
                 (secret, secret_file) = (layer.secret, layer.secret_file);
             }
         }
-        Ok(Self { secret, secret_file, found_alone, from_snapshot, ..merged.extract().map_err(invalid)? })
+        let merged = extract(&merged).map_err(|reason| ConfigError::Layer { reason })?;
+        Ok(Self { secret, secret_file, found_alone, from_snapshot, ..merged })
     }
+}
+
+/// Converts values to settings. Each other way to extract them would compile the readers of all settings again.
+fn extract(values: &Figment) -> Result<Settings, String> {
+    values.extract_lossy().map_err(|error| error.kind.to_string())
 }
 
 /// Finds a setting by its name in capitals, and returns its key: `limits.gaps_max` for `GAPS_MAX`.
