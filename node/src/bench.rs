@@ -22,6 +22,7 @@ use shoal_protocol::address::KeyspaceName;
 
 use crate::cluster::keyspace::name;
 use crate::connection::{Connect, DEV_DIR_DEFAULT, DevInfo, seconds};
+use crate::terminal::build::warn_if_debug;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::Output;
 use crate::terminal::progress;
@@ -93,6 +94,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    warn_if_debug();
     let nodes = Nodes { pids: pids(&args)?, clients: node_clients(connect).await? };
     let mut clients = Vec::new();
     for _ in 0..args.connections {

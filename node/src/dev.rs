@@ -22,6 +22,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::connection::{Connect, DEV_DIR_DEFAULT, DevInfo};
+use crate::terminal::build::warn_if_debug;
 use crate::terminal::failure::{ENDED, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::signals::stop_ordered;
@@ -90,6 +91,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         return commands::run(command, &args.data_dir, connect, out).await;
     }
     out.never_block();
+    warn_if_debug();
     let control = DevControl::listen().await?;
     let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
     let nodes = DevNodes::new(directory, args.port_base, args.common());

@@ -11,6 +11,7 @@ use tracing_subscriber::EnvFilter;
 use self::supervisor::{ServiceState, notify};
 use crate::connection::config::ConfigSource;
 use crate::dev::joining;
+use crate::terminal::build::DEBUG_WARNING;
 use crate::terminal::environment::unknown_variables;
 use crate::terminal::failure::{ENDED, Failure};
 use crate::terminal::log::{LogFormat, begin};
@@ -55,6 +56,9 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     let facts = server.facts();
     tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");
     tracing::info!(memory_bytes_max = storage.bytes, page_cache_bytes_max, wal_bytes_max = storage.wal_bytes, "limits");
+    if let Some(warning) = DEBUG_WARNING {
+        tracing::warn!("{warning}");
+    }
 
     let stopper = server.stopper();
     let ready = async {

@@ -1,5 +1,6 @@
 //! What all commands share with their terminal: output, errors, progress bars, signals and the environment.
 
+pub(crate) mod build;
 pub(crate) mod environment;
 pub(crate) mod failure;
 pub(crate) mod log;

@@ -136,6 +136,22 @@ fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses()
 }
 
 #[test]
+fn a_debug_build_warns_once_in_dev_server_and_bench() {
+    let dev = Dev::start_one();
+    let warnings = |text: &str| text.matches("not for measurements or production").count();
+    let bench = dev.run(&["bench", "--keys", "1", "--rounds", "1", "--count", "1"]);
+    // The first `shoal dev` holds the directory, so this one ends.
+    let second = dev.run(&["dev"]);
+    assert_eq!(warnings(&dev.run(&["status"]).err), 0);
+
+    let log = dev.greeting["nodes"][0]["log"].as_str().unwrap().to_owned();
+    let _stopped = dev.interrupt();
+    for text in [bench.err, second.err, std::fs::read_to_string(log).unwrap()] {
+        assert_eq!(warnings(&text), usize::from(cfg!(debug_assertions)), "{text}");
+    }
+}
+
+#[test]
 fn a_refused_start_leaves_no_directory() {
     let (place, ports) = (Place::new(), Ports::reserve());
     let base = ports.base.to_string();
