@@ -1,6 +1,6 @@
 //! Counters: all concurrent additions count. A reset removes only the additions that it has seen.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example counter`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example counter`
 
 use shoal_client::{Client, Error};
 

@@ -1,6 +1,6 @@
 //! Documents: `serde` types that merge by field, with patches, queries and an index.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example document`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example document`
 
 use serde::{Deserialize, Serialize};
 use shoal_client::{Client, IndexSpec, Patch, StreamExt};

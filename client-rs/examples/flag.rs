@@ -1,6 +1,6 @@
 //! Flags: if one client enables a flag while another disables it, the flag is enabled.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example flag`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example flag`
 
 use shoal_client::{Client, Error};
 

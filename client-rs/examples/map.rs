@@ -1,6 +1,6 @@
 //! Maps: fields of any type. Each field merges by the rules of its type.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example map`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example map`
 
 use shoal_client::{Client, Error};
 

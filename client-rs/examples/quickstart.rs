@@ -1,6 +1,6 @@
 //! Quickstart: connect, write, read, and merge the values of concurrent writers.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example quickstart`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example quickstart`
 
 use shoal_client::{Client, Error};
 

@@ -1,7 +1,7 @@
 //! Registers: a struct stored as JSON, in a keyspace that keeps concurrent values and in one that keeps the
 //! last write.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example register`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example register`
 
 use std::time::Duration;
 

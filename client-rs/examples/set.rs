@@ -1,6 +1,6 @@
 //! Sets: if one client adds an element while another removes it, the element stays.
 //!
-//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run -p shoal-client --example set`
+//! `SHOAL_URL='shoal://127.0.0.1:7400/?ca=sha256:...' cargo run --example set`
 
 use shoal_client::{Client, Error};
 

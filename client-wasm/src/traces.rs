@@ -170,12 +170,14 @@ mod tests {
     #[test]
     fn ten_thousand_histories_have_the_recorded_digests() {
         let found: Vec<String> = (0..100).map(|number| format!("{:032x}", group(number))).collect();
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/traces.txt");
+        // The test runs in this package, or in tests/suite.
+        let folders = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+        let file = &folders.map(|root| root.join("client-wasm/src/traces.txt")).find(|file| file.exists()).unwrap();
         if std::env::var_os("ACCEPT_TRACES").is_some() {
             std::fs::write(file, found.join("\n") + "\n").unwrap();
         }
         let written = std::fs::read_to_string(file).unwrap();
-        assert!(found.iter().map(String::as_str).eq(written.lines()), "ACCEPT_TRACES=1 writes {file}");
+        assert!(found.iter().map(String::as_str).eq(written.lines()), "ACCEPT_TRACES=1 writes {file:?}");
         assert_eq!(BTreeSet::from_iter(&found).len(), 100);
     }
 }

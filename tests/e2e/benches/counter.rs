@@ -1,6 +1,6 @@
 //! 64 tasks of one client add to one counter, on each runtime of tokio.
 //!
-//!     cargo bench --bench counter
+//!     cargo bench -p shoal-e2e --bench counter
 //!
 //! Shape: three nodes run on threads of their own in this process. Each task begins its next addition after the
 //! response to its last.

@@ -1,7 +1,7 @@
 //! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of one write-ahead
 //! log.
 //!
-//!     cargo bench --bench requests
+//!     cargo bench -p shoal-e2e --bench requests
 //!
 //! Rounds in which each is measured once; ratios are formed inside a round, all results are medians over rounds.
 

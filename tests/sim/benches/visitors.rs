@@ -1,6 +1,6 @@
 //! The size of a counter and of its context while visitors add to it, each in a session of its own.
 //!
-//!     cargo bench --bench visitors -- 1000000
+//!     cargo bench -p shoal-sim --bench visitors -- 1000000
 //!
 //! The cluster is simulated, so the results are the same on every machine.
 

@@ -39,6 +39,7 @@ fn check_repository() -> io::Result<Vec<Finding>> {
     found.extend(citations::unresolved(&files));
     found.extend(names::doubled_types(&files));
     found.extend(manifests::unlisted(&workspace, files.iter().map(|file| file.path)));
+    found.extend(manifests::untested(&workspace, &files));
     Ok(found)
 }
 

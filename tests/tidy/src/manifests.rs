@@ -2,7 +2,7 @@
 //!
 //! Invariant: no crate can be published by accident, and all crates use the same lints.
 
-use super::Finding;
+use super::{File, Finding};
 
 /// Lines that each crate's manifest must have.
 const INHERITED: &[&str] = &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
@@ -21,6 +21,11 @@ const PUBLISHED: &[&str] = &[
 const CORES: &[&str] = &["gossip/Cargo.toml", "node/core/Cargo.toml", "node/storage/Cargo.toml", "protocol/Cargo.toml"];
 const IO_CRATES: &[&str] = &["tokio", "quinn", "rustls", "getrandom", "tempfile"];
 
+const SUITE: &str = "tests/suite/Cargo.toml";
+/// The test programs that only scripts/test runs, because they are slow or need outside tools.
+const LANDING_ONLY: &[&str] =
+    &["client-wasm/tests/engine.rs", "tests/e2e/tests/e2e/main.rs", "tests/sim/tests/mutants/main.rs"];
+
 pub(super) fn cores_have_no_io(path: &str, text: &str) -> Vec<Finding> {
     let does_io = |line: &str| CORES.contains(&path) && IO_CRATES.iter().any(|name| line.starts_with(name));
     let finding = |at: usize| Finding { path: path.into(), line: at + 1, rule: "only the server does I/O".into() };
@@ -33,6 +38,26 @@ pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> 
     let is_unlisted = |path: &&str| path.strip_suffix("/Cargo.toml").is_some_and(|folder| !listed.contains(&folder));
     let finding = |path: &str| Finding { path: path.into(), line: 1, rule: "is not listed in the workspace".into() };
     paths.filter(is_unlisted).map(finding).collect()
+}
+
+/// Finds the test programs that `cargo test` would miss: their crate is no default member, and the suite does not list them.
+pub(super) fn untested(root: &str, files: &[File<'_>]) -> Vec<Finding> {
+    let suite = files.iter().find(|file| file.path == SUITE).map_or("", |file| file.text);
+    let defaults = list(root, "default-members = [");
+    let mut others = list(root, "members = [");
+    others.retain(|member| !defaults.contains(member));
+
+    let is_program = |inner: &str| match Vec::from_iter(inner.split('/'))[..] {
+        ["", "src", "lib.rs" | "main.rs"] | ["", "tests", _, "main.rs"] => true,
+        ["", "tests", name] => name.ends_with(".rs"),
+        _ => false,
+    };
+    files
+        .iter()
+        .filter(|file| others.iter().any(|member| file.path.strip_prefix(member).is_some_and(is_program)))
+        .filter(|file| !LANDING_ONLY.contains(&file.path) && !suite.contains(&format!("\"../../{}\"", file.path)))
+        .map(|file| file.finding(1, format!("`cargo test` does not run these tests: list the file in {SUITE}")))
+        .collect()
 }
 
 fn list<'a>(root: &'a str, name: &str) -> Vec<&'a str> {
@@ -84,6 +109,16 @@ mod tests {
     fn a_workspace_that_may_be_published_is_found() {
         assert!(inherits_from_workspace("Cargo.toml", "publish = false\n").is_empty());
         assert_eq!(inherits_from_workspace("Cargo.toml", "publish = true\n").len(), 1);
+    }
+
+    #[test]
+    fn a_test_program_that_the_suite_lacks_is_found() {
+        let root = "members = [\"a\", \"b\"]\ndefault-members = [\"a\"]\n";
+        let paths = ["a/src/lib.rs", "b/src/lib.rs", "b/src/part.rs", "b/tests/new.rs", "b/tests/new/part.rs"];
+        let mut files = Vec::from(paths.map(|path| File::new(path, "")));
+        files.push(File::new(SUITE, "path = \"../../b/src/lib.rs\""));
+        let found: Vec<_> = untested(root, &files).into_iter().map(|finding| finding.path).collect();
+        assert_eq!(found, ["b/tests/new.rs"]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! A short chaos test with real processes. For a longer one:
-//! `cargo run --bin chaos -- --seed 1 --rounds 100`.
+//! `cargo run -p shoal-e2e --bin chaos -- --seed 1 --rounds 100`.
 
 use shoal_e2e::chaos::{ROUNDS_LEAST, play};
 

@@ -10,5 +10,6 @@ mod client;
 mod consistent;
 mod crowded_keys;
 mod debian;
+mod replay;
 mod server;
 mod storage;

@@ -1,9 +1,8 @@
 //! Every case in `tests/cases` has the expected result, and errors in such files are reported with their place.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_sim::replay::replay;
 
 /// The behaviour of Shoal, for cases that list the results of several possible ones.
@@ -68,30 +67,4 @@ fn flags_read_what_the_cases_expect() {
 fn maps_read_what_the_cases_expect() {
     check("map.json");
     check("map-more.json");
-}
-
-#[test]
-fn the_tool_prints_one_document_or_an_error_with_its_place() {
-    let run = |file: PathBuf| Command::new(env!("CARGO_BIN_EXE_replay")).arg(file).output().unwrap();
-    let good = run(cases().join("counter.json"));
-    assert!(good.status.success());
-    let document: Value = serde_json::from_slice(&good.stdout).unwrap();
-    assert_eq!(document[0]["final"], json!({ "A": 13, "B": 13, "C": 13 }));
-
-    let folder = tempfile::tempdir().unwrap();
-    let wrong = |kind: &str, op: Value| {
-        let file = folder.path().join("wrong.json");
-        std::fs::write(&file, json!({ "type": kind, "cases": [{ "id": "w-1", "ops": [op] }] }).to_string()).unwrap();
-        let outcome = run(file);
-        assert_eq!(outcome.status.code(), Some(1), "{kind}");
-        assert_eq!(outcome.stdout, b"");
-        String::from_utf8(outcome.stderr).unwrap()
-    };
-    assert!(wrong("set", json!({ "op": "explode", "at": "A" })).contains("case \"w-1\", operation 1: `explode`"));
-    assert!(wrong("set", json!({ "op": "add", "at": "A" })).contains("missing field `elem`"));
-    assert!(wrong("set", json!({ "op": "add", "at": "D", "elem": 1 })).contains("no replica `D`"));
-    assert!(wrong("set", json!({ "op": "put", "at": "A", "value": 1 })).contains("a set has no such operation"));
-    assert!(wrong("register", json!({ "op": "put", "at": "A", "value": 1, "ctx": "r" })).contains("named `r`"));
-    assert!(wrong("tree", json!({})).contains("unknown variant `tree`"));
-    assert_eq!(run(folder.path().join("none.json")).status.code(), Some(1));
 }

@@ -7,7 +7,7 @@
 //! ids and contexts from the responses that it gets.
 //!
 //! To record this version, for example before a release:
-//! `ACCEPT_WIRE=1 cargo test --test e2e the_session_of_this_version_is_recorded`
+//! `ACCEPT_WIRE=1 cargo test --workspace --test e2e the_session_of_this_version_is_recorded`
 
 mod relay;
 mod script;
