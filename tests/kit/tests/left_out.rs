@@ -10,5 +10,7 @@ fn main() {
 const NOTE: &str = "
 `cargo test` has left out the cases that are marked `left out` above, and these parts:
   scripts/test            lints, mutants, end-to-end and chaos tests, the browser and Python clients, compose
-  scripts/test release    dependencies, packing, deploy, systemd, OpenAPI, upgrade, CPU ratios, long histories
+  scripts/test release    dependencies, workflows, packing, deploy, systemd, OpenAPI, Firefox, S3, upgrade, CPU ratios
+  scripts/search          histories with random seeds
+  scripts/fuzz            new inputs for the decoders
 ";
