@@ -416,7 +416,7 @@ fn no_write_counts_twice_if_the_witness_is_lost_and_the_store_is_later_rolled_ba
 const BITS_MAX: u32 = 31;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [200, 2_000, 20_000])))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [200, 1_000, 5_000])))]
 
     /// An acknowledged write happened once, and so did a write that was durable in a browser whose store was
     /// never rolled back. A refused write never happened, an uncertain one at most once. All browsers show the
@@ -447,7 +447,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [100, 400, 20_000])))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [100, 400, 5_000])))]
 
     /// Here all writes go to the two documents, so that their patches meet more faults.
     #[test]

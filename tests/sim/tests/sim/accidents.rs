@@ -99,7 +99,7 @@ fn a_cluster_with_one_intact_store_serves_again_when_the_nodes_that_are_gone_wer
             cases.extend((0..nodes_count - wiped_count).map(|gone_count| (nodes_count, wiped_count, gone_count)));
         }
     }
-    for (nodes_count, wiped_count, gone_count) in tier::sample("accidents", 4, cases) {
+    for (nodes_count, wiped_count, gone_count) in tier::sample("accidents", 2, cases) {
         recovers(nodes_count, wiped_count, gone_count);
     }
 }

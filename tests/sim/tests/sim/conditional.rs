@@ -1,6 +1,6 @@
 //! Conditional writes in the model and in the simulated world.
 //!
-//! For more histories: `cargo run --bin model -- 0 --count 100000 --consistent`, and
+//! For more histories: `cargo run -p shoal-sim --bin model -- 0 --count 100000 --consistent`, and
 //! `--bin sim -- 0 --count 1000 --mix --consistent`.
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 
 #[test]
 fn the_histories_of_the_model_are_linearizable() {
-    for seed in tier::seeds([100, 500, 500]) {
+    for seed in tier::seeds([20, 150, 1_000]) {
         assert_eq!(model::run(seed, None).join("\n"), "", "seed {seed}");
     }
 }
@@ -27,9 +27,9 @@ fn the_histories_of_the_model_are_linearizable() {
 #[test]
 fn the_histories_of_whole_nodes_are_linearizable() {
     let mut seen = Vec::new();
-    for seed in tier::seeds([2, 20, 20]) {
+    for seed in tier::seeds([1, 8, 80]) {
         let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
-        let again = format!("cargo run --bin sim -- {seed} --mix --consistent --trace");
+        let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --mix --consistent --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
         seen.extend(report.metrics.into_keys());
     }

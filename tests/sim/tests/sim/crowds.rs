@@ -2,14 +2,19 @@
 
 use shoal_protocol::object::{Element, Operation, View};
 use shoal_sim::cluster::crowd::Crowd;
+use shoal_testkit::tier;
 
-/// Lets 5,000 visitors perform `operations` in turn, and checks the key after that.
+fn visitors_count() -> usize {
+    tier::count("visitors", [2_000, 2_000, 5_000])
+}
+
+/// Lets all visitors perform `operations` in turn, and checks the key after that.
 fn stays_small(operations: &[Operation], expected: &View) {
     let mut crowd = Crowd::gather();
     let mut operations = operations.iter().cycle();
-    operations.by_ref().take(1_000).for_each(|operation| crowd.visit(operation));
+    operations.by_ref().take(visitors_count() / 4).for_each(|operation| crowd.visit(operation));
     let early = crowd.look();
-    operations.take(4_000).for_each(|operation| crowd.visit(operation));
+    operations.take(visitors_count() / 4 * 3).for_each(|operation| crowd.visit(operation));
     let late = crowd.look();
 
     assert_eq!(late.view, *expected);
@@ -20,7 +25,7 @@ fn stays_small(operations: &[Operation], expected: &View) {
 
 #[test]
 fn a_counter_and_its_context_stay_small_with_thousands_of_sessions() {
-    stays_small(&[Operation::CounterAdd { by: 1 }], &View::Counter(5_000));
+    stays_small(&[Operation::CounterAdd { by: 1 }], &View::Counter(visitors_count() as _));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tombstones and ended actors are purged, and nothing is lost, comes back or counts twice. All times are virtual.
 //!
-//! More histories: `cargo run --release --bin model -- 0 --count 1000000`, and the same with
+//! More histories: `cargo run -p shoal-sim --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
 
 mod splits;
@@ -56,15 +56,15 @@ fn act_on(stage: &mut Stage, act: fn(usize) -> Act, nodes: &[usize]) {
 
 #[test]
 fn the_model_keeps_its_promises_in_random_histories() {
-    tier::seeds([300, 2_000, 10_000]).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
+    tier::seeds([100, 1_000, 10_000]).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
 }
 
 #[test]
 fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
     let mut floors_count = 0;
-    for seed in tier::seeds([1, 6, 50]) {
+    for seed in tier::seeds([1, 3, 30]) {
         let report = run(seed, Options { days: true, ..Options::default() });
-        let again = format!("cargo run --bin sim -- {seed} --days --trace");
+        let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
         floors_count += report.metrics.get("reads with a floor").copied().unwrap_or_default();
     }

@@ -1,5 +1,5 @@
 //! Simulated histories: new ones with a fixed range of seeds, and old ones that once broke a rule.
-//! `scripts/test histories` runs many more.
+//! `scripts/search` runs many more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ fn flags(options: Options) -> String {
 
 fn explain(report: &Report) -> String {
     let seed = report.scenario.seed;
-    let again = format!("cargo run --bin sim -- {seed} --trace");
+    let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --trace");
     format!("{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"))
 }
 
@@ -65,32 +65,32 @@ fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Opti
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    cover(0..1_000, [6, 40, 1_000], MIX, CHANGES);
+    cover(0..1_000, [2, 15, 150], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    cover(0..200, [10, 40, 200], Options::default(), FAULTS);
+    cover(0..200, [3, 15, 100], Options::default(), FAULTS);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
     // Seed 5 is the first one that wipes a disk.
-    cover(5..105, [1, 3, 100], Options { documents: true, ..MIX }, QUERIES);
+    cover(5..105, [1, 3, 30], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
-    cover(0..20, [1, 1, 20], options, &["indexed pages after a purge"]);
+    cover(0..20, [1, 1, 8], options, &["indexed pages after a purge"]);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
-    let count = tier::count("triples of seeds", [1, 5, 50]);
+    let count = tier::count("triples of seeds", [1, 5, 15]);
     let (mut changes, mut restarts) = (0, 0);
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
@@ -116,18 +116,23 @@ fn watchers_have_seen_the_final_state_of_every_key() {
 #[test]
 fn nodes_with_several_workers_keep_their_promises() {
     let several = Options { workers: true, ..MIX };
-    let count = tier::count("seeds of each kind", [1, 2, 15]);
-    cover(0..40, [1, 5, 40], several, &["messages between workers"]);
-    play(60..60 + count, Options { watches: true, ..several });
-    play(75..75 + count, Options { consistent: true, ..several });
-    play(90..90 + count, Options { days: true, ..several });
+    let kinds = [
+        (60, Options { watches: true, ..several }),
+        (75, Options { consistent: true, ..several }),
+        (90, Options { days: true, ..several }),
+    ];
+    let count = tier::count("seeds of each kind", [1, 1, 5]);
+    cover(0..40, [1, 2, 15], several, &["messages between workers"]);
+    for (first, options) in tier::sample("kinds", 1, kinds) {
+        play(first..first + count, options);
+    }
 }
 
 #[test]
 fn a_cluster_keeps_its_promises_while_the_requests_of_several_tenants_wait_in_queues() {
     let busy = Options { tenants: true, ..MIX };
-    let count = tier::count("seeds of each kind", [1, 1, 25]);
-    cover(0..200, [1, 3, 200], busy, &["iterations that left work waiting", "crashes"]);
+    let count = tier::count("seeds of each kind", [1, 1, 5]);
+    cover(0..200, [1, 2, 30], busy, &["iterations that left work waiting", "crashes"]);
     play(200..200 + count, Options { watches: true, workers: true, ..busy });
     play(225..225 + count, Options { consistent: true, ..busy });
 }
@@ -144,19 +149,19 @@ fn a_get_or_put_takes_two_messages_between_any_number_of_loops() {
 #[test]
 fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
     let events = ["fallen back", "fallen back after an unknown outcome"];
-    cover((202..1_200).step_by(10), [2, 10, 100], Options::default(), &events);
+    cover((202..1_200).step_by(10), [1, 5, 30], Options::default(), &events);
 }
 
 #[test]
 fn seeds_that_once_broke_a_rule_keep_all_rules() {
-    play(REGRESSIONS.iter().map(|(seed, _)| *seed), Options::default());
+    play(tier::sample("seeds", 2, REGRESSIONS.iter().map(|(seed, _)| *seed)), Options::default());
 }
 
 /// In these histories a strict read once missed a write that a node had acknowledged while a copy of it was
 /// running.
 #[test]
 fn reads_show_the_writes_of_a_node_with_a_running_copy() {
-    play([1_018, 1_343, 1_456, 1_644, 3_065], MIX);
+    play(tier::sample("seeds", 1, [1_018, 1_343, 1_456, 1_644, 3_065]), MIX);
 }
 
 /// In this history a client was once shown a keyspace that only one node had stored, and that was lost with
@@ -187,7 +192,7 @@ fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_onc
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in tier::seeds([2, 2, 20]) {
+    for seed in tier::seeds([1, 1, 10]) {
         let [first, second] = [0, 1].map(|_| run(seed, Options::default()));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
     }

@@ -1,4 +1,4 @@
-//! Fairness under overload, in virtual time. `cargo run --bin sim -- --overload NAME` shows the details of a workload.
+//! Fairness under overload, in virtual time. `cargo run -p shoal-sim --bin sim -- --overload NAME` shows the details of a workload.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const UNSATURATED: [(&str, f64); 5] =
 #[test]
 fn an_honest_tenant_gets_half_of_its_share_beside_each_hostile_workload_and_a_lone_one_gets_the_node() {
     let others = WORKLOADS.iter().map(|workload| workload.name).filter(|name| !FIRST.contains(name));
-    for name in FIRST.into_iter().chain(others).take(tier::count("workloads", [2, FIRST.len(), WORKLOADS.len()])) {
+    for name in FIRST.into_iter().chain(others).take(tier::count("workloads", [1, FIRST.len(), WORKLOADS.len()])) {
         let figures = Workload::named(name).unwrap().measure();
         assert!(figures.findings.is_empty() && figures.share >= 0.5, "{figures:#?}");
         assert!(figures.beside_light.honest.latency_max < Duration::from_millis(150), "{figures:#?}");

@@ -1,6 +1,6 @@
 //! Queries while replicas differ. Each script needs one rule of docs/design/queries.md. All times are virtual.
 //!
-//! Random histories: `cargo run --bin sim -- 0 --count 100 --documents`.
+//! Random histories: `cargo run -p shoal-sim --bin sim -- 0 --count 100 --documents`.
 
 use std::time::Duration;
 

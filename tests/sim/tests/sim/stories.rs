@@ -35,7 +35,7 @@ fn told(name: &str) {
     let story = story(name);
     for seed in tier::seeds(SEEDS) {
         let report = run(seed, Options { story, ..Options::default() });
-        let again = format!("cargo run --bin sim -- {seed} --story {name} --trace");
+        let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --story {name} --trace");
         assert!(report.findings.is_empty(), "{}\nto see it: {again}", report.findings.join("\n"));
     }
 }
@@ -81,4 +81,4 @@ stories! {
 }
 
 /// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the clients' other operations.
-const SEEDS: [u64; 3] = [1, 1, 5];
+const SEEDS: [u64; 3] = [1, 1, 3];

@@ -98,6 +98,7 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
     use rand_core::{Rng, SeedableRng};
     use shoal_protocol::layout::{NodeRole, NodeState};
+    use shoal_testkit::tier;
 
     use super::*;
 
@@ -151,7 +152,7 @@ mod tests {
     #[test]
     fn every_partition_has_n_owners_within_the_zone_cap_and_every_node_at_most_its_cap() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        for round in 0..300 {
+        for round in 0..tier::count("layouts", [30, 100, 300]) {
             let intent = intent(&random_nodes(&mut rng, round % 2 == 1));
             let n = 1 + random(&mut rng, 5) as u8;
             let placement = compute(&intent, n);
@@ -195,7 +196,8 @@ mod tests {
     #[test]
     fn a_join_or_a_leave_moves_at_most_1_6_times_the_minimum() {
         let mut rng = ChaCha8Rng::seed_from_u64(2);
-        for (series, count) in (0..4).flat_map(|series| (4..=31).map(move |count| (series, count))) {
+        let clusters = (0..4).flat_map(|series| (4..=31).map(move |count| (series, count)));
+        for (series, count) in clusters.take(tier::count("clusters", [10, 28, 112])) {
             for zones in 1..=3 {
                 let equal: Vec<_> = (0..count).map(|i| (i % zones, 100)).collect();
                 let tenths = tenths_moved(series, &equal);

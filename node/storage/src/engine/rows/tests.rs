@@ -98,6 +98,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [32, 128, 512])))]
+
     #[test]
     fn ranges_counts_and_feed_describe_exactly_the_rows(steps in steps()) {
         let mut world = World { indexes: indexes::chosen(9), ..World::new() };

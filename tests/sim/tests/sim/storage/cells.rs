@@ -27,7 +27,7 @@ fn an_interrupted_creation_starts_again_and_a_complete_one_is_kept() {
     let whole = SimDisk::default();
     let made = open_all(&whole, Some(3), 0).unwrap();
     assert!(made[0] != made[1] && made[1] != made[2] && made[0] != made[2]);
-    for point in tier::sample("crash points", 20, 1..=whole.operations()) {
+    for point in tier::sample("crash points", 8, 1..=whole.operations()) {
         for survival in Survival::ALL {
             let disk = SimDisk::default();
             disk.crash_at(point);

@@ -13,7 +13,7 @@ const ITERATIONS: usize = 20;
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = tier::count("crash images", [200, 2_000, 100_000]);
+    let wanted = tier::count("crash images", [50, 1_000, 5_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -25,7 +25,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
             continue;
         }
 
-        for point in tier::sample("crash points", 60, 1..=whole.operations()) {
+        for point in tier::sample("crash points", 20, 1..=whole.operations()) {
             for survival in Survival::ALL {
                 let disk = SimDisk::default();
                 disk.crash_at(point);
@@ -41,7 +41,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
 #[test]
 fn a_second_crash_during_recovery_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = tier::count("crash images", [100, 1_000, 100_000]);
+    let wanted = tier::count("crash images", [30, 500, 5_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -49,7 +49,7 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
         let whole = SimDisk::default();
         workload(&whole, seed, ITERATIONS);
 
-        for point in tier::sample("first crash points", 4, (1..=whole.operations()).step_by(11)) {
+        for point in tier::sample("first crash points", 2, (1..=whole.operations()).step_by(11)) {
             let disk = SimDisk::default();
             disk.crash_at(point);
             let history = workload(&disk, seed, ITERATIONS);

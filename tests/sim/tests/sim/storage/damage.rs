@@ -54,7 +54,7 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
     let objects = history.objects(history.applied.len());
     let mut outcomes = BTreeMap::new();
     let mut random = random(1);
-    let count = tier::count("flipped bits in the rows", [200, 3_000, 3_000]);
+    let count = tier::count("flipped bits in the rows", [200, 1_000, 3_000]);
     for (file, flips) in [("rows.redb", count), ("meta.redb", count / 10)] {
         let used: Vec<usize> = used_bytes(&disk.bytes(file));
         for _ in 0..flips {

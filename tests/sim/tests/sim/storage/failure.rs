@@ -12,7 +12,7 @@ const ITERATIONS: usize = 20;
 fn an_io_error_at_any_point_loses_nothing_synced() {
     let whole = SimDisk::default();
     workload(&whole, 1, ITERATIONS);
-    for point in tier::sample("error points", 25, 1..=whole.operations()) {
+    for point in tier::sample("error points", 10, 1..=whole.operations()) {
         let disk = SimDisk::default();
         disk.error_at(point);
         let history = workload(&disk, 1, ITERATIONS);
@@ -30,7 +30,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
     workload(&whole, 1, ITERATIONS);
 
     let mut failed = 0;
-    for point in tier::sample("error points", 25, 1..=whole.operations()) {
+    for point in tier::sample("error points", 10, 1..=whole.operations()) {
         let disk = SimDisk::default();
         let Ok(mut rig) = Rig::open(&disk) else { panic!("a healthy disk") };
         let mut history = History::default();

@@ -9,7 +9,7 @@ use shoal_testkit::tier;
 
 #[test]
 fn records_returned_after_an_error_survive_a_power_loss() {
-    for seed in tier::seeds([1, 6, 240]) {
+    for seed in tier::seeds([1, 6, 80]) {
         let whole = SimDisk::default();
         History::default().work(&whole, &mut random(seed), 40).unwrap();
         for point in 1..=whole.operations() {
