@@ -164,7 +164,8 @@ enum Command {
     },
 }
 
-fn main() -> ExitCode {
+/// Runs the command that the arguments of this process name.
+pub fn main() -> ExitCode {
     #[cfg(feature = "jemalloc")]
     shoal_server::count_allocations_with(allocator::allocations_count);
 
