@@ -28,6 +28,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+#[doc(hidden)]
+pub use bulk::import::fuzzing::ImportReader;
 use connection::Connect;
 use terminal::failure::Failure;
 use terminal::output::Output;

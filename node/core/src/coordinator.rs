@@ -67,6 +67,8 @@ pub use self::watch::shared::SharedPollId;
 use self::watch::shared::SharedPolls;
 pub(crate) use self::write::acks::WriteAcks;
 use self::write::validators::FullReplicas;
+#[doc(hidden)]
+pub use self::{scan::selection::rewrite_scan_cursor, watch::cursor::rewrite_watch_cursor};
 use shoal_storage::table::Table;
 
 use self::admission::waiting::Waiting;

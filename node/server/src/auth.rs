@@ -26,6 +26,7 @@ use constant_time_eq::constant_time_eq_32;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use shoal_core::admission::Account;
+use shoal_core::cluster::issuers::IssuerKeys;
 use shoal_core::node::Principal;
 use shoal_protocol::access::{Credential, Proof, Rights, TOKEN_PREFIX, token, token_hash};
 use shoal_protocol::client::SessionGrant;
@@ -265,6 +266,21 @@ impl Authenticator {
             ..Principal::named(&known.name, None)
         })
     }
+}
+
+/// Verifies a token as a node does that has one credential. For tests/fuzz.
+#[doc(hidden)]
+pub fn principal_of(
+    token: &str,
+    known: &Credential,
+    policy: &Arc<Policy>,
+    keys: &IssuerKeys,
+    now: WallTime,
+) -> Result<Arc<Principal>, RequestError> {
+    let authenticator = Authenticator { operators: Some(Vec::new()), audience: None };
+    let presented = PresentedCredentials::new(Some(token.to_owned()), true, None);
+    let credential = |id| (known.id() == id).then_some(known);
+    authenticator.recognize(&presented, credential, &mut IssuerLookup::new(policy, keys), now)
 }
 
 /// The time that is charged for reading a token and verifying its signature. Guess.

@@ -13,6 +13,7 @@ mod decoding;
 mod documents;
 mod expiry;
 mod formats;
+pub(crate) mod fuzzing;
 mod input;
 mod ledger;
 mod lines;

@@ -94,6 +94,13 @@ impl PublicKey {
 }
 
 impl IssuerKeys {
+    /// Creates the keys of one issuer, as if they were fetched at `date`. For tests/fuzz.
+    #[doc(hidden)]
+    pub fn fetched(url: &str, keys: Vec<IssuerKey>, date: WallTime) -> Self {
+        let issuer = IssuerState { set: Some(KeySet { date, keys }), ..Default::default() };
+        Self { issuers: [(url.to_owned(), issuer)].into(), ..Self::default() }
+    }
+
     /// Reads the result of `stored`. Sets that cannot be read are fetched again.
     pub(crate) fn open(stored: &[u8]) -> Self {
         let sets: Vec<(String, Option<String>, Option<KeySet>)> =

@@ -15,7 +15,7 @@ mod feeds;
 mod plan;
 mod reads;
 mod results;
-mod selection;
+pub(super) mod selection;
 mod walk;
 
 use std::collections::VecDeque;

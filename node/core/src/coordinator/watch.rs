@@ -7,7 +7,7 @@
 //! Source: docs/design/requests.md#watches, docs/decisions/0022 and 0081; etcd's synced and unsynced watchers.
 //! Invariant: the marks of a cursor are all that another node needs to continue the watch.
 
-mod cursor;
+pub(super) mod cursor;
 mod key_read;
 mod poll;
 mod recent;

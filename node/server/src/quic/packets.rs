@@ -49,9 +49,9 @@ struct CheckingKey {
     check: PacketCheck,
 }
 
-/// The counts of one connection, which its keys share; `None` for a node.
+/// The counts of one connection, which its keys share; `None` for a node. It is public for tests/fuzz.
 #[derive(Clone)]
-pub(crate) struct PacketCheck(Arc<Mutex<Option<ClientPackets>>>);
+pub struct PacketCheck(Arc<Mutex<Option<ClientPackets>>>);
 
 /// The result of an incoming connection's handshake.
 pub(crate) struct Handshake {
@@ -75,7 +75,8 @@ impl Handshake {
 }
 
 impl PacketCheck {
-    fn new() -> Self {
+    #[doc(hidden)]
+    pub fn new() -> Self {
         let client = ClientPackets { numbers: None, waste: Waste::default(), window_bytes: NARROW_BYTES };
         Self(Arc::new(Mutex::new(Some(client))))
     }
@@ -85,7 +86,7 @@ impl PacketCheck {
     }
 
     /// Notes that the node has read from the client's stream.
-    pub(crate) fn count_read(&self, bytes: usize) {
+    pub fn count_read(&self, bytes: usize) {
         if let Some(client) = &mut *self.client() {
             client.waste.read(bytes as u64);
         }
@@ -98,7 +99,7 @@ impl PacketCheck {
         }
     }
 
-    fn end_handshake(&self, is_node: bool) {
+    pub fn end_handshake(&self, is_node: bool) {
         let mut client = self.client();
         if is_node {
             *client = None;
@@ -116,7 +117,7 @@ impl PacketCheck {
         KeyPair { local: checking(pair.local), remote: checking(pair.remote) }
     }
 
-    fn count_sent(&self, number: u64, header: &[u8], frames: &[u8]) {
+    pub fn count_sent(&self, number: u64, header: &[u8], frames: &[u8]) {
         match &mut *self.client() {
             Some(client) if is_of_handshake(header) => client.waste.sent_in_handshake(),
             Some(client) => client.waste.sent(number, frames),
@@ -125,7 +126,7 @@ impl PacketCheck {
     }
 
     /// Checks a decrypted packet. An error makes QUIC drop it.
-    fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
+    pub fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
         let Some(ClientPackets { numbers, waste, window_bytes }) = &mut *self.client() else { return Ok(()) };
         if !waste.has_time_for_packet() || number > NUMBER_MAX {
             return Err(CryptoError);

@@ -201,6 +201,13 @@ impl PartialOrd for Position {
     }
 }
 
+/// Reads the cursor of a scan, and writes it again. For tests/fuzz.
+pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Option<Bytes> {
+    let (scan, partitions) = (Scan::new(info.id, ScanScope::Keyspace, 1), 0..PARTITIONS_COUNT);
+    let all = Selection { info, scan, query, is_count: false, partitions, collection: None, after: None, pinned: None };
+    Some(all.read_cursor(bytes).ok()?.into_cursor(&all))
+}
+
 fn bad(reason: &str) -> RequestError {
     RequestError::BadRequest { reason: reason.into() }
 }

@@ -92,6 +92,11 @@ impl WatchCursor {
     }
 }
 
+/// Reads the cursor of a watch, and writes it again. For tests/fuzz.
+pub fn rewrite_watch_cursor(bytes: &Bytes, place_hash: u64) -> Option<Bytes> {
+    Some(WatchCursor::decode(bytes, place_hash).ok()?.encode(place_hash))
+}
+
 pub(super) fn lsns_sum(marks: &Marks) -> u64 {
     marks.values().map(|seen| seen.through.lsn.0).fold(0, u64::saturating_add)
 }

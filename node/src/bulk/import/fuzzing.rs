@@ -1,0 +1,39 @@
+//! Reads the records of an import without a file or a cluster, for tests/fuzz.
+
+use std::io::Read;
+
+use clap::Parser;
+use shoal_server::json::record::JsonRecord;
+
+use super::decoding;
+use super::formats::{self, FormatOptions};
+use super::lines::Lines;
+
+/// A reader with some options of `shoal import`.
+#[derive(Parser)]
+#[command(no_binary_name = true)]
+pub struct ImportReader {
+    #[command(flatten)]
+    options: FormatOptions,
+}
+
+impl ImportReader {
+    /// Parses options such as `--key id`, and panics if they are invalid.
+    pub fn new(options: &str) -> Self {
+        Self::try_parse_from(options.split_whitespace()).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Returns the valid records at the beginning of a file; `None` if the file is refused.
+    pub fn records(&self, file: Box<dyn Read>) -> Option<Vec<JsonRecord>> {
+        let text = decoding::text(file).ok()?.take(TEXT_BYTES_MAX);
+        let (lines, form) = formats::lines(Box::new(text), &self.options).ok()?;
+        let (mut lines, mut records) = (Lines::new(lines), Vec::new());
+        while let Some(line) = lines.next().ok()? {
+            records.extend(line.text.and_then(|text| (form.parse)(&text)).ok().flatten());
+        }
+        Some(records)
+    }
+}
+
+/// A small archive can hold a text that takes minutes to read.
+const TEXT_BYTES_MAX: u64 = 16 << 10;
