@@ -478,9 +478,8 @@ impl Handoff {
         let open = self.jobs.values().any(is_held_up).then(|| self.budget.ready_at(now));
         let stuck = self.jobs.values().map(|job| job.since + STUCK);
         let rested = self.rest.iter().filter(|(target, _)| self.hands_on || self.reachable.contains(target));
-        let rested = rested.map(|(_, at)| *at);
         let begins = (self.jobs.len() < JOBS_MAX && !self.startable().is_empty()).then_some(now);
-        self.wake = stuck.chain(open).chain(rested).chain(begins).min();
+        self.wake = stuck.chain(open).chain(rested.map(|(_, at)| *at)).chain(begins).min();
     }
 
     /// Plans a job for `target` after a short wait, in which more pending handoffs can arrive.
