@@ -84,7 +84,7 @@ impl Query {
     /// Checks the limits.
     ///
     /// # Errors
-    /// There are too many conditions or choices, or a text is too long.
+    /// There are too many conditions or choices, a text is too long, or a number is invalid.
     pub fn check(&self) -> Result<(), QueryError> {
         if self.conditions.len() > CONDITIONS_MAX {
             return Err(QueryError::new("where", format!("too many conditions; use at most {CONDITIONS_MAX}")));
@@ -187,15 +187,23 @@ impl Test {
     }
 
     fn check(&self) -> Result<(), String> {
+        let checked_bytes = |term: &Term| {
+            if matches!(term, Term::Number(number) if !number.is_valid()) {
+                return Err("invalid number; use a double or an integer of 64 bits");
+            }
+            Ok(term.text_bytes())
+        };
         let bytes = match self {
             Self::Eq(term) | Self::Ne(term) | Self::Lt(term) | Self::Le(term) | Self::Gt(term) | Self::Ge(term) => {
-                term.text_bytes()
+                checked_bytes(term)?
             }
             Self::Prefix(prefix) => prefix.len(),
             Self::In(choices) if choices.len() > CHOICES_MAX => {
                 return Err(format!("too many values; ask for at most {CHOICES_MAX} in one query"));
             }
-            Self::In(choices) => choices.iter().map(Term::text_bytes).max().unwrap_or(0),
+            Self::In(choices) => {
+                choices.iter().try_fold(0, |most, term| checked_bytes(term).map(|bytes| bytes.max(most)))?
+            }
             Self::Exists(_) => 0,
         };
         if bytes > OPERAND_BYTES_MAX {

@@ -112,6 +112,21 @@ impl Number {
         let double = integer as f64;
         Self { rest: (i128::from(EXACT) + integer - double as i128) as u16, ..Self::of_double(double) }
     }
+
+    /// Returns whether a JSON text can have this number. A message can bring any bits.
+    pub(super) fn is_valid(self) -> bool {
+        let (double, integer) = (self.double(), self.integer());
+        let has_64_bits = (i128::from(i64::MIN)..=i128::from(u64::MAX)).contains(&integer);
+        !double.is_nan() && self == Self::of_double(double) || has_64_bits && self == Self::of_integer(integer)
+    }
+
+    fn double(self) -> f64 {
+        f64::from_bits(if self.nearest & SIGN == 0 { !self.nearest } else { self.nearest ^ SIGN })
+    }
+
+    fn integer(self) -> i128 {
+        (self.double() as i128).saturating_add(i128::from(self.rest) - i128::from(EXACT))
+    }
 }
 
 impl TermKey {
@@ -152,11 +167,11 @@ impl fmt::Display for Term {
 
 impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let double = f64::from_bits(if self.nearest & SIGN == 0 { !self.nearest } else { self.nearest ^ SIGN });
+        let double = self.double();
         if double.is_infinite() {
             write!(f, "{}e999", double.signum())
         } else if double.fract() == 0.0 && double.abs() <= u64::MAX as f64 {
-            (double as i128 + i128::from(self.rest) - i128::from(EXACT)).fmt(f)
+            self.integer().fmt(f)
         } else {
             write!(f, "{double:?}")
         }
