@@ -119,8 +119,8 @@ impl<F: StorageBackend> Wal<F> {
     /// returns an error, the visited records must be discarded.
     ///
     /// # Errors
-    /// The disk failed, or a segment belongs to another store or version. Damage is not an error: see
-    /// `Replayed::damage`.
+    /// The disk failed, a segment belongs to another store or version, or its numbers leave no room for later ones.
+    /// Other damage is not an error: see `Replayed::damage`.
     ///
     /// # Panics
     /// Panics if `options` are invalid.
@@ -137,6 +137,9 @@ impl<F: StorageBackend> Wal<F> {
 
         segment::clear_unfinished(disk)?;
         let found = replay::read(disk, store_id, replay_from, visit)?;
+        if found.next_epoch.max(found.replayed.last.0) > NUMBER_MAX {
+            return Err(StoreFailure::Damaged { reason: "the write-ahead log has an impossible epoch or lsn".into() });
+        }
         if let Some(tail) = &found.tail {
             let file = disk.open_wal(&tail.segment)?;
             file.write(tail.offset, &tail.group)?;
@@ -464,6 +467,8 @@ fn describe<'a>(
     infos
 }
 
+/// Highest epoch or lsn from which a WAL continues. Real ones begin below 2^63, and never get this far.
+const NUMBER_MAX: u64 = 3 << 62;
 /// Number of pieces in which the next segment is prepared. Each delays appends about as long as a sync.
 const PIECES_COUNT: u64 = 32;
 /// Most bytes of free segments kept. This is about what a flush frees at the default budget. Creating

@@ -97,7 +97,7 @@ pub(super) fn read<D: Disk>(
         candidates.push(candidate(disk, store_id, name)?);
     }
     candidates.sort_by_key(|candidate| candidate.segment.epoch);
-    let next_epoch = candidates.last().map_or(1, |newest| newest.segment.epoch + 1);
+    let next_epoch = candidates.last().map_or(1, |newest| newest.segment.epoch.saturating_add(1));
 
     let mut replay = Replay { store_id, replay_from, visit, replayed: Replayed::default(), end: None };
     let mut full = Vec::new();
