@@ -5,7 +5,7 @@
 //! over from an earlier process of this node. The response to it is higher by `LIFE`, so that no other claim of
 //! that process can exceed it. If a claim with that nonce still does, it is not left over: another live
 //! process uses this node's id.
-//! Invariants: the incarnation never falls; each description has its own incarnation.
+//! Invariants: the incarnation never falls; below `INCARNATION_MAX`, each description has its own one.
 
 use shoal_protocol::id::NodeId;
 
@@ -88,7 +88,7 @@ impl Own {
         if is_new {
             self.description = DescriptionBytes::of(&member);
             self.member = member;
-            self.incarnation += 1;
+            self.incarnation = (self.incarnation + 1).min(INCARNATION_MAX);
         }
         is_new
     }
