@@ -67,8 +67,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("--key _id --format couchdb", r#"[{"_id":"a","_rev":"2-b"},{"_id":"a","_rev":"1-a","_deleted":true}]"#),
     (
         "",
-        r#"{"collection":"c","key":{"base64":"/w=="},"values":[{"json":1,"expires_at":1},{"base64":"AA==","content_type":"a/b"}]}"#,
+        r#"{"collection":"c","key":{"base64":"/w=="},"values":[{"json":1,"expires_at":1800000000000},{"base64":"AA==","content_type":"a/b"}]}"#,
     ),
-    ("", r#"{"key":"k","type":"map","value":{"n":[{"type":"counter","value":-3}]},"document":{"expires_at":1}}"#),
+    (
+        "",
+        r#"{"key":"k","type":"map","value":{"n":[{"type":"counter","value":-3}]},"document":{"expires_at":1800000000000}}"#,
+    ),
     ("", r#"{"key":"k","type":"set","value":{"json":["a",1,{"base64":"AA=="}]}}"#),
 ];
