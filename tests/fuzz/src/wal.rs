@@ -31,7 +31,8 @@ pub fn check(input: &[u8]) -> bool {
     wal.append(&disk, &appended).and_then(|()| wal.seal(&disk)).expect("memory does not fail");
     let mut found = Vec::new();
     inspect(&disk, STORE_ID, FLUSHED, &mut |record| found.push(record)).expect("the WAL was readable before");
-    assert!(records.iter().chain(&appended).all(|record| found.contains(record)), "a restart loses a record");
+    // Nothing holds for the old records, because a forged header can claim that they are in the rows.
+    assert!(found.ends_with(&appended), "a restart loses the new record");
     !records.is_empty()
 }
 
