@@ -5,8 +5,8 @@
 //! *Transfer* and *outage* run clusters of real nodes in this process, with the clients on this thread.
 //! Results that are compared are measured alternately in one run. The benchmark has no limits on time.
 //!
-//!     cargo bench --bench anti_entropy               all parts
-//!     cargo bench --bench anti_entropy -- --quick    few keys, to check that it works
+//!     cargo bench -p shoal-node --bench anti_entropy               all parts
+//!     cargo bench -p shoal-node --bench anti_entropy -- --quick    few keys, to check that it works
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark uses the clock and files")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "an unexpected variant ends the benchmark")]

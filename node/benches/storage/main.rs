@@ -5,8 +5,8 @@
 //! (`lasting`): overwriting, loading, restarting, memory. The medians and the goals are printed at the end
 //! (`report`). The benchmark has no limits on time.
 //!
-//!     cargo bench --bench storage              about ten minutes
-//!     cargo bench --bench storage -- --quick   seconds, to check that it works
+//!     cargo bench -p shoal-node --bench storage              about ten minutes
+//!     cargo bench -p shoal-node --bench storage -- --quick   seconds, to check that it works
 
 #![allow(
     clippy::disallowed_methods,

@@ -428,7 +428,7 @@ impl<F> Active<F> {
 /// `replay_from`.
 ///
 /// # Errors
-/// See `Wal::open`.
+/// The disk failed, or a segment belongs to another store or version.
 pub fn inspect<D: Disk>(
     disk: &D,
     store_id: u64,
