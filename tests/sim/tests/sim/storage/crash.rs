@@ -49,7 +49,8 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
         let whole = SimDisk::default();
         workload(&whole, seed, ITERATIONS);
 
-        for point in tier::sample("first crash points", 2, (1..=whole.operations()).step_by(11)) {
+        let step = whole.operations() as usize / tier::count("first crash points of a seed", [2, 8, 40]);
+        for point in (1..=whole.operations()).step_by(step | 1) {
             let disk = SimDisk::default();
             disk.crash_at(point);
             let history = workload(&disk, seed, ITERATIONS);
