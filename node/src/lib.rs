@@ -12,8 +12,6 @@
     reason = "the command line uses files, clocks and threads; it contains no core"
 )]
 
-#[cfg(feature = "jemalloc")]
-mod allocator;
 mod bench;
 mod bulk;
 mod cluster;
@@ -168,9 +166,6 @@ enum Command {
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
-    #[cfg(feature = "jemalloc")]
-    shoal_server::count_allocations_with(allocator::allocations_count);
-
     let command = terminal::paths::without_urls(Cli::command());
     let arguments = help::without_unused(terminal::environment::without_empty(command)).try_get_matches();
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
