@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "node/server/src/",
         &["json limits os", "auth", "tls", "config quic", "telemetry", "connection", "http peer", "runtime", "testing"],
     ),
-    ("node/src/", &["allocator help terminal", "connection", "cluster", "bench bulk data dev", "server", "bin"]),
+    ("node/src/", &["help terminal", "connection", "cluster", "bench bulk data dev", "server", "bin"]),
 ];
 
 pub(super) fn imports_point_downward(file: &File<'_>) -> Vec<Finding> {
