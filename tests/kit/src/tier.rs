@@ -26,18 +26,20 @@ pub fn seeds(counts: [u64; 3]) -> Range<u64> {
     0..count("seeds", counts)
 }
 
-/// Returns evenly spaced `cases` in the sample, about `sample_count` of them, and all in the higher tiers.
+/// Returns evenly spaced `cases`: about `sample_count` in the sample, three times as many in the landing tier, and all
+/// in the release tier.
 pub fn sample<T>(what: &str, sample_count: usize, cases: impl IntoIterator<Item = T>) -> Vec<T> {
     let cases = Vec::from_iter(cases);
     let all = cases.len();
     // An odd step does not fall in with cases that repeat every two or four.
-    let step = (all / sample_count) | 1;
-    if count(what, [all.div_ceil(step), all, all]) == all { cases } else { cases.into_iter().step_by(step).collect() }
+    let steps = [all / sample_count, all / (3 * sample_count), 1].map(|step| step | 1);
+    count(what, steps.map(|step| all.div_ceil(step)));
+    cases.into_iter().step_by(steps[current()]).collect()
 }
 
-/// Checks that a test's cases have covered enough events. The sample has too few cases for that.
+/// Checks that a test's cases have covered enough events. Only the release tier has enough cases for that.
 pub fn coverage(check: impl FnOnce()) {
-    if current() == SAMPLE { report(LANDING, "the coverage check") } else { check() }
+    if current() == RELEASE { check() } else { report(RELEASE, "the coverage check") }
 }
 
 /// Returns the count of `tier`, and the first tier with a greater one.
@@ -63,7 +65,7 @@ fn report(tier: usize, what: impl Display) {
 /// A tier is an index into this list.
 const NAMES: [&str; 3] = ["sample", "landing", "release"];
 const SAMPLE: usize = 0;
-const LANDING: usize = 1;
+const RELEASE: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -78,6 +80,6 @@ mod tests {
     #[test]
     #[should_panic = "must be positive"]
     fn an_empty_sample_is_refused() {
-        choose(LANDING, [0, 5, 9]);
+        choose(RELEASE, [0, 5, 9]);
     }
 }

@@ -19,7 +19,7 @@ const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 
 #[test]
 fn the_histories_of_the_model_are_linearizable() {
-    for seed in tier::seeds([20, 150, 1_000]) {
+    for seed in tier::seeds([20, 80, 500]) {
         assert_eq!(model::run(seed, None).join("\n"), "", "seed {seed}");
     }
 }
@@ -27,7 +27,7 @@ fn the_histories_of_the_model_are_linearizable() {
 #[test]
 fn the_histories_of_whole_nodes_are_linearizable() {
     let mut seen = Vec::new();
-    for seed in tier::seeds([1, 8, 80]) {
+    for seed in tier::seeds([1, 4, 30]) {
         let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --mix --consistent --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));

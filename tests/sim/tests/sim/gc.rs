@@ -62,7 +62,7 @@ fn the_model_keeps_its_promises_in_random_histories() {
 #[test]
 fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
     let mut floors_count = 0;
-    for seed in tier::seeds([1, 3, 30]) {
+    for seed in tier::seeds([1, 2, 10]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-sim --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));

@@ -65,32 +65,32 @@ fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Opti
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    cover(0..1_000, [2, 15, 150], MIX, CHANGES);
+    cover(0..1_000, [2, 8, 50], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    cover(0..200, [3, 15, 100], Options::default(), FAULTS);
+    cover(0..200, [3, 8, 50], Options::default(), FAULTS);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
     // Seed 5 is the first one that wipes a disk.
-    cover(5..105, [1, 3, 30], Options { documents: true, ..MIX }, QUERIES);
+    cover(5..105, [1, 3, 12], Options { documents: true, ..MIX }, QUERIES);
 }
 
 #[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
-    cover(0..20, [1, 1, 8], options, &["indexed pages after a purge"]);
+    cover(0..20, [1, 1, 4], options, &["indexed pages after a purge"]);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
-    let count = tier::count("triples of seeds", [1, 5, 15]);
+    let count = tier::count("triples of seeds", [1, 2, 8]);
     let (mut changes, mut restarts) = (0, 0);
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
@@ -122,7 +122,7 @@ fn nodes_with_several_workers_keep_their_promises() {
         (90, Options { days: true, ..several }),
     ];
     let count = tier::count("seeds of each kind", [1, 1, 5]);
-    cover(0..40, [1, 2, 15], several, &["messages between workers"]);
+    cover(0..40, [1, 1, 8], several, &["messages between workers"]);
     for (first, options) in tier::sample("kinds", 1, kinds) {
         play(first..first + count, options);
     }

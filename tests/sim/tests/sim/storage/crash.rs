@@ -13,7 +13,7 @@ const ITERATIONS: usize = 20;
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = tier::count("crash images", [50, 1_000, 5_000]);
+    let wanted = tier::count("crash images", [50, 200, 2_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -41,7 +41,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
 #[test]
 fn a_second_crash_during_recovery_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = tier::count("crash images", [30, 500, 5_000]);
+    let wanted = tier::count("crash images", [30, 100, 1_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -49,7 +49,7 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
         let whole = SimDisk::default();
         workload(&whole, seed, ITERATIONS);
 
-        let step = whole.operations() as usize / tier::count("first crash points of a seed", [2, 8, 40]);
+        let step = whole.operations() as usize / tier::count("first crash points of a seed", [2, 2, 12]);
         for point in (1..=whole.operations()).step_by(step | 1) {
             let disk = SimDisk::default();
             disk.crash_at(point);

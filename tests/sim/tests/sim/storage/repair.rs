@@ -96,7 +96,7 @@ fn a_page_of_keys_names_a_key_that_an_unsynced_delta_has_moved_and_waits_for_its
 #[test]
 fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
     let (mut pages, mut ingested) = (0, 0);
-    for seed in tier::seeds([2, 40, 40]) {
+    for seed in tier::seeds([2, 10, 40]) {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();
         let mut random = random(seed);

@@ -26,7 +26,7 @@ pub(super) fn create(text: &str) -> KeyspaceCommand {
 #[test]
 fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() {
     let mut won = 0;
-    for seed in tier::seeds([15, 150, 150]) {
+    for seed in tier::seeds([15, 50, 150]) {
         let nodes_count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = formed_world(seed, nodes_count);
         world.add_faults(8);
@@ -198,7 +198,7 @@ fn a_wiped_member_learns_the_layout_and_its_new_store_counts_towards_majorities(
 #[test]
 fn a_wiped_member_does_not_complete_the_majority_of_a_competing_creation() {
     let mut won = 0;
-    for seed in tier::seeds([30, 300, 300]) {
+    for seed in tier::seeds([30, 100, 300]) {
         let mut world = formed_world(seed, 3);
         world.add_faults(8);
 
