@@ -1,5 +1,7 @@
 //! Paths into maps: operations and views of nested places.
 
+use std::collections::BTreeSet;
+
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{DEPTH_MAX, Operation, Path, TypeTag, View};
 
@@ -20,7 +22,7 @@ pub fn wrap(path: &[String], operation: Operation) -> Operation {
 /// Returns whether the effect of an operation depends on the current state, so that the key must be read
 /// first.
 #[must_use]
-pub const fn observes(operation: &Operation) -> bool {
+pub fn observes(operation: &Operation) -> bool {
     match operation {
         Operation::Replace { .. }
         | Operation::Delete
@@ -35,7 +37,7 @@ pub const fn observes(operation: &Operation) -> bool {
         | Operation::Enable
         | Operation::SetAdd { .. }
         | Operation::CounterAdd { .. } => false,
-        Operation::MapUpdate { operation, .. } => observes(operation),
+        Operation::MapUpdate { operation: inner, .. } => observes(inner) || operation.writes_base(),
     }
 }
 
@@ -67,6 +69,24 @@ pub fn only(mut views: Vec<View>, wanted: TypeTag) -> Result<Option<View>, Error
         Some(found) => Err(RequestError::WrongType { found, wanted }.into()),
         None => Ok(None),
     }
+}
+
+/// Returns the content at the end of `path`, which must have the type `wanted`. In a field, a written integer is also a counter, and
+/// an array of texts and integers also a set. Of siblings, the latest one counts.
+///
+/// # Errors
+/// As for `only`.
+pub fn typed_at(view: View, path: &Path, wanted: TypeTag) -> Result<Option<View>, Error> {
+    let views = views_at(view, path)?;
+    if let [View::Register { values }] = &views[..]
+        && let Some(value) = values.last().filter(|_| !path.is_empty() && wanted != TypeTag::Register)
+    {
+        let set = || Some(View::Set(BTreeSet::from_iter(value.elements()?).into_iter().collect()));
+        if let Some(view) = value.integer().map(View::Counter).or_else(set).filter(|view| tag(view) == Some(wanted)) {
+            return Ok(Some(view));
+        }
+    }
+    only(views, wanted)
 }
 
 /// Returns the type of a view; `None` if there is no content, or several types.

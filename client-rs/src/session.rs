@@ -103,6 +103,8 @@ pub struct BoundOperation {
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
     pub quorum: Option<QuorumMode>,
+    /// As in `Write`.
+    pub has_read: bool,
 }
 
 impl BoundOperation {
@@ -124,6 +126,7 @@ impl BoundOperation {
             can_fall_back: false,
             is_restore: false,
             must_win: false,
+            has_read: self.has_read,
         }
     }
 }
@@ -236,7 +239,7 @@ impl Session {
         }
         let mut operation = operation.clone();
         spec.prepare(&mut operation, wall).map_err(BindError::Refused)?;
-        let counting = operation.binds_counters();
+        let counting = operation.binds_counters() || observed.object.resets_more_than(&operation, 0);
         if counting && self.counting.contains(place) {
             return Err(BindError::EarlierOpen);
         }
@@ -262,9 +265,10 @@ impl Session {
         }
         self.open.insert(dot.n, Open { place: place.clone(), prev, counting, added });
         let contexts = observed.contexts.clone();
+        let has_read = matches!(operation, Operation::Patch(_)) && !contexts.is_empty();
         let place = place.clone();
         let delta = delta.encode();
-        Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum })
+        Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum, has_read })
     }
 
     /// Closes a bound operation, and returns the verdict to report. An operation that was already closed is

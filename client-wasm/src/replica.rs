@@ -190,7 +190,7 @@ pub enum Basis {
     /// An earlier reading, identified by its context.
     Reading(Context),
     /// For a patch, put or delete of a document: like `Reading` or, without a context, like `Now`. But if the replica does
-    /// not hold the place, or if newer content is in the way, the write replaces the newest state (`documents`).
+    /// not hold the place, is offline, or meets content that it has not seen, the write reads its key first (`documents`).
     Document(Option<Context>),
 }
 

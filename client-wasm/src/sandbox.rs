@@ -24,7 +24,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::frame::{FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId, ReplicationClass, RequestId};
-use shoal_protocol::object::{Conflict, Limits, Object, floors_known, validate};
+use shoal_protocol::object::{Conflict, Limits, Object, floors_known, validate_concurrent};
 use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::{Changes, Watch};
 
@@ -239,7 +239,10 @@ impl Sandbox {
         if !floors_known(held, &delta, Day::NONE) {
             return Err(wrong("the delta resets additions that this node has never seen".into()));
         }
-        validate(held, &delta, &Limits::default(), wall).map_err(RequestError::from)?;
+        if held.is_revived_by(&delta) {
+            return Err(RequestError::CounterChanged);
+        }
+        validate_concurrent(held, &delta, &Limits::default(), wall, write.has_read).map_err(RequestError::from)?;
         held.merge_into(&delta);
         self.feed.push(write.place.clone());
         self.respond_to_watches();

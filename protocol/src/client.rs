@@ -132,6 +132,8 @@ pub struct Write {
     /// Whether the value was written just now, and must win over all that an `lww` key holds. Otherwise only a value with an
     /// implausible date refuses it with `Superseded`.
     pub must_win: bool,
+    /// Whether this is a patch that is based on a read. Its values are then accepted beside other types, as concurrent with them.
+    pub has_read: bool,
 }
 
 /// An operation without a session, which a replica must mint.
@@ -162,6 +164,17 @@ pub struct OperateOnCopy {
     pub seen: Option<Bytes>,
     /// Contexts that prove `seen`. Events that none of them covers count as not seen.
     pub contexts: Vec<EncodedContext>,
+    /// For a write that was made offline. `seen` is then ignored, and `contexts` must prove the removal.
+    pub offline: Option<Box<OfflineTerms>>,
+}
+
+/// What a replica needs to bind an offline write as its client would have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfflineTerms {
+    /// When the write was made.
+    pub date: Hlc,
+    /// Canonical bytes of all that the write replaces; see `Object::removal`.
+    pub removal: Bytes,
 }
 
 /// A response of a node.
@@ -488,4 +501,4 @@ pub const BATCH_COUNT_MAX: usize = 1_000;
 pub const SCAN_LIMIT_MAX: u32 = 10_000;
 /// Lowest and highest protocol version that this build supports. Messages can grow without a
 /// new version (docs/formats/evolution.md).
-pub const PROTOCOL_VERSIONS: (u16, u16) = (5, 5);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (6, 6);

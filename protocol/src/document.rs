@@ -92,7 +92,7 @@ fn value_json(value: &Value) -> String {
     })
 }
 
-fn element_json(element: &Element) -> String {
+pub(crate) fn element_json(element: &Element) -> String {
     match element {
         Element::Text(text) => json::quoted(text),
         Element::Int(number) => number.to_string(),

@@ -315,6 +315,14 @@ pub struct ReplicationClass {
     pub w: u8,
 }
 
+impl ReplicationClass {
+    /// Returns whether a write that waits for `w` acknowledgements asks for fewer than this class promises with `n` replicas.
+    #[must_use]
+    pub const fn is_weak_write(self, w: u8) -> bool {
+        if self.w == 0 { w <= self.n / 2 } else { w < self.w }
+    }
+}
+
 /// Formats as `n=3 r=majority w=1`.
 impl fmt::Display for ReplicationClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -22,6 +22,7 @@ mod codec;
 mod counter;
 mod digest;
 mod dot_map;
+mod edits;
 mod element;
 mod expiry;
 mod fields;
@@ -33,8 +34,10 @@ mod join;
 mod keyed;
 mod live;
 mod marker;
+mod marks;
 mod names;
 mod numbered;
+mod offline;
 mod operation;
 mod patch;
 mod projection;
@@ -48,7 +51,7 @@ mod work;
 
 pub use author::{AuthorError, floors_known};
 pub use bind::{BindError, Mint, bind, bind_seen, bind_with_totals, own_total};
-pub use codec::{DELTA_PARTS_MAX, DEPTH_MAX};
+pub use codec::DEPTH_MAX;
 pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;
@@ -60,11 +63,12 @@ pub use live::{Content, Live, Writer};
 pub use marker::{DocumentLifetime, MARKER_FIELD};
 pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
+pub use offline::{OfflineWrite, bind_offline};
 pub use operation::{Operation, Path};
 pub use patch::{PATCH_PARTS_MAX, Patch, PatchError};
 pub use projection::{Conflict, View};
 pub(crate) use validate::{CROWDED_GAPS_MAX, PATH_BYTES_MAX};
-pub use validate::{Limits, ValidationError, validate};
+pub use validate::{Limits, ValidationError, validate, validate_concurrent};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError};
 pub use versioned::{LeaseTerms, Ledger, StoredResult, Versioned};
 
@@ -152,7 +156,8 @@ impl Object {
     /// the removed content.)
     #[must_use]
     pub fn is_small_removal(&self) -> bool {
-        self.is_removal() && self.gone.weight() <= SMALL_REMOVAL_BYTES_MAX
+        let marks_weight = if self.body.marks_count() > 0 { self.weight } else { 0 };
+        self.is_removal() && self.gone.weight() + marks_weight <= SMALL_REMOVAL_BYTES_MAX
     }
 
     /// Returns the weight of the context and of the removals that wait for missing writes, in bytes.
@@ -174,28 +179,32 @@ impl Object {
         self.body.live_types()
     }
 
-    /// Returns the greatest hlc of all register values, nested ones too. A session that has read this object
+    /// Returns the greatest hlc of all values and edits. A session that has read this object
     /// dates its next write later.
     #[must_use]
     pub fn hlc_max(&self) -> Hlc {
         self.body.hlc_max()
     }
 
-    /// Returns the greatest hlc in the registers that `operation` writes to. A write must have a greater one to
-    /// win there.
+    /// Returns whether the object has a register value, nested or not.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        self.body.has_value()
+    }
+
+    /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a greater one.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
-        let latest = |body: &Body| body.register.iter().map(|(_, entry)| entry.hlc).max();
-        if let Operation::Patch(patch) = operation {
-            return patch.parts.iter().filter_map(|(path, _)| latest(self.body.at(path)?)).max().unwrap_or_default();
+        let mut latest = Hlc::default();
+        for (path, part) in operation.parts() {
+            let Some(here) = self.body.at(&path) else { continue };
+            // Only in an array does an edit have a position. A plain set may be large.
+            let is_edit = matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
+            if part.value().is_some() || is_edit && !here.register.is_empty() {
+                latest = latest.max(here.hlc_max());
+            }
         }
-        let mut here = Some(&self.body);
-        let mut operation = operation;
-        while let Operation::MapUpdate { field, operation: inner } = operation {
-            here = here.and_then(|body| body.map.get(field));
-            operation = inner;
-        }
-        here.and_then(latest).unwrap_or_default()
+        latest
     }
 
     /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to date, so
@@ -343,11 +352,16 @@ impl Object {
         let mut losers = Vec::new();
         self.body.each_lww_loser_by(&delta.body, &mut |dot| losers.push(dot));
         if !losers.is_empty() {
-            let mut join = Join::new(&self.context);
-            self.body.merge(&Body::default(), &mut join, &losers);
-            self.weight = join.finish(self.weight);
+            self.remove(&losers, &Body::default());
         }
         losers.into_iter().collect()
+    }
+
+    /// Removes live dots, and resets counter cells.
+    fn remove(&mut self, dots: &[Dot], floors: &Body) {
+        let mut join = Join::new(&self.context);
+        self.body.merge(floors, &mut join, dots);
+        self.weight = join.finish(self.weight);
     }
 
     /// Keeps only the winning value of each register, nested ones too: the one with the greatest (hlc, dot).

@@ -19,6 +19,7 @@ use crate::address::Place;
 use crate::backup::{FeedKeys, PeerChanges};
 use crate::causality::Context;
 use crate::client::MemberStatus;
+use crate::client::OfflineTerms;
 use crate::conditional::{Outcome, Proposal, VoteRequest, Voted};
 use crate::healing::RepairReport;
 use crate::id::{
@@ -146,6 +147,8 @@ pub enum ReplicaRequest {
         visitor: Option<Actor>,
         /// As in `client::Write`.
         must_win: bool,
+        /// As in `client::Write`.
+        has_read: bool,
     },
     /// Mint an operation under the receiver's store incarnation. Response: `Minted` once it is synced, or
     /// `Refused`. It must not be repeated, so only the node's own coordinator sends it.
@@ -162,6 +165,8 @@ pub enum ReplicaRequest {
         dated_after: Hlc,
         /// Whether the client has named no context. The operation then resets counters as this replica has them.
         is_blind: bool,
+        /// As in `client::OperateOnCopy`.
+        offline: Option<Box<OfflineTerms>>,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes, another replica
     /// may be asked to bind it.
@@ -178,6 +183,8 @@ pub enum ReplicaRequest {
         dated_after: Hlc,
         /// Whether the client has named no context. The operation then resets counters as this replica has them.
         is_blind: bool,
+        /// As in `client::OperateOnCopy`.
+        offline: Option<Box<OfflineTerms>>,
     },
     /// A request for a watch. Response: `Watch`.
     Watch(WatchRequest),
@@ -262,8 +269,9 @@ impl ReplicaRequest {
             Self::Apply { delta, .. } | Self::Validate { delta, .. } | Self::StoreHint { delta, .. } => {
                 Some(delta.len())
             }
-            Self::Mint { operation, observed, .. } | Self::Bind { operation, observed, .. } => {
-                Some(operation.bytes_count() + observed.as_deref().map_or(0, Context::weight))
+            Self::Mint { operation, observed, offline, .. } | Self::Bind { operation, observed, offline, .. } => {
+                let removal_bytes = offline.as_ref().map_or(0, |terms| terms.removal.len());
+                Some(operation.bytes_count() + removal_bytes + observed.as_deref().map_or(0, Context::weight))
             }
             Self::Vote { request: VoteRequest::Accept { object }, .. } => Some(object.len()),
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),

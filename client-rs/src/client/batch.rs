@@ -12,11 +12,11 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, BatchItem, ClientRequest, ClientResponse, Get, Operate, Written};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::Operation;
+use shoal_protocol::object::{Conflict, Operation};
 use shoal_protocol::time::Instant;
 
 use super::engine::{Call, Reply};
-use super::key::is_outdated;
+use super::key::{is_cured_by_read, lacks_quorum};
 use super::operate::{fallback, minted, not_a, operate, read, written};
 use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
@@ -114,7 +114,7 @@ impl Batch {
     }
 
     /// Returns the positions of the items of each round. A write that reads its key comes a round after the earlier writes of
-    /// that key, once there is a patch or a whole write among them. A patch that reads its key may be repeated at the end of
+    /// that key, once there is a patch, a whole write or an edit of a field among them. A patch that reads its key may be repeated at the end of
     /// its round, so no later write of the key joins it.
     fn rounds(&self) -> Vec<Vec<usize>> {
         let mut rounds: Vec<Vec<usize>> = vec![Vec::new()];
@@ -133,7 +133,7 @@ impl Batch {
                 Some((round, has_patch, _)) => (round, has_patch || is_patch),
                 None => (0, is_patch),
             };
-            latest.insert(&key.place, (round, has_patch, is_patch && observed.is_none()));
+            latest.insert(&key.place, (round, has_patch || operation.edits_field(), is_patch && observed.is_none()));
             if round == rounds.len() {
                 rounds.push(Vec::new());
             }
@@ -143,7 +143,11 @@ impl Batch {
     }
 
     async fn send_round(&mut self, round: &[usize], verdicts: &mut Verdicts) -> Result<(), Error> {
-        let unread: Vec<usize> = round.iter().copied().filter(|at| self.items[*at].observed.is_none()).collect();
+        let unread: Vec<usize> = round
+            .iter()
+            .copied()
+            .filter(|at| self.items[*at].observed.as_ref().is_none_or(|observed| observed.contexts.is_empty()))
+            .collect();
         let engine = &self.client.engine;
         let session = engine.session(engine.deadline(self.deadline)).await?;
         self.send_open(round, verdicts).await?;
@@ -162,8 +166,7 @@ impl Batch {
         for at in unread {
             if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
                 (&self.items[at], &verdicts[at])
-                && matches!(operation, Operation::Patch(_))
-                && is_outdated(operation, error)
+                && is_cured_by_read(operation, error)
             {
                 verdicts[at] = Some(Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written));
             }
@@ -219,6 +222,16 @@ impl Batch {
             match snapshot {
                 Ok(snapshot) if item.operation.is_some() => item.observed = Some(Arc::clone(snapshot.observed())),
                 Ok(snapshot) => verdicts[*at] = Some(Ok(BatchResponse::Read(Box::new(snapshot)))),
+                // A weak or sloppy write goes on with what one replica has, and then without that.
+                Err(error) if lacks_quorum(&error) && item.operation.is_some() && item.key.is_relaxed() => {
+                    if item.key.options.r.replace(1) != Some(1) {
+                        left.push(*at);
+                    } else if item.operation.as_ref().is_some_and(|operation| operation.removes_seen(Conflict::Lww)) {
+                        verdicts[*at] = Some(Err(error));
+                    } else {
+                        item.observed = Some(Arc::default());
+                    }
+                }
                 Err(error) => verdicts[*at] = Some(Err(error)),
             }
         }

@@ -120,13 +120,13 @@ impl Patch {
         self.operate(path, Operation::CounterAdd { by })
     }
 
-    /// Adds an element to a set, or to an array of texts and whole numbers, which becomes a set.
+    /// Adds an element to a set, or appends it to an array of texts and whole numbers that lacks it.
     #[must_use]
     pub fn set_add(self, path: &str, element: impl IntoElement) -> Self {
         self.operate(path, Operation::SetAdd { element: element.into_element() })
     }
 
-    /// Removes an element from a set. A concurrent addition wins.
+    /// Removes an element from a set, or all its copies from an array. A concurrent addition wins.
     #[must_use]
     pub fn set_remove(self, path: &str, element: impl IntoElement) -> Self {
         self.operate(path, Operation::SetRemove { element: element.into_element() })

@@ -105,7 +105,7 @@ impl Snapshot {
 
     /// Returns the content at `path`, which must have the type `wanted`.
     pub(super) fn view_at(&self, path: &Path, wanted: TypeTag) -> Result<Option<View>, Error> {
-        nested::only(nested::views_at(self.view.clone(), path)?, wanted)
+        nested::typed_at(self.view.clone(), path, wanted)
     }
 
     pub(super) const fn observed(&self) -> &Arc<Observed> {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, Written};
+use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, QuorumMode, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Partition;
-use shoal_protocol::object::Operation;
+use shoal_protocol::object::{Conflict, Operation};
 use shoal_protocol::time::WallTime;
 
 use super::operate::Options;
@@ -120,12 +120,14 @@ impl Key {
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
-        match self.read().await {
+        match self.read_before_write().await {
             // An object that is too large to be read must not stay for ever.
             Err(Error::Request(error)) if error.is_frame_limit() => {
                 self.client.engine.apply_unread(self, &Operation::Delete).await
             }
-            read => self.operate_on_current(&read?, Operation::Delete).await,
+            Ok(Some(read)) => self.operate_on_current(&read, Operation::Delete).await,
+            Ok(None) => self.operate_unread(Operation::Delete).await,
+            Err(error) => Err(error),
         }
     }
 
@@ -137,20 +139,52 @@ impl Key {
     /// fields of an absent document.
     pub async fn operate(&self, operation: Operation) -> Result<Written, Error> {
         let conflict = self.info.spec.conflict;
-        if !operation.needs_document(conflict) {
-            if !nested::observes(&operation) {
+        let is_patch = matches!(operation, Operation::Patch(_));
+        let needs_read = if is_patch { operation.needs_read(conflict) } else { nested::observes(&operation) };
+        if !needs_read && !operation.needs_document(conflict) {
+            if !is_patch && !matches!(operation, Operation::MapUpdate { .. }) {
                 return self.apply(operation, &Observed::default()).await;
             }
-            if matches!(&operation, Operation::Patch(patch) if !patch.needs_read(conflict)) {
-                match self.apply(operation.clone(), &Observed::default()).await {
-                    Err(Error::Request(RequestError::WrongType { .. })) => {}
-                    verdict => return verdict,
-                }
+            match self.apply(operation.clone(), &Observed::default()).await {
+                Err(Error::Request(error)) if is_cured_by_read(&operation, &error) => {}
+                verdict => return verdict,
             }
         }
-        let read = self.read().await?;
+        let Some(read) = self.read_before_write().await? else {
+            return self.operate_unread(operation).await;
+        };
         self.check_target(&read, &operation)?;
         self.operate_on_current(&read, operation).await
+    }
+
+    /// Reads the key for a write. A weak or sloppy write waits a quarter of its deadline for a quorum, and then gets `None`.
+    async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
+        if !self.is_relaxed() {
+            return self.read().await.map(Some);
+        }
+        let deadline = self.options.deadline.unwrap_or(self.client.engine.settings.deadline);
+        match Box::pin(self.deadline(deadline / 4).read()).await {
+            Err(error) if lacks_quorum(&error) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// Returns whether writes can succeed without a quorum of the key's replicas.
+    pub(super) fn is_relaxed(&self) -> bool {
+        let (Options { w, quorum, .. }, spec) = (&self.options, &self.info.spec);
+        quorum.unwrap_or(spec.quorum) == QuorumMode::Sloppy || w.is_some_and(|w| spec.class.is_weak_write(w))
+    }
+
+    /// Applies an operation for which no quorum could be read: to what one replica has, or else as concurrent with all content. A removal
+    /// would then do nothing, so a replica must bind it.
+    async fn operate_unread(&self, operation: Operation) -> Result<Written, Error> {
+        match Box::pin(self.r(1).read_before_write()).await? {
+            Some(read) => Box::pin(self.apply(operation, read.observed())).await,
+            None if operation.removes_seen(Conflict::Lww) => {
+                Box::pin(self.client.engine.apply_unread(self, &self.timed(operation))).await
+            }
+            None => Box::pin(self.apply(operation, &Observed::default())).await,
+        }
     }
 
     /// Checks that the fields that `operation` changes can show in what was read.
@@ -220,10 +254,22 @@ impl Key {
 }
 
 /// Returns whether a removal or a patch was refused for a write that its read has not shown.
-pub(super) fn is_outdated(operation: &Operation, error: &RequestError) -> bool {
+fn is_outdated(operation: &Operation, error: &RequestError) -> bool {
     let is_patch = matches!(operation, Operation::Patch(_));
-    matches!(error, RequestError::CounterChanged) && (is_patch || !operation.brings_content())
+    matches!(error, RequestError::CounterChanged)
+        && (is_patch || operation.writes_base() || !operation.brings_content())
         || matches!(error, RequestError::WrongType { .. }) && is_patch
+}
+
+/// Returns whether a read has failed because too few replicas have responded in time.
+pub(super) fn lacks_quorum(error: &Error) -> bool {
+    matches!(error.code(), "unavailable" | "stale" | "timeout")
+}
+
+/// Returns whether a change of fields was refused for content that it would replace after a read: other types, or edits.
+pub(super) fn is_cured_by_read(operation: &Operation, error: &RequestError) -> bool {
+    matches!(operation, Operation::Patch(_) | Operation::MapUpdate { .. })
+        && matches!(error, RequestError::CounterChanged | RequestError::WrongType { .. })
 }
 
 /// Options of requests for `Key` and every typed handle. Each method returns a changed copy. A new option is a

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use shoal_client::nested::observes;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::OperateOnCopy;
+use shoal_protocol::client::{OfflineTerms, OperateOnCopy};
 use shoal_protocol::time::Instant;
 
 use super::journal::Record;
-use super::outbox::{Entry, Stage};
+use super::outbox::{Entry, PREVIEW, Stage};
 use super::seen::Seen;
 use super::{EntryId, Replica};
 
@@ -56,19 +56,26 @@ impl Replica {
 }
 
 /// Returns the request for a sessionless entry that is the first of its place.
-pub(super) fn request(entry: &Entry) -> OperateOnCopy {
+pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let mut seen = Seen::default();
+    let is_offline = entry.reads.is_some() && !is_written_online;
     // A read of a busy key is outdated at once, so the node reads instead.
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
     let removes = !has_read && (observes(&entry.operation) || entry.operation.is_blind_put());
-    if removes {
+    if removes || is_offline {
         seen.merge(&entry.seen);
         seen.merge(&entry.acked);
+        seen.drop_unproven(PREVIEW);
     }
+    let offline = is_offline.then(|| {
+        let removal = entry.preview_on(&seen.object).unwrap_or_default().removal(PREVIEW).encode();
+        Box::new(OfflineTerms { date: entry.hlc, removal })
+    });
     OperateOnCopy {
         place: entry.place.clone(),
         operation: entry.operation.clone(),
         seen: removes.then(|| seen.object.context().encode().into()),
         contexts: seen.proofs.sealed(),
+        offline,
     }
 }

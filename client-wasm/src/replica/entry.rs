@@ -6,7 +6,8 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{BindError, Object, Operation};
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::{BindError, Object, OfflineWrite, Operation, Path};
 use shoal_protocol::time::Hlc;
 
 use super::WriteId;
@@ -29,6 +30,10 @@ pub(super) struct Entry {
     pub(super) stage: Stage,
     /// `None` unless the entry writes a document.
     pub(super) reads: Option<Reads>,
+    /// The fields in which the entry also replaces older content, if it is delivered as an offline write.
+    pub(super) changes: Vec<Path>,
+    /// The removal of that content, and of the session's expired additions. `seen` has its proof once the entry has read.
+    pub(super) overtaken: Object,
     /// The local writes that get the entry's outcome.
     pub(super) writes: Vec<WriteId>,
     /// The name outlives the id in `place` if the keyspace is dropped.
@@ -73,11 +78,21 @@ impl Entry {
 
     pub(super) fn preview(&self, before: &Object) -> Result<Object, BindError> {
         if self.seen.object == Object::default() {
-            return preview(&self.operation, self.hlc, before);
+            return self.preview_on(before);
         }
         let mut observed = before.clone();
         observed.merge_into(&self.seen.object);
-        preview(&self.operation, self.hlc, &observed)
+        self.preview_on(&observed)
+    }
+
+    pub(super) fn preview_on(&self, observed: &Object) -> Result<Object, BindError> {
+        let mut delta = preview(&self.operation, self.hlc, observed)?;
+        delta.merge_into(&self.overtaken);
+        Ok(delta)
+    }
+
+    pub(super) fn offline_write(&self, session: Actor) -> OfflineWrite<'_> {
+        OfflineWrite { operation: &self.operation, date: self.hlc, changes: &self.changes, session }
     }
 
     pub(super) const fn bound(&self) -> Option<&BoundOperation> {

@@ -12,6 +12,7 @@ use shoal_client::session::{BindError, BoundOperation, Intent, Observed, Session
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::Actor;
+use shoal_protocol::object::Operation;
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::outbox::{Entry, EntryId, delta};
@@ -144,7 +145,12 @@ impl Minter {
         seen.object = observed.object;
         self.is_full |= bound == Err(BindError::SessionOver);
         let mut bound = bound?;
-        if delta(&bound).authored_by(bound.grant.actor, &Context::default(), Day::NONE).is_ok() {
+        let mut delta = delta(&bound);
+        delta.merge_into(&entry.overtaken);
+        bound.delta = delta.encode();
+        // The replica's own state counts as a read.
+        bound.has_read = matches!(operation, Operation::Patch(_));
+        if delta.authored_by(bound.grant.actor, &Context::default(), Day::NONE).is_ok() {
             bound.contexts.clear();
         }
         Ok(bound)

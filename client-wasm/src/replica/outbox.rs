@@ -14,10 +14,9 @@ use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{BindError, Mint, Object, Operation, bind};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
-use shoal_protocol::time::Hlc;
+use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::combined::combined;
-use super::documents::Reads;
 pub use super::entry::Failure;
 pub(super) use super::entry::{Entry, Stage};
 use super::seen::Seen;
@@ -185,12 +184,23 @@ impl Outbox {
         let waits = last.filter(|id| self.waiting.contains(id));
         let combined = waits.and_then(|id| {
             let earlier = self.entries.get(&id).filter(|earlier| earlier.writes.len() < COMBINED_MAX)?;
-            let operation = combined(&earlier.operation, &entry.operation).filter(|_| earlier.reads == entry.reads)?;
+            let operation = combined(&earlier.operation, &entry.operation)
+                .filter(|_| earlier.reads == entry.reads && earlier.changes == entry.changes)?;
             let mut seen = earlier.seen.clone();
             seen.merge(&entry.seen);
             let mut writes = earlier.writes.clone();
             writes.extend_from_slice(&entry.writes);
-            Some((id, Entry { operation, seen, writes, acked: earlier.acked.clone(), ..entry.clone() }))
+            Some((
+                id,
+                Entry {
+                    operation,
+                    seen,
+                    writes,
+                    acked: earlier.acked.clone(),
+                    overtaken: earlier.overtaken.clone(),
+                    ..entry.clone()
+                },
+            ))
         });
         let next = EntryId(self.last.0 + 1);
         let (id, entry) = combined.unwrap_or((next, entry));
@@ -232,22 +242,22 @@ impl Outbox {
         self.earlier(id).filter_map(|id| self.entries.get(&id)).any(condition)
     }
 
-    /// Bases the first waiting entry of a place on another state.
-    pub(super) fn base_on(&mut self, id: EntryId, seen: Seen, reads: Reads) {
-        let Some(place) = self.entries.get(&id).map(|entry| entry.place.clone()) else { return };
-        self.set_basis(id, seen, Some(reads));
+    /// Replaces the first waiting entry of a place by one with another basis.
+    pub(super) fn rebase(&mut self, id: EntryId, entry: Entry) {
+        let place = entry.place.clone();
+        self.replace(id, entry);
         self.due.insert(id);
         self.refresh(&place);
     }
 
-    /// Bases the previews of the unread entries of `place` on `state`.
-    pub(super) fn base_unread_on(&mut self, place: &Place, state: &Seen) {
+    /// Lets the previews of the unread entries of `place` replace the older content of `state`.
+    pub(super) fn base_unread_on(&mut self, place: &Place, state: &Object) {
         let mut is_changed = false;
         for id in self.queues.get(place).map(|queue| queue.open.clone()).unwrap_or_default() {
             if let Some(entry) = self.entries.get(&id).filter(|entry| entry.is_unread())
-                && let Ok(seen) = Seen::by(&entry.operation, entry.hlc, &state.object, &state.proofs)
+                && let Ok(overtaken) = entry.offline_write(PREVIEW).overtaken(state, Day::NONE, WallTime(u64::MAX))
             {
-                self.set_basis(id, seen, entry.reads);
+                self.replace(id, Entry { overtaken, ..entry.clone() });
                 is_changed = true;
             }
         }
@@ -361,6 +371,7 @@ impl Outbox {
             let before = later.bytes_count();
             entry.writes.extend_from_slice(&later.writes);
             later.writes = entry.writes;
+            later.changes.append(&mut entry.changes);
             self.bytes_count = self.bytes_count + later.bytes_count() - before;
         }
         let left = self.leave(id, &entry.place, &entry.acked, Vec::new());
@@ -423,12 +434,9 @@ impl Outbox {
         seen.object.merge_into(&effect);
     }
 
-    fn set_basis(&mut self, id: EntryId, seen: Seen, reads: Option<Reads>) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            let before = entry.bytes_count();
-            (entry.seen, entry.reads) = (seen, reads);
-            self.bytes_count = self.bytes_count + entry.bytes_count() - before;
-        }
+    fn replace(&mut self, id: EntryId, entry: Entry) {
+        self.bytes_count += entry.bytes_count();
+        self.bytes_count -= self.entries.insert(id, entry).as_ref().map_or(0, Entry::bytes_count);
     }
 
     fn set_stage(&mut self, id: EntryId, stage: Stage) {

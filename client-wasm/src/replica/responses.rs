@@ -209,7 +209,7 @@ impl Replica {
             } else if entry.is_unread() {
                 DataRequest::Get(Get { place: entry.place.clone(), r: None, min_ctx: None })
             } else {
-                let operate = crowded::request(entry);
+                let operate = crowded::request(entry, self.delivery.is_written_online(id));
                 self.freeze(&operate.place);
                 DataRequest::OperateOnCopy(operate)
             };

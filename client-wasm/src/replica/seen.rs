@@ -24,7 +24,7 @@ impl Seen {
     pub(super) fn by(operation: &Operation, hlc: Hlc, base: &Object, proofs: &Proofs) -> Result<Self, BindError> {
         let delta = preview(operation, hlc, base)?;
         let removed = base.removed_by(&delta);
-        if removed.is_empty() && !operation.resets_counters() {
+        if removed.is_empty() && !operation.resets_counters() && !base.resets_more_than(operation, 0) {
             return Ok(Self::default());
         }
         let (known, is_whole) = if let Operation::Patch(patch) = operation {

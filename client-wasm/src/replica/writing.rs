@@ -5,7 +5,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{self, Limits, Object, Operation, validate};
+use shoal_protocol::object::{self, Limits, Object, Operation, Path, validate};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::{Instant, Now};
 
@@ -61,18 +61,29 @@ impl Replica {
 
         let is_told = self.held.knows(&place);
         let held = self.server_state(&place);
-        let (reading, reads) = match basis {
-            Basis::Now => (None, None),
-            Basis::Reading(context) => (Some(context), None),
-            Basis::Document(context) => (context.filter(|_| is_told), Some(Reads { is_due: !is_told, count: 0 })),
+        let (reading, is_document) = match basis {
+            Basis::Now => (None, false),
+            Basis::Reading(context) => (Some(context), false),
+            Basis::Document(context) => (context.filter(|_| is_told), true),
         };
-        // A state that was fetched once may be outdated, and must not refuse a write that reads first.
-        let shown = if reads.is_some() && !is_told { Object::default() } else { self.shown(&place, held.clone()) };
+        let mut shown = self.shown(&place, held.clone());
+        let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
+
+        let mut changes = Vec::new();
+        if is_document || operation.writes_base() {
+            if is_told && spec.conflict.is_lww() {
+                changes = shown.changes(&operation, now.wall);
+            } else if !is_told && reading.is_none() {
+                // A state that was fetched once may be outdated, and must not refuse a write that reads first.
+                (changes, shown) = (vec![Path::new()], Object::default());
+            }
+        }
+        let is_due = !changes.is_empty() && (!is_told || !self.delivery.is_connected());
+        let reads = (is_document || is_due).then_some(Reads { is_due, count: 0 });
         if is_told && (matches!(operation, Operation::Patch(_)) || operation.needs_document(spec.conflict)) {
             shown.check_target(&operation, spec.conflict, now.wall).map_err(WriteError::Unmet)?;
         }
 
-        let hlc = self.clock.max(shown.hlc_max().next_write(now.wall));
         let mut base = Seen::default();
         if let Some(held) = held.filter(|_| is_told || reading.is_some()) {
             base = held;
@@ -94,6 +105,8 @@ impl Replica {
             acked: Seen::default(),
             stage: Stage::Waiting,
             reads,
+            changes,
+            overtaken: Object::default(),
             writes: vec![id],
             keyspace,
             is_unstored: false,

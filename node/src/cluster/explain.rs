@@ -177,7 +177,7 @@ fn writer_text(known: &ExplainedKey<'_>, actor: Actor) -> String {
 fn when(piece: &Live<'_>) -> String {
     match piece.content {
         Content::Value(_, hlc) => format!("{} ago", span(wall_time().0.saturating_sub(hlc.wall().0) / 1_000)),
-        Content::On | Content::Element(_) | Content::Part(_) => "-".to_owned(),
+        Content::On | Content::Element(_) | Content::Removed(_) | Content::Part(_) => "-".to_owned(),
     }
 }
 

@@ -10,6 +10,7 @@ use shoal_protocol::id::{Actor, KeyspaceId};
 /// Returns the operation with the dot `n` of one session.
 pub(crate) fn bound(n: u64) -> BoundOperation {
     BoundOperation {
+        has_read: false,
         grant: SessionGrant { actor: Actor(1), mac: [0; 16], lag_days: 0 },
         place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() },
         dot: Dot { actor: Actor(1), n },

@@ -113,7 +113,7 @@ impl Target {
     /// Reads this place and fails if its content is not of type `wanted`.
     pub(crate) async fn read_as(&self, connect: &Connect, wanted: TypeTag) -> Result<Option<View>, Failure> {
         let snapshot = self.read(connect).await?;
-        Ok(nested::only(self.views(&snapshot)?, wanted)?)
+        Ok(nested::typed_at(snapshot.view().clone(), &self.path, wanted)?)
     }
 
     /// Returns the conflict mode of the keyspace.

@@ -43,7 +43,9 @@ impl DataRequest {
         match self {
             Self::Write(write) => write.delta.len(),
             Self::Operate(operate) => operate.operation.bytes_count(),
-            Self::OperateOnCopy(operate) => operate.operation.bytes_count(),
+            Self::OperateOnCopy(operate) => {
+                operate.operation.bytes_count() + operate.offline.as_ref().map_or(0, |terms| terms.removal.len())
+            }
             Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
             #[cfg(any(not(target_family = "wasm"), feature = "node"))]

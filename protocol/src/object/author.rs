@@ -50,6 +50,33 @@ impl Object {
             return Err(AuthorError::NoDot);
         }
 
+        self.check_removals(Some(session), presented, horizon)?;
+
+        // Only a patch has several dots, and it writes only to fields.
+        let is_new = |live: Dot| live.actor == session && live.n <= dot.n && dot.n - live.n < DOTS_MAX;
+        let is_patch =
+            || self.body.dots().all(|live| is_new(live) && self.body.map.contains(live)) && is_written_once(&self.body);
+        if self.body.dots().any(|live| live != dot) && !is_patch() {
+            return Err(AuthorError::ForeignContent);
+        }
+        Ok(dot)
+    }
+
+    /// Checks that this is the removal of an offline write, from a client that has read `presented`.
+    ///
+    /// # Errors
+    /// See `AuthorError`.
+    pub fn check_removal(&self, presented: &Context, horizon: Day) -> Result<(), AuthorError> {
+        // Without a context there is no live dot.
+        if self.context.is_empty() {
+            self.check_removals(None, presented, horizon)
+        } else {
+            Err(AuthorError::ForeignContent)
+        }
+    }
+
+    /// Checks what this delta says of other actors than `session`.
+    fn check_removals(&self, session: Option<Actor>, presented: &Context, horizon: Day) -> Result<(), AuthorError> {
         // A floor and a sum of counter cells speak of all actors that have ended by their day. A reset can bring a sum
         // to a replica that has no floor yet, so a reader cannot always prove a sum. The horizon does that.
         let mut summed = Day::NONE;
@@ -64,7 +91,7 @@ impl Object {
         }
 
         let gone = self.gone.iter().flat_map(|(_, context)| context.ranges());
-        for (actor, lo, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| *actor != session) {
+        for (actor, lo, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| Some(*actor) != session) {
             let mut range = Context::default();
             range.insert_range(actor, lo, hi);
             if !presented.covers_all(&range) {
@@ -72,28 +99,18 @@ impl Object {
             }
         }
 
-        // Only a patch has several dots, and it writes only to fields.
-        let is_new = |live: Dot| live.actor == session && live.n <= dot.n && dot.n - live.n < DOTS_MAX;
-        let is_patch =
-            || self.body.dots().all(|live| is_new(live) && self.body.map.contains(live)) && is_written_once(&self.body);
-        if self.body.dots().any(|live| live != dot) && !is_patch() {
-            return Err(AuthorError::ForeignContent);
-        }
         let mut foreign_totals = false;
-        self.body.each_cell(&mut |actor, cell| foreign_totals |= actor != session && (cell.p > 0 || cell.n > 0));
-        if foreign_totals {
-            return Err(AuthorError::ForeignTotals);
-        }
-        Ok(dot)
+        self.body.each_cell(&mut |actor, cell| foreign_totals |= Some(actor) != session && *cell != cell.floor());
+        if foreign_totals { Err(AuthorError::ForeignTotals) } else { Ok(()) }
     }
 }
 
-/// Returns whether this place and all below it have dots of one type, or of a set and its base, and no siblings.
+/// Returns whether this place and all below it have dots of one type, and no siblings.
 fn is_written_once(body: &Body) -> bool {
-    let Body { register, flag, set, counter: _, map } = body;
-    let writes_count = register.len().max(usize::from(!set.is_empty())) + flag.len() + map.dots().take(1).count();
+    let Body { register, flag, set, marks, counter: _, map } = body;
+    let writes_count = register.len() + usize::from(body.has_element_edits()) + flag.len() + map.dots().take(1).count();
     writes_count <= 1
-        && set.iter().all(|(_, dots)| dots.len() == 1)
+        && set.iter().chain(marks.iter()).all(|(_, dots)| dots.len() == 1)
         && map.iter().all(|(_, field)| is_written_once(field))
 }
 

@@ -3,71 +3,13 @@
 //! Why: plain JSON has no counters and sets. A document is written with `"stock": 10`, and patched with an addition
 //! of -1. If that converted the value into a counter, two concurrent patches would each add the 10.
 //! Shape: an integer is the base of a counter, and an array of texts and integers that of a set. Both types stay in the
-//! field, and a view shows their sum or their union. The few lines that read them keep a JSON library out of browsers.
-//! Source: docs/design/data-model.md#documents.
+//! field, and a view joins them (`edits`). The few lines that read them keep a JSON library out of browsers.
+//! Source: docs/design/fields.md.
 
-use std::collections::BinaryHeap;
-
-use crate::causality::Dot;
-use crate::object::body::Body;
-use crate::object::join::DotStore;
-use crate::object::projection::values;
-use crate::object::register::winner;
-use crate::object::{Conflict, ContentType, Element, Object, TypeTag, Value};
-use crate::time::WallTime;
+use crate::object::{ContentType, Element, TypeTag, Value};
 
 /// Most bytes of the bases that one operation may use. Guess: reading them takes half a millisecond.
 pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
-
-impl Object {
-    /// Returns whether `delta` starts a counter on a base other than 0 that expires after `wall`. The counter would then
-    /// show its additions alone.
-    #[must_use]
-    pub fn counts_on_expiring_base(&self, delta: &Self, wall: WallTime) -> bool {
-        let mut bases = Vec::new();
-        self.body.collect_expiring_bases(&delta.body, wall, &mut bases);
-        !bases.is_empty() && !self.removed_by(delta).covers_all(&bases.into_iter().collect())
-    }
-}
-
-impl Body {
-    /// Returns the value of the counter in this field, if it has a base.
-    pub(crate) fn counter_with_base(&self, conflict: Conflict, wall: WallTime) -> Option<i64> {
-        let base = self.counter.is_live().then(|| self.only_shown(conflict, wall))??;
-        Some(base.integer()?.saturating_add(self.counter.value()))
-    }
-
-    /// Returns the elements of the set in this field in order, if it has a base.
-    pub(super) fn set_with_base(&self, conflict: Conflict, wall: WallTime) -> Option<Vec<Element>> {
-        let base = (!self.set.is_empty()).then(|| self.only_shown(conflict, wall))??;
-        let mut all = BinaryHeap::new();
-        base.each_element(&mut |element, _| all.push(element))?;
-        self.set.iter().for_each(|(element, _)| all.push(element.clone()));
-        let mut all = all.into_sorted_vec();
-        all.dedup();
-        Some(all)
-    }
-
-    fn collect_expiring_bases(&self, delta: &Self, wall: WallTime, bases: &mut Vec<Dot>) {
-        for (field, inner) in delta.map.iter() {
-            let Some(here) = self.map.get(field) else { continue };
-            if !here.counter.is_live()
-                && inner.counter.adds_to(&here.counter)
-                && let Some((dot, base)) = winner(&here.register)
-                && base.value.expires_at.is_some_and(|at| at > wall)
-                && base.value.integer().is_some_and(|number| number != 0)
-            {
-                bases.push(dot);
-            }
-            here.collect_expiring_bases(inner, wall, bases);
-        }
-    }
-
-    fn only_shown(&self, conflict: Conflict, wall: WallTime) -> Option<Value> {
-        let mut values = values(self, conflict, wall);
-        values.pop().filter(|_| values.is_empty())
-    }
-}
 
 impl Value {
     /// Returns `Counter` for any JSON number, and `Set` for any JSON array.
@@ -95,40 +37,29 @@ impl Value {
     pub(super) fn is_base_of(&self, tag: TypeTag, bytes_left: &mut usize) -> bool {
         let left = bytes_left.checked_sub(self.bytes.len()).filter(|_| self.resembled_type() == Some(tag));
         *bytes_left = left.unwrap_or(*bytes_left);
-        left.is_some() && (self.integer().is_some() || self.each_element(&mut |_, _| {}).is_some())
+        left.is_some() && (self.integer().is_some() || self.elements().is_some())
     }
 
-    /// Returns the base of a set without some elements; `None` if it has none of them.
-    pub(super) fn without(&self, removed: &[&Element]) -> Option<Self> {
-        let (mut text, mut is_changed) = (String::from("["), false);
-        self.each_element(&mut |element, json| {
-            if removed.binary_search(&&element).is_ok() {
-                is_changed = true;
-            } else {
-                text.push_str(if text.len() > 1 { "," } else { "" });
-                text.push_str(json);
-            }
-        })?;
-        text.push(']');
-        is_changed.then(|| Self { expires_at: self.expires_at, ..Self::json(text) })
-    }
-
-    fn integer(&self) -> Option<i64> {
+    /// Returns the number, if this is the base of a counter: a JSON integer of 64 bits.
+    #[must_use]
+    pub fn integer(&self) -> Option<i64> {
         self.base_text()?.parse().ok()
     }
 
-    /// Calls `visit` with each element of an array and its JSON text. Returns `None` if this is not the base of a set.
-    fn each_element(&self, visit: &mut dyn FnMut(Element, &str)) -> Option<()> {
+    /// Returns the elements, if this is the base of a set: a JSON array of texts and integers, of at most 64 KiB.
+    #[must_use]
+    pub fn elements(&self) -> Option<Vec<Element>> {
         let mut rest = self.base_text()?.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
+        let mut elements = Vec::new();
         while !rest.is_empty() {
             let (element, after) = read_element(rest)?;
-            visit(element, rest.get(..rest.len() - after.len())?);
+            elements.push(element);
             if after.is_empty() {
                 break;
             }
             rest = Some(after.trim_ascii().strip_prefix(',')?.trim_ascii()).filter(|rest| !rest.is_empty())?;
         }
-        Some(())
+        Some(elements)
     }
 
     fn base_text(&self) -> Option<&str> {
@@ -169,8 +100,7 @@ mod tests {
     use super::*;
 
     fn elements(json: &'static str) -> Option<Vec<Element>> {
-        let mut all = Vec::new();
-        Value::json(json).each_element(&mut |element, _| all.push(element)).map(|()| all)
+        Value::json(json).elements()
     }
 
     #[test]

@@ -17,12 +17,13 @@ use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter, Totals};
 use crate::object::dot_map::{DotMap, DotSet};
+use crate::object::edits::first_addition;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::register::Entry;
 use crate::object::value::Value;
-use crate::object::{DEPTH_MAX, Object, Operation, PatchError, Path, TypeTag};
+use crate::object::{DEPTH_MAX, Element, Object, Operation, PatchError, Path, TypeTag};
 use crate::time::Hlc;
 
 /// The values that the minter chooses for one operation.
@@ -55,7 +56,7 @@ pub enum BindError {
     /// A total of a counter would exceed 64 bits.
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
-    /// A patch removes an element from an array that cannot be the base of a set.
+    /// An operation removes an element from an array that cannot be the base of a set.
     #[error("only an array of texts and integers, of at most 64 KiB, can be changed as a set")]
     NotASet,
     /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
@@ -144,8 +145,9 @@ impl<'a> Binding<'a> {
         self.context.insert_range(last.actor, prev, last.n);
 
         let body = self.top_level(operation)?;
+        let revived = self.observed.body.revived_by(&body);
         self.gone.settle(&self.context);
-        let mut delta = Object { gone: self.gone, ..Object::new(self.context, body) };
+        let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
         delta.sum_resets_below_floor();
         Ok(delta)
     }
@@ -178,6 +180,7 @@ impl<'a> Binding<'a> {
     /// `here` is what is observed at this place.
     fn at(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
         let mint = self.mint;
+        let date = if self.path.is_empty() { Hlc::default() } else { mint.hlc };
         match operation {
             // A value from a wrong clock would win until its date is reached. So would those that it has replaced, at a
             // replica that still has them.
@@ -205,30 +208,22 @@ impl<'a> Binding<'a> {
                 Ok(here.floors())
             }
             Operation::Enable => {
-                self.replace_all(Part::Type(TypeTag::Flag), here.flag.dots());
-                Ok(Body { flag: DotSet::one(mint.dot, ()), ..Body::default() })
+                self.replace_all(Part::Type(TypeTag::Flag), &here.flag, None);
+                Ok(Body { flag: DotSet::one(mint.dot, date), ..Body::default() })
             }
             Operation::Disable => {
                 self.remove(Part::Type(TypeTag::Flag));
                 Ok(Body::default())
             }
-            Operation::SetAdd { element } => {
-                let shown = here.set.get(element).into_iter().flat_map(DotStore::dots);
-                self.replace_all(Part::Element(element.detached()), shown);
-                let dots = DotSet::one(mint.dot, ());
-                Ok(Body { set: Keyed::one(element.detached(), dots), ..Body::default() })
-            }
-            Operation::SetRemove { element } => {
-                self.remove(Part::Element(element.detached()));
-                Ok(Body::default())
-            }
+            Operation::SetAdd { element } => Ok(self.add_element(element, date, here)),
+            Operation::SetRemove { element } => Ok(self.remove_element(element)),
             Operation::SetClear => {
                 self.remove(Part::Type(TypeTag::Set));
                 Ok(Body::default())
             }
             Operation::CounterAdd { by } => {
                 let Totals { p, n } = self.total_after(*by).ok_or(BindError::Overflow)?;
-                let cell = (mint.dot.actor, Cell { p, n, ..Cell::default() });
+                let cell = (mint.dot.actor, Cell { p, n, date, ..Cell::default() });
                 Ok(Body { counter: Counter::from_cells([cell].into_iter()), ..Body::default() })
             }
             Operation::CounterReset => Ok(Body { counter: here.counter.floors(), ..Body::default() }),
@@ -237,7 +232,7 @@ impl<'a> Binding<'a> {
                 self.path.push(field.clone());
                 let absent = Body::default();
                 let here = here.map.get(field).unwrap_or(&absent);
-                let inner = parts::joined(self.change_base(operation, here), self.at(operation, here)?);
+                let inner = self.change_other_layer(operation, here)?.joined(self.at(operation, here)?);
                 Ok(Body::of_field(field.clone(), inner))
             }
             Operation::MapRemove { field } => {
@@ -247,6 +242,24 @@ impl<'a> Binding<'a> {
             }
             Operation::Patch(_) => Err(PatchError::InvalidPart.into()),
         }
+    }
+
+    /// Adds an element, and replaces its earlier additions. In a field the first one stays, for the position in an array.
+    fn add_element(&mut self, element: &Element, date: Hlc, here: &Body) -> Body {
+        if let Some(dots) = here.set.get(element) {
+            let first = first_addition(dots).filter(|_| !self.path.is_empty());
+            self.replace_all(Part::Element(element.detached()), dots, first.map(|(_, dot)| dot));
+        }
+        Body { set: Keyed::one(element.detached(), DotSet::one(self.mint.dot, date)), ..Body::default() }
+    }
+
+    /// Removes an element. If a written array can hold it, that leaves a mark.
+    fn remove_element(&mut self, element: &Element) -> Body {
+        self.remove(Part::Element(element.detached()));
+        if self.path.is_empty() || matches!(element, Element::Bytes(_)) || element.bytes_count() > BASES_BYTES_MAX {
+            return Body::default();
+        }
+        Body { marks: Keyed::one(element.clone(), DotSet::one(self.mint.dot, self.mint.hlc)), ..Body::default() }
     }
 
     /// Returns the actor's totals after the next addition, which is at the current place.
@@ -276,14 +289,14 @@ impl<'a> Binding<'a> {
         self.replace(part, self.seen);
     }
 
-    /// Removes these live dots, which are all of this `part` of the place. Names what was seen instead of the dots if
-    /// they are many.
-    fn replace_all(&mut self, part: Part, dots: impl Iterator<Item = Dot>) {
-        let dots: Vec<Dot> = dots.take(NAMED_DOTS_MAX + 1).collect();
-        if dots.len() > NAMED_DOTS_MAX {
+    /// Removes the live `dots` of this `part` of the place, except `kept`. If they are many, it names what was seen instead, or
+    /// leaves some to the next operation.
+    fn replace_all(&mut self, part: Part, dots: &DotSet, kept: Option<Dot>) {
+        if kept.is_none() && dots.len() > NAMED_DOTS_MAX {
             self.remove(part);
         } else {
-            self.replace(part, &dots.into_iter().filter(|dot| self.seen.covers(*dot)).collect());
+            let named = dots.dots().take(NAMED_DOTS_MAX).filter(|dot| Some(*dot) != kept && self.seen.covers(*dot));
+            self.replace(part, &named.collect());
         }
     }
 

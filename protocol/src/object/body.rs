@@ -22,6 +22,8 @@ pub(crate) struct Body {
     pub(crate) register: DotMap<Entry>,
     pub(crate) flag: DotSet,
     pub(crate) set: Keyed<Element, DotSet>,
+    /// The removed elements of the arrays in `register`. They count as a part of the set, but not as content.
+    pub(crate) marks: Keyed<Element, DotSet>,
     pub(crate) counter: Counter,
     pub(crate) map: Keyed<String, Self>,
 }
@@ -34,8 +36,28 @@ impl Body {
 
     /// Returns the floors that reset all counters at and below this place.
     pub(crate) fn floors(&self) -> Self {
-        let Self { register: _, flag: _, set: _, counter, map } = self;
-        Self { counter: counter.floors(), map: map.counting_parts(Self::floors), ..Self::default() }
+        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
+        Self { counter: counter.floors(), map: map.counting_parts(&|_, field| field.floors()), ..Self::default() }
+    }
+
+    /// Returns only what was reset, of all counters at and below this place.
+    pub(crate) fn resets(&self) -> Self {
+        Self {
+            counter: self.counter.resets(),
+            map: self.map.counting_parts(&|_, field| field.resets()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the content of two pieces of one delta together.
+    pub(crate) fn joined(mut self, other: Self) -> Self {
+        if self.is_empty() {
+            return other;
+        }
+        if !other.is_empty() {
+            self.merge(&other, &mut Join::new(&Context::default()), &[]);
+        }
+        self
     }
 
     /// Subtracts the cells and fields of `floors` from `count`. Returns `None` as soon as they are more.
@@ -50,6 +72,7 @@ impl Body {
             register: self.register.only(dots),
             flag: self.flag.only(dots),
             set: self.set.parts(|_, element| element.only(dots)),
+            marks: self.marks.parts(|_, element| element.only(dots)),
             counter: self.counter.retold(actor),
             map: self.map.parts(|_, body| body.retold(actor, dots)),
         }
@@ -59,12 +82,14 @@ impl Body {
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
         let no_dots = DotSet::default();
         let nowhere = Self::default();
-        let elements = |element: &_, dots: &DotSet| dots.unseen_by(old.set.get(element).unwrap_or(&no_dots), seen);
+        let [set, marks] = [(&self.set, &old.set), (&self.marks, &old.marks)]
+            .map(|(new, old)| new.parts(|element, dots| dots.unseen_by(old.get(element).unwrap_or(&no_dots), seen)));
         let fields = |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
         Self {
             register: self.register.unseen_by(&old.register, seen),
             flag: self.flag.unseen_by(&old.flag, seen),
-            set: self.set.parts(elements),
+            set,
+            marks,
             counter: self.counter.beyond(&old.counter),
             map: self.map.parts(fields),
         }
@@ -76,6 +101,7 @@ impl Body {
             register: self.register.touched(&delta.register, dots),
             flag: self.flag.touched(&delta.flag, dots),
             set: self.set.touched(&delta.set, dots, DotMap::touched),
+            marks: self.marks.touched(&delta.marks, dots, DotMap::touched),
             counter: self.counter.touched(&delta.counter),
             map: self.map.touched(&delta.map, dots, Self::touched),
         }
@@ -83,12 +109,12 @@ impl Body {
 
     /// Calls `visit` with every dot that is live here and not at the same place of `new`.
     pub(crate) fn each_gone(&self, new: &Self, visit: &mut dyn FnMut(Dot)) {
-        let Self { register, flag, set, counter: _, map } = self;
+        let Self { register, flag, set, marks, counter: _, map } = self;
         register.each_gone(&new.register, visit);
         flag.each_gone(&new.flag, visit);
         let nothing = DotSet::default();
-        for (element, dots) in set.iter() {
-            dots.each_gone(new.set.get(element).unwrap_or(&nothing), visit);
+        for (old, new) in [(set, &new.set), (marks, &new.marks)] {
+            old.iter().for_each(|(element, dots)| dots.each_gone(new.get(element).unwrap_or(&nothing), visit));
         }
         let nowhere = Self::default();
         for (field, body) in map.iter() {
@@ -101,19 +127,19 @@ impl Body {
         match tag {
             TypeTag::Register => self.register.covered_by(context),
             TypeTag::Flag => self.flag.covered_by(context),
-            TypeTag::Set => self.set.covered_by(context),
+            TypeTag::Set => [self.set.covered_by(context), self.marks.covered_by(context)].concat(),
             TypeTag::Counter => Vec::new(),
             TypeTag::Map => self.map.covered_by(context),
         }
     }
 
-    /// Returns whether `dot` wrote a register value here or below that has expired at `wall`.
-    pub(crate) fn has_expired(&self, dot: Dot, wall: WallTime) -> bool {
+    /// Returns whether `dot`, here or below, is a removal mark or a value that has expired at `wall`.
+    pub(crate) fn is_hidden(&self, dot: Dot, wall: WallTime) -> bool {
         let mut here = self;
         while let Some(below) = here.map.holder(dot) {
             here = below;
         }
-        here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall))
+        here.marks.contains(dot) || here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall))
     }
 
     /// Returns how many of the counter cells in the fields that are here are live after a merge of `delta`.
@@ -149,18 +175,37 @@ impl Body {
             TypeTag::Flag => !self.flag.is_empty(),
             TypeTag::Set => !self.set.is_empty(),
             TypeTag::Counter => self.counter.is_live(),
-            TypeTag::Map => self.map.live_cells() > 0 || self.map.dots().next().is_some(),
+            TypeTag::Map if self.map.live_cells() > 0 => true,
+            TypeTag::Map if self.map.marks_count() > 0 => self.map.dots_count() > self.map.marks_count(),
+            TypeTag::Map => self.map.dots().next().is_some(),
         })
     }
 
+    /// Returns whether an element was added or removed at this place.
+    pub(crate) fn has_element_edits(&self) -> bool {
+        !self.set.is_empty() || !self.marks.is_empty()
+    }
+
+    /// Returns whether there is a register value at or below this place.
+    pub(crate) fn has_value(&self) -> bool {
+        !self.register.is_empty() || self.map.iter().any(|(_, field)| field.has_value())
+    }
+
     pub(crate) fn hlc_max(&self) -> Hlc {
-        let Self { register, flag: _, set: _, counter: _, map } = self;
-        let own = register.iter().map(|(_, entry)| entry.hlc);
-        own.chain(map.iter().map(|(_, field)| field.hlc_max())).max().unwrap_or_default()
+        let Self { register, flag, set, marks, counter, map } = self;
+        let mut latest = Hlc::default();
+        let mut note = |date: Hlc| latest = latest.max(date);
+        register.iter().for_each(|(_, entry)| note(entry.hlc));
+        for dots in set.iter().chain(marks.iter()).map(|(_, dots)| dots).chain([flag]) {
+            dots.iter().for_each(|(_, date)| note(*date));
+        }
+        counter.iter().for_each(|(_, cell)| note(cell.live_date()));
+        map.iter().for_each(|(_, field)| note(field.hlc_max()));
+        latest
     }
 
     pub(crate) fn prune_lww(&mut self, join: &mut Join<'_>) {
-        let Self { register, flag: _, set: _, counter: _, map } = self;
+        let Self { register, flag: _, set: _, marks: _, counter: _, map } = self;
         if let Some((winner, _)) = register::winner(register) {
             register.retain(join, |dot, _| dot == winner);
         }
@@ -193,7 +238,7 @@ impl Body {
 
     /// Calls `visit` with every counter cell at or below this place.
     pub(crate) fn each_cell(&self, visit: &mut dyn FnMut(Actor, &Cell)) {
-        let Self { register: _, flag: _, set: _, counter, map } = self;
+        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
         for (actor, cell) in counter.iter() {
             visit(actor, cell);
         }
@@ -205,54 +250,67 @@ impl Body {
 
 impl DotStore for Body {
     fn is_empty(&self) -> bool {
-        let Self { register, flag, set, counter, map } = self;
-        register.is_empty() && flag.is_empty() && set.is_empty() && counter.is_empty() && map.is_empty()
+        let Self { register, flag, set, marks, counter, map } = self;
+        register.is_empty()
+            && flag.is_empty()
+            && set.is_empty()
+            && marks.is_empty()
+            && counter.is_empty()
+            && map.is_empty()
     }
 
     fn contains(&self, dot: Dot) -> bool {
-        let Self { register, flag, set, counter: _, map } = self;
-        register.contains(dot) || flag.contains(dot) || set.contains(dot) || map.contains(dot)
+        let Self { register, flag, set, marks, counter: _, map } = self;
+        register.contains(dot) || flag.contains(dot) || set.contains(dot) || marks.contains(dot) || map.contains(dot)
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
-        let Self { register, flag, set, counter: _, map } = self;
-        register.dots().chain(flag.dots()).chain(set.dots()).chain(map.dots())
+        let Self { register, flag, set, marks, counter: _, map } = self;
+        register.dots().chain(flag.dots()).chain(set.dots()).chain(marks.dots()).chain(map.dots())
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
-        let Self { register, flag, set, counter: _, map } = self;
+        let Self { register, flag, set, marks, counter: _, map } = self;
         let own = register.between(first, last).chain(flag.between(first, last));
-        own.chain(set.between(first, last)).chain(map.between(first, last))
+        own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last))
     }
 
     fn live_cells(&self) -> usize {
-        let Self { register: _, flag: _, set: _, counter, map } = self;
+        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
         counter.live_count() + map.live_cells()
     }
 
+    fn marks_count(&self) -> usize {
+        self.marks.dots_count() + self.map.marks_count()
+    }
+
     fn has_cells(&self) -> bool {
-        let Self { register: _, flag: _, set: _, counter, map } = self;
+        let Self { register: _, flag: _, set: _, marks: _, counter, map } = self;
         !counter.is_empty() || map.has_cells()
     }
 
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]) {
-        let Self { register, flag, set, counter, map } = self;
+        let Self { register, flag, set, marks, counter, map } = self;
         register.merge(&other.register, join, covered);
         flag.merge(&other.flag, join, covered);
         set.merge(&other.set, join, covered);
+        marks.merge(&other.marks, join, covered);
         counter.merge(&other.counter, join);
         map.merge(&other.map, join, covered);
     }
 
     fn weight(&self) -> usize {
-        let Self { register, flag, set, counter, map } = self;
-        register.weight() + flag.weight() + set.weight() + counter.weight() + map.weight()
+        let Self { register, flag, set, marks, counter, map } = self;
+        register.weight() + flag.weight() + set.weight() + marks.weight() + counter.weight() + map.weight()
     }
 
     fn nested_weight(&self) -> usize {
-        KEYED_WEIGHT * (usize::from(!self.set.is_empty()) + usize::from(!self.map.is_empty()))
+        KEYED_WEIGHT
+            * (usize::from(!self.set.is_empty())
+                + usize::from(!self.marks.is_empty())
+                + usize::from(!self.map.is_empty()))
     }
 }
 
 /// Bytes of a set or a map without its entries: its lists, and the allocations that they begin with.
-const KEYED_WEIGHT: usize = 208;
+pub(super) const KEYED_WEIGHT: usize = 216;

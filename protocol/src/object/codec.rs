@@ -19,13 +19,13 @@ use self::writer::{write_body, write_gone};
 use crate::causality::{ActorTable, Context, Dot};
 use crate::id::Actor;
 use crate::msgpack::{DecodeError, Kind, Reader, write_array};
-use crate::object::body::Body;
-use crate::object::counter::{Cell, Counter};
+use crate::object::body::{Body, KEYED_WEIGHT};
+use crate::object::counter::{CELL_WEIGHT, Cell, Counter};
 use crate::object::dot_map::{DotMap, DotSet};
 use crate::object::element::Element;
 use crate::object::gone::{Gone, Part, Spot};
 use crate::object::join::DotStore;
-use crate::object::keyed::{Key, Keyed};
+use crate::object::keyed::{FIELD_WEIGHT, Key, Keyed};
 use crate::object::register::Entry;
 use crate::object::value::{ContentType, TypeTag, Value};
 use crate::object::{Object, PATCH_PARTS_MAX, Path};
@@ -34,12 +34,14 @@ use crate::time::{Hlc, WallTime};
 
 /// Greatest depth of nested maps that can be encoded and decoded. `validate` allows far less.
 pub const DEPTH_MAX: usize = 16;
-/// Most parts (elements, fields, dots, cells) in the content of a client's delta. A field of a patch makes
-/// about ten.
-pub const DELTA_PARTS_MAX: usize = 4 << 10;
+/// Most weight of the fields and counter cells in a client's delta, in bytes. A write repeats the floors of all cells that
+/// it replaces, so this is twice the default limit of an object.
+const DELTA_WEIGHT_MAX: usize = 8 << 20;
+/// Most live dots in a client's delta. `authored_by` allows fewer, with a clearer error.
+const DELTA_DOTS_MAX: usize = 4 * PATCH_PARTS_MAX;
 /// Most places from which a client's delta says that something is gone. A part of a patch names one, or two if it
-/// changes the type of its field.
-const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX;
+/// writes an array or changes the type of its field. An offline write names one more.
+const DELTA_PLACES_MAX: usize = 2 * PATCH_PARTS_MAX + 1;
 /// Most fields in the path of such a place. `validate` allows far fewer, with a clearer error.
 const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
 /// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs that empties
@@ -112,14 +114,15 @@ impl Object {
     /// bytes that take long to read.
     ///
     /// # Errors
-    /// The input is not exactly one object in canonical form, has more than `DELTA_PARTS_MAX` parts, or says of more
+    /// The input is not exactly one object in canonical form, has more cells than an object or more dots than a patch, or says of more
     /// places than a patch can that something is gone there.
     pub fn decode_delta(input: &Bytes) -> Result<Self, DecodeError> {
         Self::read(
             Reader::shared(input),
             Allowed {
                 bounds: DELTA_BOUNDS_MAX,
-                parts: DELTA_PARTS_MAX,
+                weight: DELTA_WEIGHT_MAX,
+                dots: DELTA_DOTS_MAX,
                 places: DELTA_PLACES_MAX,
                 levels: DELTA_LEVELS_MAX,
             },
@@ -175,12 +178,12 @@ impl Object {
         let actors = ActorTable::read(&mut reader)?;
         let context = Context::read(&mut reader, &actors, found == VERSION_WITH_FLOOR)?;
 
-        reader.allow(allowed.parts);
-        let mut input = BodyReader { reader, actors, context, live: Vec::new() };
+        reader.allow(allowed.weight);
+        let mut input = BodyReader { reader, actors, context, live: Vec::new(), left: allowed };
         let body = input.body(0)?;
         input.reader.allow(allowed.bounds);
         let gone = if has_gone { input.gone(allowed)? } else { Gone::default() };
-        let BodyReader { reader, actors, context, live } = input;
+        let BodyReader { reader, actors, context, live, left: _ } = input;
         reader.finish()?;
 
         // Sorting with a heap needs a tenth of the code of `sort`, and browsers have to load this code.
@@ -221,8 +224,10 @@ impl<'de> Deserialize<'de> for Object {
 struct Allowed {
     /// Actors and range bounds in the object's contexts.
     bounds: usize,
-    /// Parts of the object's content: elements, fields, dots and cells.
-    parts: usize,
+    /// Weight of the fields and cells, in bytes.
+    weight: usize,
+    /// Live dots.
+    dots: usize,
     /// Places from which something is gone.
     places: usize,
     /// Fields in the path of such a place.
@@ -230,7 +235,8 @@ struct Allowed {
 }
 
 impl Allowed {
-    const ALL: Self = Self { bounds: usize::MAX, parts: usize::MAX, places: usize::MAX, levels: usize::MAX };
+    const ALL: Self =
+        Self { bounds: usize::MAX, weight: usize::MAX, dots: usize::MAX, places: usize::MAX, levels: usize::MAX };
 }
 
 /// Reads the body and the removals of an object, after its actors and its context.
@@ -240,6 +246,8 @@ struct BodyReader<'a> {
     context: Context,
     /// Every dot read so far.
     live: Vec<Dot>,
+    /// What the rest of the body may have.
+    left: Allowed,
 }
 
 impl BodyReader<'_> {
@@ -247,11 +255,12 @@ impl BodyReader<'_> {
         let mut body = Body::default();
         let mut below = 0;
         for _ in 0..self.reader.map()? {
-            let tag = self.type_tag()?;
-            ascending(below < tag.number())?;
-            below = tag.number();
+            let number = self.reader.byte()?;
+            ascending(below < number)?;
+            below = number;
 
-            let is_empty = match tag {
+            let is_marks = number == MARKS_TAG && depth > 0;
+            let is_empty = match if is_marks { TypeTag::Set } else { type_tag(number)? } {
                 TypeTag::Register => {
                     body.register = self.register()?;
                     body.register.is_empty()
@@ -261,8 +270,9 @@ impl BodyReader<'_> {
                     body.flag.is_empty()
                 }
                 TypeTag::Set => {
-                    body.set = self.keyed(Self::element, Self::dots)?;
-                    body.set.is_empty()
+                    let elements = if is_marks { &mut body.marks } else { &mut body.set };
+                    *elements = self.keyed(Self::element, Self::dots)?;
+                    elements.is_empty()
                 }
                 TypeTag::Counter => {
                     body.counter = self.counter()?;
@@ -281,18 +291,13 @@ impl BodyReader<'_> {
         Ok(body)
     }
 
-    fn type_tag(&mut self) -> Result<TypeTag, DecodeError> {
-        let number = self.reader.byte()?;
-        let tag = TypeTag::ALL.into_iter().find(|tag| tag.number() == number);
-        tag.ok_or(DecodeError::expected("a type tag"))
-    }
-
     fn keyed<K: Key, V: DotStore>(
         &mut self,
         read_key: impl Fn(&mut Self) -> Result<K, DecodeError>,
         read_store: impl Fn(&mut Self) -> Result<V, DecodeError>,
     ) -> Result<Keyed<K, V>, DecodeError> {
         let count = self.reader.map()?;
+        spend(&mut self.left.weight, count.saturating_mul(FIELD_WEIGHT).saturating_add(KEYED_WEIGHT))?;
         let mut stores: SortedMap<Arc<K>, V> = SortedMap::for_count(count);
         for _ in 0..count {
             let key = read_key(self)?;
@@ -319,7 +324,7 @@ impl BodyReader<'_> {
     fn part(&mut self) -> Result<Part, DecodeError> {
         match self.reader.kind()? {
             Kind::Nil => self.reader.nil().map(|()| Part::All),
-            Kind::Array if self.reader.array()? == 1 => self.type_tag().map(Part::Type),
+            Kind::Array if self.reader.array()? == 1 => type_tag(self.reader.byte()?).map(Part::Type),
             Kind::Array => Err(DecodeError::expected("one type")),
             Kind::Str | Kind::Unsigned | Kind::Negative | Kind::Bin | Kind::Map | Kind::Other => {
                 self.element().map(Part::Element)
@@ -390,19 +395,17 @@ impl BodyReader<'_> {
     }
 
     fn counter(&mut self) -> Result<Counter, DecodeError> {
-        if self.reader.array()? != 3 || self.reader.uint()? != EPOCH || self.reader.array()? != 0 {
-            return Err(DecodeError::expected("[epoch 0, empty base, cells]"));
-        }
         let count = self.reader.array()?;
-        if count % 5 != 0 {
-            return Err(DecodeError::expected("cells of five numbers"));
+        if count % 6 != 0 {
+            return Err(DecodeError::expected("cells of six numbers"));
         }
+        spend(&mut self.left.weight, (count / 6).saturating_mul(CELL_WEIGHT))?;
         let mut cells: Vec<(Actor, Cell)> = Vec::new();
-        for _ in 0..count / 5 {
+        for _ in 0..count / 6 {
             let actor = self.actors.read_index(&mut self.reader)?;
             ascending(cells.last().is_none_or(|(last, _)| *last < actor))?;
             let mut total = || self.reader.uint();
-            let cell = Cell { p: total()?, n: total()?, pr: total()?, nr: total()? };
+            let cell = Cell { p: total()?, n: total()?, pr: total()?, nr: total()?, date: Hlc(total()?) };
             if cell.is_zero() {
                 return Err(NO_EMPTY);
             }
@@ -413,12 +416,12 @@ impl BodyReader<'_> {
 
     fn dots(&mut self) -> Result<DotSet, DecodeError> {
         let count = self.reader.array()?;
-        if count % 2 != 0 {
-            return Err(DecodeError::expected("dots of two numbers"));
+        if count % 3 != 0 {
+            return Err(DecodeError::expected("dots of two numbers, with dates"));
         }
-        let mut dots = DotMap::for_count(count / 2);
-        for _ in 0..count / 2 {
-            ascending(dots.push(self.dot()?, ()))?;
+        let mut dots = DotMap::for_count(count / 3);
+        for _ in 0..count / 3 {
+            ascending(dots.push(self.dot()?, Hlc(self.reader.uint()?)))?;
         }
         Ok(dots)
     }
@@ -428,9 +431,19 @@ impl BodyReader<'_> {
         if dot.n == 0 || !self.context.covers(dot) {
             return Err(DecodeError::Uncovered);
         }
+        spend(&mut self.left.dots, 1)?;
         self.live.push(dot);
         Ok(dot)
     }
+}
+
+fn type_tag(number: u8) -> Result<TypeTag, DecodeError> {
+    TypeTag::ALL.into_iter().find(|tag| tag.number() == number).ok_or(DecodeError::expected("a type tag"))
+}
+
+fn spend(left: &mut usize, amount: usize) -> Result<(), DecodeError> {
+    *left = left.checked_sub(amount).ok_or(DecodeError::TooMany)?;
+    Ok(())
 }
 
 fn ascending(holds: bool) -> Result<(), DecodeError> {
@@ -442,7 +455,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_GONE: u8 = 2;
 /// Version of objects whose context has a floor.
 const VERSION_WITH_FLOOR: u8 = 3;
-const EPOCH: u64 = 0;
+/// The number of the removal marks in a field. It follows those of the types.
+const MARKS_TAG: u8 = 6;
 const ASCENDING: DecodeError = DecodeError::not_canonical("keys, dots and tags are ascending and unique");
 const NO_EMPTY: DecodeError = DecodeError::not_canonical("empty stores and cells are left out");
 
@@ -490,9 +504,9 @@ mod tests {
                 0x96, 0, 1, 1, 0, 0xc0, 0xc4, 1, b'1',
                 0x96, 1, 7, 7, 0xaa, b't', b'e', b'x', b't', b'/', b'p', b'l', b'a', b'i', b'n',
                     0xcd, 1, 44, 0xc4, 2, b'h', b'i',
-            2, 0x92, 0, 2,
-            3, 0x82, 0xa1, b'x', 0x92, 0, 4, 0xff, 0x92, 0, 3,
-            5, 0x81, 0xa1, b'f', 0x81, 4, 0x93, 0, 0x90, 0x95, 0, 6, 0, 0, 0,
+            2, 0x93, 0, 2, 0,
+            3, 0x82, 0xa1, b'x', 0x93, 0, 4, 0, 0xff, 0x93, 0, 3, 0,
+            5, 0x81, 0xa1, b'f', 0x81, 4, 0x96, 0, 6, 0, 0, 0, 5,
         ];
         assert_eq!(example().encode(), bytes[..]);
         assert_eq!(Object::decode(&bytes), Ok(example()));
@@ -506,12 +520,12 @@ mod tests {
         assert_eq!(refused(&[1, 0x93, 0x90, 0x90, 0x80, 0]), DecodeError::Trailing);
         assert_eq!(refused(&[1, 0x93, 0x90, 0x90]), DecodeError::Truncated);
         assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x90]), NO_EMPTY);
-        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x92, 0, 2]), DecodeError::Uncovered);
-        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 2, 0x81, 2, 0x94, 0, 2, 0, 1]), ASCENDING);
-        let twice = [1, 0x93, 0x91, 5, 0x91, 1, 0x82, 2, 0x92, 0, 1, 3, 0x81, 7, 0x92, 0, 1];
+        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 1, 0x81, 2, 0x93, 0, 2, 0]), DecodeError::Uncovered);
+        assert_eq!(refused(&[1, 0x93, 0x91, 5, 0x91, 2, 0x81, 2, 0x96, 0, 2, 0, 0, 1, 0]), ASCENDING);
+        let twice = [1, 0x93, 0x91, 5, 0x91, 1, 0x82, 2, 0x93, 0, 1, 0, 3, 0x81, 7, 0x93, 0, 1, 0];
         assert_eq!(refused(&twice), DecodeError::not_canonical("each live dot is at one place only"));
-        let newer = [1, 0x93, 0x91, 5, 0x91, 1, 0x81, 4, 0x93, 1, 0x90, 0x90];
-        assert_eq!(refused(&newer), DecodeError::expected("[epoch 0, empty base, cells]"));
+        let top_level_mark = [1, 0x93, 0x91, 5, 0x91, 1, 0x81, 6, 0x81, 7, 0x93, 0, 1, 0];
+        assert_eq!(refused(&top_level_mark), DecodeError::expected("a type tag"));
 
         let with_gone = |gone: &[u8]| [&[2, 0x94, 0x91, 5, 0x91, 1, 0x80], gone].concat();
         for part in [&[0xc0][..], &[0x91, 3], &[7]] {
@@ -539,13 +553,13 @@ mod tests {
             write_map(&mut bytes, count);
             for n in 0..count as u64 {
                 write_uint(&mut bytes, n);
-                bytes.extend([0x92, 0]);
+                bytes.extend([0x93, 0]);
                 write_uint(&mut bytes, n + 1);
+                bytes.push(0);
             }
             Bytes::from(bytes)
         };
-        // Each element counts as three parts: the element, the actor of its dot, and the dot's number.
-        let (few, many) = (set(DELTA_PARTS_MAX / 3), set(DELTA_PARTS_MAX / 3 + 1));
+        let (few, many) = (set(DELTA_DOTS_MAX), set(DELTA_DOTS_MAX + 1));
         assert_eq!(Object::decode_delta(&few), Object::decode_shared(&few));
         assert_eq!(Object::decode_delta(&many), Err(DecodeError::TooMany));
         assert!(Object::decode_shared(&many).is_ok());

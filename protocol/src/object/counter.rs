@@ -6,7 +6,7 @@
 //! part that its client saw, and concurrent additions stay.
 //! Source: docs/design/data-model.md#types.
 //! The cells of ended actors are summed; see `sum`.
-//! Invariant: no cell is all zero. The encoding also has an epoch and a base, which are always 0 and empty.
+//! Invariant: no cell has only totals and floors of zero.
 
 mod sum;
 
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::Actor;
 use crate::object::join::Join;
 use crate::sorted::SortedMap;
+use crate::time::{Hlc, WallTime};
 
 /// One actor's running totals on one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,8 @@ pub(crate) struct Cell {
     pub(crate) n: u64,
     pub(crate) pr: u64,
     pub(crate) nr: u64,
+    /// The date of the latest addition; 0 at the top level, and in a reset.
+    pub(crate) date: Hlc,
 }
 
 impl Cell {
@@ -54,7 +57,18 @@ impl Cell {
     }
 
     pub(crate) fn is_zero(&self) -> bool {
-        *self == Self::default()
+        self.totals() == Totals::default()
+    }
+
+    /// Returns the cell that resets this one.
+    pub(crate) fn floor(&self) -> Self {
+        let Totals { p, n } = self.totals();
+        Self { pr: p, nr: n, ..Self::default() }
+    }
+
+    /// Returns the date of the latest addition; 0 if all are reset.
+    pub(crate) fn live_date(&self) -> Hlc {
+        if self.is_live() { self.date } else { Hlc::default() }
     }
 
     /// Returns whether some additions or subtractions are not reset.
@@ -67,6 +81,7 @@ impl Cell {
         self.n = self.n.max(other.n);
         self.pr = self.pr.max(other.pr);
         self.nr = self.nr.max(other.nr);
+        self.date = self.date.max(other.date);
     }
 
     /// Returns the part that is not reset, limited to the range of `i64`.
@@ -150,6 +165,12 @@ impl Counter {
         held(self.cells.values().map(Cell::balance).sum())
     }
 
+    /// Returns the sum of the live cells that are not dated before `cutoff`; `None` if there is none.
+    pub(crate) fn sum_since(&self, cutoff: WallTime) -> Option<i128> {
+        let cells = self.cells.values().filter(|cell| cell.is_live() && cell.date.wall() >= cutoff);
+        cells.map(Cell::balance).reduce(|sum, part| sum + part)
+    }
+
     /// Returns the cells that would change `old` in a merge.
     pub(crate) fn beyond(&self, old: &Self) -> Self {
         let changes = |(actor, cell): &(Actor, Cell)| {
@@ -180,10 +201,7 @@ impl Counter {
 
     /// Returns the floors that reset every cell.
     pub(crate) fn floors(&self) -> Self {
-        Self::from_cells(self.iter().map(|(actor, cell)| {
-            let Totals { p, n } = cell.totals();
-            (actor, Cell { pr: p, nr: n, ..Cell::default() })
-        }))
+        Self::from_cells(self.iter().map(|(actor, cell)| (actor, cell.floor())))
     }
 
     /// Returns only what was reset.
@@ -220,12 +238,12 @@ impl Counter {
 }
 
 /// Limits the sum to the range of `i64`.
-fn held(sum: i128) -> i64 {
+pub(super) fn held(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
-/// Estimated size of a cell in bytes: an actor and four totals.
-const CELL_WEIGHT: usize = 40;
+/// Estimated size of a cell in bytes: an actor, four totals and a date.
+pub(super) const CELL_WEIGHT: usize = 48;
 
 #[cfg(test)]
 mod tests {

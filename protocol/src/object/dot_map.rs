@@ -1,14 +1,15 @@
 //! Values by dot, in order: the siblings of a register, or the dots of a flag or of a set element.
 //!
 //! Invariant: of two values under one dot the greater one stays, so that replicas agree. There are two only when a
-//! value was emptied (`expiry`), or when a session reused the dot.
+//! value was emptied (`expiry`), when two nodes bound one numbered write, or when a session reused the dot.
 
 use crate::causality::{Context, Dot};
 use crate::object::join::{DotStore, Join};
 use crate::sorted::SortedMap;
+use crate::time::Hlc;
 
-/// A set of dots, without values.
-pub(crate) type DotSet = DotMap<()>;
+/// A set of dots with their dates. At the top level nothing is ordered by them, so there they are 0.
+pub(crate) type DotSet = DotMap<Hlc>;
 
 /// A value that belongs to a dot. Values have an order only to decide between two values of a reused dot.
 pub(crate) trait Payload: Clone + Ord {
@@ -16,9 +17,9 @@ pub(crate) trait Payload: Clone + Ord {
     fn weight(&self) -> usize;
 }
 
-impl Payload for () {
+impl Payload for Hlc {
     fn weight(&self) -> usize {
-        0
+        size_of::<Self>()
     }
 }
 
@@ -63,7 +64,16 @@ impl<V: Payload> DotMap<V> {
 
     /// Returns the entries under these dots.
     pub(crate) fn only(&self, dots: &Context) -> Self {
-        Self(self.iter().filter(|(dot, _)| dots.covers(*dot)).map(|(dot, value)| (dot, value.clone())).collect())
+        self.filter(&|dot, _| dots.covers(dot))
+    }
+
+    /// Returns the entries that `keep` selects.
+    pub(crate) fn filter(&self, keep: &dyn Fn(Dot, &V) -> bool) -> Self {
+        let mut kept = Self::default();
+        for (dot, value) in self.iter().filter(|(dot, value)| keep(*dot, value)) {
+            kept.push(dot, value.clone());
+        }
+        kept
     }
 
     /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more: what is not empty
@@ -105,11 +115,7 @@ impl<V: Payload> DotMap<V> {
     /// Returns the entries that `old` lacks: those that `seen`, its context, does not cover, and greater values of
     /// a reused dot.
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
-        let is_missing = |(dot, value): &(Dot, &V)| match old.get(*dot) {
-            Some(known) => known < *value,
-            None => !seen.covers(*dot),
-        };
-        Self(self.iter().filter(is_missing).map(|(dot, value)| (dot, value.clone())).collect())
+        self.filter(&|dot, value| old.get(dot).map_or(!seen.covers(dot), |known| known < value))
     }
 
     /// Calls `visit` with every dot that is live here and not in `new`.

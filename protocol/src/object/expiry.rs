@@ -2,6 +2,8 @@
 //!
 //! Shape: under `siblings` an expired value is removed like a deleted one. Under `lww` it must still hide older
 //! values that arrive late. So it is *emptied*: it keeps its dot and its hlc, and loses everything else.
+//! A value in a map field is emptied in every keyspace. It also keeps the time of its expiry, at which its `edits` end.
+//! Sweeps drop surplus removal `marks` in the same pass.
 //! Source: docs/decisions/0044.
 //! Invariants: merging an object with its expired form gives the expired form. A reader whose time has reached the
 //! expiry sees no difference.
@@ -31,27 +33,40 @@ impl Value {
         Self { content_type, bytes: Bytes::new(), expires_at: Some(WallTime(0)) }
     }
 
+    /// Returns whether a sweep has taken the content of this value.
+    pub(crate) fn is_emptied(&self) -> bool {
+        self.expires_at == Some(WallTime(0)) && self.content_type.name() == EMPTIED && matches!(self.bytes.len(), 0 | 8)
+    }
+
+    /// Returns when this value has expired; `None` if it shows at `wall`.
+    pub(crate) fn expired_at(&self, wall: WallTime) -> Option<WallTime> {
+        let noted =
+            self.bytes.first_chunk().filter(|_| self.is_emptied()).map(|time| WallTime(u64::from_be_bytes(*time)));
+        noted.or(self.expires_at.filter(|end| *end <= wall))
+    }
+
     /// Returns whether reads will hide this value, but `Object::expire` cannot take its bytes. Nodes refuse such values,
     /// because no listing would show them.
     pub(crate) fn outlasts_its_expiry(&self) -> bool {
-        self.expires_at.is_some() && self.content_type.name() >= EMPTIED && *self != Self::emptied()
+        self.expires_at.is_some() && self.content_type.name() >= EMPTIED && !self.is_emptied()
     }
 }
 
 impl Object {
     /// Returns the register value, expired or not, if the object has exactly one and no other content.
     pub(crate) fn only_value(&self) -> Option<&Value> {
-        let Body { register, flag, set, counter, map } = &self.body;
+        let Body { register, flag, set, marks: _, counter, map } = &self.body;
         let mut values = register.iter().map(|(_, entry)| &entry.value);
         let is_register = flag.is_empty() && set.is_empty() && counter.is_empty() && map.is_empty();
         values.next().filter(|_| is_register && values.next().is_none())
     }
 
-    /// Returns the values that `expire` can still take, nested ones too, in no particular order.
+    /// Returns the values and marks that `expire` can still take, nested ones too, in no particular order.
     #[must_use]
     pub fn expiring(&self) -> Vec<Expiring> {
         let mut found = Vec::new();
         collect_expiring(&self.body, &mut found);
+        found.extend(self.surplus_marks().iter().map(|mark| Expiring { at: mark.date.wall(), weight: mark.weight }));
         found
     }
 
@@ -60,11 +75,14 @@ impl Object {
         outlasts_an_expiry(&self.body)
     }
 
-    /// Takes the bytes of all values that have expired at `wall`.
+    /// Takes the bytes of all values that have expired at `wall`, and drops surplus marks.
     pub fn expire(&mut self, conflict: Conflict, wall: WallTime) {
         let mut join = Join::new(&self.context);
-        expire(&mut self.body, &mut join, conflict, wall);
+        expire(&mut self.body, &mut join, conflict, wall, false);
         self.weight = join.finish(self.weight);
+
+        let surplus: Vec<_> = self.surplus_marks().iter().map(|mark| mark.dot).collect();
+        self.remove(&surplus, &Body::default());
     }
 
     /// Returns whether the object has content, and all of it is values that `expire` has emptied.
@@ -85,15 +103,18 @@ fn outlasts_an_expiry(body: &Body) -> bool {
         || body.map.iter().any(|(_, field)| outlasts_an_expiry(field))
 }
 
-fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime) {
-    let is_due = |entry: &Entry| expiry(entry).is_some_and(|at| at <= wall);
-    match conflict {
-        Conflict::Siblings | Conflict::Refuse => body.register.retain(join, |_, entry| !is_due(entry)),
-        Conflict::Lww | Conflict::DeleteWins => {
-            body.register.replace(join, |entry| is_due(entry).then(|| emptied(entry)))
-        }
+fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime, is_field: bool) {
+    let due = |entry: &Entry| expiry(entry).filter(|at| *at <= wall);
+    if conflict.is_lww() || is_field && body.register.len() <= EMPTIED_SIBLINGS_MAX {
+        body.register.replace(join, |entry| {
+            let time = due(entry)?.0.to_be_bytes();
+            let bytes = Bytes::copy_from_slice(if is_field { &time } else { &[] });
+            Some(Entry { hlc: entry.hlc, value: Value { bytes, ..Value::emptied() } })
+        });
+    } else {
+        body.register.retain(join, |_, entry| due(entry).is_none());
     }
-    body.map.shrink(join, |field, join| expire(field, join, conflict, wall));
+    body.map.shrink(join, |field, join| expire(field, join, conflict, wall, true));
 }
 
 /// Returns when an entry loses its bytes; `None` if it has no expiry, or if a merge would prefer it to its emptied
@@ -102,10 +123,8 @@ fn expiry(entry: &Entry) -> Option<WallTime> {
     entry.value.expires_at.filter(|_| entry.value.content_type.name() < EMPTIED)
 }
 
-fn emptied(entry: &Entry) -> Entry {
-    Entry { hlc: entry.hlc, value: Value::emptied() }
-}
-
+/// Most emptied siblings in one field. More would come to count against the limit of siblings.
+const EMPTIED_SIBLINGS_MAX: usize = 64;
 /// The content type of an emptied value. Of two values under one dot a merge keeps the greater one, and this name
 /// sorts after all registered media types. So an emptied value wins.
 const EMPTIED: &str = "~";

@@ -1,7 +1,7 @@
 //! Footprints: the fields and set elements that an operation touches. A read before the operation needs only these.
 //!
 //! Shape: the *excerpt* of an object is its whole context, its marker, and its content in a footprint. A place on the way
-//! that has another type than expected stays whole.
+//! that has another type than expected stays whole, and so does an array with its edits.
 //! Source: docs/design/requests.md#partial-reads.
 //! Invariants: a new operation binds to the same delta on its excerpt as on the object. No excerpt is merged into a stored
 //! object, because its context would remove all that it leaves out.
@@ -69,11 +69,20 @@ impl Object {
 impl Body {
     /// Returns the content of `parts`, whose first `depth` fields lead to this place.
     fn excerpt(&self, parts: &[TouchedPart], depth: usize) -> Self {
-        let Self { register, flag, set, counter, map } = self;
-        let with =
-            |set, map| Self { register: register.clone(), flag: flag.clone(), set, counter: counter.clone(), map };
+        let Self { register, flag, set, marks: _, counter, map } = self;
+        let with = |set, map| Self {
+            register: register.clone(),
+            flag: flag.clone(),
+            set,
+            marks: Keyed::default(),
+            counter: counter.clone(),
+            map,
+        };
 
-        if parts.iter().all(|(path, _)| path.len() > depth) && self.live_types().all(|tag| tag == TypeTag::Map) {
+        if parts.iter().all(|(path, _)| path.len() > depth)
+            && self.marks.is_empty()
+            && self.live_types().all(|tag| tag == TypeTag::Map)
+        {
             let fields = parts.chunk_by(|a, b| a.0[depth] == b.0[depth]).filter_map(|parts| {
                 let name = &parts[0].0[depth];
                 Some((Arc::new(name.clone()), map.get(name)?.excerpt(parts, depth + 1)))
@@ -83,7 +92,10 @@ impl Body {
                 fields.insert(Arc::new(name.clone()), marker.clone());
             }
             with(Keyed::default(), Keyed::from_stores(fields))
-        } else if !parts.is_empty() && parts.iter().all(|(path, element)| path.len() == depth && element.is_some()) {
+        } else if !parts.is_empty()
+            && register.is_empty()
+            && parts.iter().all(|(path, element)| path.len() == depth && element.is_some())
+        {
             let elements = parts.iter().filter_map(|(_, element)| element.as_ref());
             let found = elements.filter_map(|element| Some((Arc::new(element.clone()), set.get(element)?.clone())));
             with(Keyed::from_stores(found.collect()), map.clone())

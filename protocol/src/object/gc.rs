@@ -9,14 +9,14 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
-use crate::causality::Context;
+use crate::causality::{Context, Dot};
 use crate::id::{Actor, KeyspaceId};
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
 use crate::object::join::{DotStore, Join};
 use crate::object::register::Entry;
-use crate::object::{CONTEXT_RANGE_WEIGHT, Conflict, Object, Totals, Value, merge};
-use crate::time::Day;
+use crate::object::{CONTEXT_RANGE_WEIGHT, Conflict, Object, Totals, merge};
+use crate::time::{Day, WallTime};
 
 /// What becomes of a row when the actors that have ended by some day are purged.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,6 +35,12 @@ impl Object {
         if horizon <= self.context.floor() {
             return;
         }
+        // A sum could not tell expired additions from later ones.
+        let mut dots: Vec<Dot> =
+            self.idle_marks().iter().map(|mark| mark.dot).filter(|dot| dot.actor.has_ended_by(horizon)).collect();
+        let floors = expired_edits(&self.body, horizon, &mut dots);
+        self.remove(&dots, &floors);
+
         let mut join = Join::new(&self.context);
         drop_emptied(&mut self.body, &mut join, horizon);
         self.weight = join.finish(self.weight);
@@ -70,6 +76,7 @@ impl Object {
         }
 
         let mut due = second.min(first_emptied_end(&self.body));
+        due = self.idle_marks().iter().map(|mark| mark.dot.actor.last_day()).fold(due, Day::min);
         for (_, gone) in self.gone.iter() {
             let floor = Some(gone.floor()).filter(|floor| !floor.is_none());
             due = gone.actors().map(Actor::last_day).chain(floor).fold(due, Day::min);
@@ -268,12 +275,13 @@ fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body 
     if !body.has_cells() {
         return body.clone();
     }
-    let Body { register, flag, set, counter, map } = body;
+    let Body { register, flag, set, marks, counter, map } = body;
     let nowhere = Body::default();
     Body {
         register: register.clone(),
         flag: flag.clone(),
         set: set.clone(),
+        marks: marks.clone(),
         counter: change(counter, &other.counter),
         map: map.parts(|field, inner| with_counters(inner, other.map.get(field).unwrap_or(&nowhere), change)),
     }
@@ -301,15 +309,42 @@ fn has_needless_cells(body: &Body) -> bool {
 }
 
 /// Returns the day from which an emptied value can hide nothing any more: every session that was granted before it has
-/// ended. `None` for other values.
+/// ended; in a field, before its expiry. `None` for other values.
 fn emptied_end(actor: Actor, entry: &Entry) -> Option<Day> {
-    let last_rival = || Day::of(entry.hlc.wall()).plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS);
-    (entry.value.bytes.is_empty() && entry.value == Value::emptied()).then(|| actor.last_day().max(last_rival()))
+    let hides_until = entry.value.expired_at(WallTime(0)).filter(|_| entry.value.is_emptied())?.max(entry.hlc.wall());
+    Some(actor.last_day().max(Day::of(hides_until).plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS)))
 }
 
+/// Returns the first day on which an emptied value or its edits can be dropped.
 fn first_emptied_end(body: &Body) -> Day {
     let own = body.register.iter().filter_map(|(dot, entry)| emptied_end(dot.actor, entry));
-    own.chain(body.map.iter().map(|(_, field)| first_emptied_end(field))).fold(NEVER, Day::min)
+    let below = body.map.iter().map(|(_, field)| first_emptied_end(field));
+    own.chain(swept_cutoff(body).map(Day::of)).chain(below).fold(NEVER, Day::min)
+}
+
+/// Returns the cutoff of a field whose values are emptied, if it has edits from before that time.
+fn swept_cutoff(field: &Body) -> Option<WallTime> {
+    let cutoff = Some(field.cutoff(Conflict::Siblings, WallTime(0))).filter(|cutoff| cutoff.0 > 0)?;
+    let cells = field.counter.iter().filter(|(_, cell)| cell.is_live()).map(|(_, cell)| cell.date);
+    let elements = field.set.iter().flat_map(|(_, dots)| dots.iter()).map(|(_, date)| *date);
+    cells.chain(elements).any(|date| date.wall() < cutoff).then_some(cutoff)
+}
+
+/// Finds the edits below this place that have expired by `horizon`. Appends those of elements to `dots`, and returns the floors of the others.
+fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
+    let mut all = Body::default();
+    for (name, field) in body.map.iter() {
+        let mut floors = expired_edits(field, horizon, dots);
+        if let Some(cutoff) = swept_cutoff(field).filter(|cutoff| Day::of(*cutoff) <= horizon) {
+            floors.counter = field.counter.only(|_, cell| cell.date.wall() < cutoff).floors();
+            let elements = field.set.iter().flat_map(|(_, dots)| dots.iter());
+            dots.extend(elements.filter(|(_, date)| date.wall() < cutoff).map(|(dot, _)| dot));
+        }
+        if !floors.is_empty() {
+            all = all.joined(Body::of_field(name.clone(), floors));
+        }
+    }
+    all
 }
 
 fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {

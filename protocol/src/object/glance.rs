@@ -10,7 +10,7 @@ use crate::object::counter::Cell;
 use crate::object::projection::Conflict;
 use crate::object::value::TypeTag;
 use crate::object::{MARKER_FIELD, Object};
-use crate::time::WallTime;
+use crate::time::{Hlc, WallTime};
 
 impl Object {
     /// Returns whether a reader would see no content at the time `wall`. `input` must be bytes that `decode`
@@ -21,13 +21,13 @@ impl Object {
     pub fn is_absent_in(input: &[u8], conflict: Conflict, wall: WallTime) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(input);
         Self::read_head(&mut reader)?;
-        Ok(!Glance { input, reader, conflict, wall }.shows_content(0)?)
+        let shows = Glance { reader, conflict, wall }.shows_content(0);
+        shows.map(|shows| !shows).or_else(|_| Ok(Self::decode(input)?.is_absent(conflict, wall)))
     }
 }
 
 /// Goes through the stores of an object. After live content was found, the position of the reader has no meaning.
 struct Glance<'a> {
-    input: &'a [u8],
     reader: Reader<'a>,
     conflict: Conflict,
     wall: WallTime,
@@ -35,10 +35,11 @@ struct Glance<'a> {
 
 impl Glance<'_> {
     fn shows_content(&mut self, depth: usize) -> Result<bool, DecodeError> {
-        for _ in 0..self.reader.map()? {
+        for index in 0..self.reader.map()? {
             let number = self.reader.byte()?;
-            let tag = TypeTag::ALL.into_iter().find(|tag| tag.number() == number);
-            let shows = match tag.ok_or(DecodeError::expected("a type tag"))? {
+            // Removal marks, and edits behind a value that has expired, are left to the decoded object.
+            let tag = TypeTag::ALL.into_iter().find(|tag| tag.number() == number).filter(|_| index == 0 || depth == 0);
+            let shows = match tag.ok_or(UNDECIDED)? {
                 TypeTag::Register => self.shows_value()?,
                 // The encoding leaves out empty stores, so this one has content.
                 TypeTag::Flag | TypeTag::Set => true,
@@ -59,7 +60,7 @@ impl Glance<'_> {
         match self.reader.str()? {
             MARKER_FIELD => self.shows_content(1),
             // This field comes before the marker, and a glance cannot pass over live content.
-            "" => Ok(!Object::decode(self.input)?.hides_fields(self.conflict, self.wall)),
+            "" => Err(UNDECIDED),
             _ => Ok(false),
         }
     }
@@ -108,15 +109,15 @@ impl Glance<'_> {
     }
 
     fn shows_count(&mut self) -> Result<bool, DecodeError> {
-        let _parts = self.reader.array()?;
-        let _epoch = self.reader.uint()?;
-        let _base = self.reader.array()?;
         let mut is_live = false;
-        for _ in 0..self.reader.array()? / 5 {
+        for _ in 0..self.reader.array()? / 6 {
             self.reader.uint()?;
             let mut total = || self.reader.uint();
-            is_live |= Cell { p: total()?, n: total()?, pr: total()?, nr: total()? }.is_live();
+            is_live |= Cell { p: total()?, n: total()?, pr: total()?, nr: total()?, date: Hlc(total()?) }.is_live();
         }
         Ok(is_live)
     }
 }
+
+/// Ends a glance that cannot tell.
+const UNDECIDED: DecodeError = DecodeError::expected("plain content");

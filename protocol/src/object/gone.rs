@@ -30,7 +30,7 @@ pub(crate) enum Part {
     All,
     /// The content of one type.
     Type(TypeTag),
-    /// One element of the set.
+    /// One element of the set, with its removal marks.
     Element(Element),
 }
 
@@ -177,7 +177,7 @@ impl Gone {
         }
 
         let types = TypeTag::ALL.into_iter().map(Part::Type);
-        let elements = body.set.iter().map(|(element, _)| Part::Element(element.clone()));
+        let elements = body.set.iter().chain(body.marks.iter()).map(|(element, _)| Part::Element(element.clone()));
         for part in std::iter::once(Part::All).chain(types).chain(elements) {
             spot.part = part;
             if let Some(context) = self.spots.get(spot) {
@@ -243,7 +243,9 @@ impl Part {
         match self {
             Self::All => here.covered_by(context),
             Self::Type(tag) => here.covered_of_type(*tag, context),
-            Self::Element(element) => here.set.get(element).map(|dots| dots.covered_by(context)).unwrap_or_default(),
+            Self::Element(element) => [&here.set, &here.marks]
+                .map(|all| all.get(element).map(|dots| dots.covered_by(context)).unwrap_or_default())
+                .concat(),
         }
     }
 }

@@ -56,6 +56,10 @@ pub(crate) trait DotStore: Default {
     fn live_cells(&self) -> usize {
         0
     }
+    /// Returns how many of the live dots are removal marks.
+    fn marks_count(&self) -> usize {
+        0
+    }
     /// Returns whether there are any counter cells. They stay until their actors are purged.
     fn has_cells(&self) -> bool {
         false

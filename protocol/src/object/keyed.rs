@@ -35,6 +35,8 @@ struct Parts<K, V> {
     counting: SortedSet<Arc<K>>,
     /// Live counter cells in all stores.
     live_cells: usize,
+    /// Removal marks in all stores.
+    marks_count: usize,
 }
 
 impl<K: Key, V: DotStore> Keyed<K, V> {
@@ -52,11 +54,21 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         let index = stores.iter().flat_map(|(key, store)| store.dots().map(|dot| (dot, Arc::clone(key)))).collect();
         let counting = stores.iter().filter(|(_, store)| store.has_cells()).map(|(key, _)| Arc::clone(key)).collect();
         let live_cells = stores.values().map(DotStore::live_cells).sum();
-        Self(Some(Box::new(Parts { stores, index, counting, live_cells })))
+        let marks_count = stores.values().map(DotStore::marks_count).sum();
+        Self(Some(Box::new(Parts { stores, index, counting, live_cells, marks_count })))
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.0.as_ref()?.stores.get(key)
+    }
+
+    /// Returns the key under which `dot` lives.
+    pub(crate) fn key_of(&self, dot: Dot) -> Option<&K> {
+        self.0.as_ref()?.index.get(&dot).map(|key| &**key)
+    }
+
+    pub(crate) fn dots_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |parts| parts.index.len())
     }
 
     /// Returns the store that holds `dot`.
@@ -81,9 +93,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     }
 
     /// Returns what `part` takes from every store with counter cells.
-    pub(crate) fn counting_parts(&self, part: impl Fn(&V) -> V) -> Self {
+    pub(crate) fn counting_parts(&self, part: &dyn Fn(&K, &V) -> V) -> Self {
         let Some(Parts { stores, counting, .. }) = self.0.as_deref() else { return Self::default() };
-        let parts = counting.iter().filter_map(|key| Some((Arc::clone(key), part(stores.get(key)?))));
+        let parts = counting.iter().filter_map(|key| Some((Arc::clone(key), part(key, stores.get(key)?))));
         Self::from_stores(parts.collect())
     }
 
@@ -116,7 +128,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         Self::from_stores(parts)
     }
 
-    /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no counter cells.
+    /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no counter cells or marks.
     pub(crate) fn shrink(&mut self, join: &mut Join<'_>, mut change: impl FnMut(&mut V, &mut Join<'_>)) {
         let Some(Parts { stores, index, .. }) = self.0.as_deref_mut() else { return };
         let mut dots = Vec::new();
@@ -159,15 +171,22 @@ impl<K, V> Default for Keyed<K, V> {
 
 impl<K, V> Default for Parts<K, V> {
     fn default() -> Self {
-        Self { stores: SortedMap::new(), index: SortedMap::new(), counting: SortedSet::default(), live_cells: 0 }
+        Self {
+            stores: SortedMap::new(),
+            index: SortedMap::new(),
+            counting: SortedSet::default(),
+            live_cells: 0,
+            marks_count: 0,
+        }
     }
 }
 
 /// Leaves out the keys in the index. They follow from the stores, and each would be compared once for each of its dots.
 impl<K: PartialEq, V: PartialEq> PartialEq for Parts<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        let Self { stores, index, counting, live_cells } = self;
-        (stores, counting, live_cells) == (&other.stores, &other.counting, &other.live_cells)
+        let Self { stores, index, counting, live_cells, marks_count } = self;
+        (stores, counting, live_cells, marks_count)
+            == (&other.stores, &other.counting, &other.live_cells, &other.marks_count)
             && index.keys().eq(other.index.keys())
     }
 }
@@ -192,6 +211,10 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
 
     fn live_cells(&self) -> usize {
         self.0.as_ref().map_or(0, |parts| parts.live_cells)
+    }
+
+    fn marks_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |parts| parts.marks_count)
     }
 
     fn has_cells(&self) -> bool {
@@ -230,11 +253,12 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             let (own_key, mine) = self.stores.slot(key);
             let covered = covered.of(own_key);
             let was_empty = mine.is_empty();
-            let cells_before = mine.live_cells();
+            let (cells_before, marks_before) = (mine.live_cells(), mine.marks_count());
             let nested_before = mine.nested_weight();
             mine.merge(theirs, join, covered);
             join.change(nested_before, mine.nested_weight());
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
+            self.marks_count = self.marks_count + mine.marks_count() - marks_before;
             if theirs.has_cells() && mine.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));
             }
@@ -307,7 +331,7 @@ impl CoveredDots {
 }
 
 /// Bytes around the name of a map field: its header, its place among the stores, and the empty stores of its body.
-const FIELD_WEIGHT: usize = 128;
+pub(super) const FIELD_WEIGHT: usize = 136;
 /// Bytes of a dot in the index, with the pointer to its key.
 const INDEX_WEIGHT: usize = 24;
 

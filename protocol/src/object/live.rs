@@ -38,6 +38,8 @@ pub enum Content<'a> {
     On,
     /// An element of a set.
     Element(&'a Element),
+    /// A removal mark, which hides this element in the written arrays of its field.
+    Removed(&'a Element),
     /// The additions and subtractions of one actor on a counter.
     Part(i64),
 }
@@ -54,13 +56,16 @@ impl Object {
 }
 
 fn collect<'a>(body: &'a Body, path: &mut Vec<&'a str>, found: &mut Vec<Live<'a>>) {
-    let Body { register, flag, set, counter, map } = body;
+    let Body { register, flag, set, marks, counter, map } = body;
     let piece = |by, content| Live { path: path.clone(), by, content };
     let values = register.iter().filter(|(dot, _)| !is_ledger(*dot));
     found.extend(values.map(|(dot, entry)| piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))));
     found.extend(flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
     for (element, dots) in set.iter() {
         found.extend(dots.dots().map(|dot| piece(Writer::Write(dot), Content::Element(element))));
+    }
+    for (element, dots) in marks.iter() {
+        found.extend(dots.dots().map(|dot| piece(Writer::Write(dot), Content::Removed(element))));
     }
     let parts = counter.iter().filter(|(_, cell)| cell.is_live());
     found.extend(parts.map(|(actor, cell)| piece(Writer::All(actor), Content::Part(cell.value()))));
@@ -87,7 +92,7 @@ mod tests {
         let entry = Entry { hlc: Hlc(7), value: Value::json("1") };
         let field = Body {
             set: Keyed::one(Element::Int(5), DotMap::one(b, ())),
-            counter: Counter::from_cells(std::iter::once((Actor(3), Cell { p: 9, n: 1, pr: 2, nr: 0 }))),
+            counter: Counter::from_cells(std::iter::once((Actor(3), Cell { p: 9, n: 1, pr: 2, ..Cell::default() }))),
             ..Body::default()
         };
         let map = Keyed::one("f".to_owned(), field);

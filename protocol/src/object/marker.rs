@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::RequestError;
 use crate::id::{Actor, KeyspaceId};
 use crate::object::body::Body;
-use crate::object::projection::{is_absent, values};
+use crate::object::projection::{is_absent, shown_entries};
 use crate::object::{Conflict, Object, Operation, TypeTag};
 use crate::time::{Day, WallTime};
 
@@ -56,7 +56,7 @@ impl Object {
     /// Returns the lifetime of the marker; `None` if no marker is live at `wall`.
     #[must_use]
     pub fn document_lifetime(&self, conflict: Conflict, wall: WallTime) -> Option<DocumentLifetime> {
-        let ends = values(self.marker()?, conflict, wall).into_iter().map(|value| value.expires_at);
+        let ends = shown_entries(self.marker()?, conflict, wall).map(|entry| entry.value.expires_at);
         ends.max_by_key(|end| (end.is_none(), *end)).map(|expires_at| DocumentLifetime { expires_at })
     }
 

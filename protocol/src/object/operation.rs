@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Element, Patch, TypeTag, Value};
+use crate::object::{Conflict, Element, Object, Patch, TypeTag, Value};
 use crate::time::WallTime;
 
 /// Map fields that lead from the top level to a nested place; empty for the top level.
@@ -176,7 +176,7 @@ impl Operation {
             Self::CounterAdd { .. } | Self::CounterReset | Self::Delete | Self::MapRemove { .. } | Self::Patch(_) => {
                 true
             }
-            // Inside a map, `Replace` removes only register values.
+            // Inside a map, a write resets a counter only if it finds one; see `Object::resets_more_than`.
             Self::Replace { .. } => path.is_empty(),
             Self::Put { .. }
             | Self::AddSibling { .. }
@@ -242,6 +242,57 @@ impl Operation {
             | Self::CounterReset
             | Self::MapRemove { .. } => {}
         }
+    }
+
+    /// Returns whether the operation replaces the value of a map field by a JSON number or array. It must read the key first,
+    /// because the edits that it has not seen apply to the new value.
+    #[must_use]
+    pub fn writes_base(&self) -> bool {
+        self.parts().iter().any(|(path, part)| !path.is_empty() && part.puts_base())
+    }
+
+    /// Returns whether the operation changes a counter or a set in a map field.
+    #[must_use]
+    pub fn edits_field(&self) -> bool {
+        let is_edit = |part: &Self| matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));
+        self.parts().iter().any(|(path, part)| !path.is_empty() && is_edit(part))
+    }
+
+    /// Returns whether the operation, without a context, removes all that a read would show of its places.
+    #[must_use]
+    pub fn removes_seen(&self, conflict: Conflict) -> bool {
+        if let Self::Patch(patch) = self { patch.removes_seen(conflict) } else { !self.brings_content() }
+    }
+
+    /// Returns whether the key must be read before the operation is bound. Otherwise it needs a read only if a replica refuses it.
+    #[must_use]
+    pub fn needs_read(&self, conflict: Conflict) -> bool {
+        self.removes_seen(conflict) || self.writes_base()
+    }
+
+    /// Returns whether the replica that binds the operation must know `found`, the result of its read.
+    #[must_use]
+    pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
+        let has_edits =
+            |path: &Path| found.body.at(path).is_some_and(|field| field.counter.is_live() || field.has_element_edits());
+        self.removes_seen(conflict) || self.parts().iter().any(|(path, part)| part.puts_base() && has_edits(path))
+    }
+
+    fn puts_base(&self) -> bool {
+        matches!(self, Self::Put { value } | Self::Replace { value } if value.resembled_type().is_some())
+    }
+
+    /// Returns the places that the operation works on, each with an operation that has no path of its own.
+    pub(super) fn parts(&self) -> Vec<(Path, &Self)> {
+        if let Self::Patch(patch) = self {
+            return patch.parts.iter().map(|(path, part)| (path.clone(), part)).collect();
+        }
+        let (mut path, mut target) = self.target();
+        if let Self::MapRemove { field } = target {
+            path.push(field);
+            target = &Self::Delete;
+        }
+        vec![(path.into_iter().cloned().collect(), target)]
     }
 
     /// Returns the operation inside all map updates, and the fields that lead to it.

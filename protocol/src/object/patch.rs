@@ -9,10 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
-use crate::object::join::DotStore;
-use crate::object::{
-    Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Object, Operation, Path, TypeTag, Value,
-};
+use crate::object::{Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Operation, Path, TypeTag, Value};
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;
@@ -47,7 +44,7 @@ impl From<PatchError> for RequestError {
 
 impl Patch {
     /// Creates a patch from parts in any order. `Put` writes a field in every keyspace, and `Delete` removes it. Only
-    /// operations on a set can share a path.
+    /// operations on a set can share a path, and they keep their order.
     ///
     /// # Errors
     /// See `PatchError`.
@@ -91,28 +88,7 @@ impl Patch {
         self.parts.iter().any(|(path, _)| is_marker(path))
     }
 
-    /// Returns whether the key must be read first: the patch removes what its writer has seen, or writes a number or an array,
-    /// on top of which unseen additions would count. Any other patch needs a read only if it changes the type of a field.
-    #[must_use]
-    pub fn needs_read(&self, conflict: Conflict) -> bool {
-        self.removes_seen(conflict) || self.writes_base()
-    }
-
-    /// Returns whether a written value is a JSON number or array.
-    #[must_use]
-    pub fn writes_base(&self) -> bool {
-        self.parts().any(|(_, part)| is_base(part))
-    }
-
-    /// Returns whether the replica that binds the patch must know `found`, the result of its read.
-    #[must_use]
-    pub fn depends_on(&self, found: &Object, conflict: Conflict) -> bool {
-        let has_additions =
-            |path: &Path| found.body.at(path).is_some_and(|field| field.counter.is_live() || !field.set.is_empty());
-        self.removes_seen(conflict) || self.parts().any(|(path, part)| is_base(part) && has_additions(path))
-    }
-
-    fn removes_seen(&self, conflict: Conflict) -> bool {
+    pub(super) fn removes_seen(&self, conflict: Conflict) -> bool {
         let replaces =
             |part: &Operation| matches!(part, Operation::Replace { .. }) || part.is_blind_put() && !conflict.is_lww();
         self.is_whole() || self.parts().any(|(_, part)| !part.brings_content() || replaces(part))
@@ -130,10 +106,21 @@ impl Patch {
             return Err(PatchError::InvalidPart);
         }
 
+        // The elements of one set keep their order, so they are sorted here to find one that comes twice.
+        let mut elements: Vec<&Element> = Vec::new();
         let is_apart = |a: &(Path, Operation), b: &(Path, Operation)| {
-            let share_set = || a.0 == b.0 && [a.1.type_tag(), b.1.type_tag()] == [Some(TypeTag::Set); 2];
-            order(a) < order(b) && (!b.0.starts_with(&a.0) || share_set())
+            if a.0 == b.0 {
+                a.1.type_tag() == Some(TypeTag::Set) && element(b).is_some()
+            } else {
+                a.0 < b.0 && !b.0.starts_with(&a.0)
+            }
         };
+        for parts in self.parts.chunk_by(|a, b| a.0 == b.0) {
+            elements.clear();
+            for element in parts.iter().filter_map(element) {
+                elements.insert(elements.binary_search(&element).err().ok_or(PatchError::Overlap)?, element);
+            }
+        }
         if self.parts.is_sorted_by(is_apart) { Ok(()) } else { Err(PatchError::Overlap) }
     }
 
@@ -149,25 +136,20 @@ impl Patch {
     /// Inserts a part at its position, unless it repeats an operation on a set. Browsers would have to load far more code
     /// for `sort`.
     fn insert(&mut self, part: (Path, Operation)) {
-        let index = self.parts.partition_point(|known| order(known) < order(&part));
-        let is_same = |known: &(Path, Operation)| order(known) == order(&part) && known.1.kind() == part.1.kind();
-        if part.1.type_tag() != Some(TypeTag::Set) || !self.parts.get(index).is_some_and(is_same) {
+        let index = self
+            .parts
+            .partition_point(|known| (&known.0, element(known).is_some()) <= (&part.0, element(&part).is_some()));
+        let is_same = |known: &(Path, Operation)| {
+            element(known) == element(&part) && known.1.kind() == part.1.kind() && known.0 == part.0
+        };
+        if part.1.type_tag() != Some(TypeTag::Set) || !self.parts.iter().any(is_same) {
             self.parts.insert(index, part);
         }
     }
 }
 
-fn order(part: &(Path, Operation)) -> (&Path, Option<&Element>) {
-    let (path, operation) = part;
-    if let Operation::SetAdd { element } | Operation::SetRemove { element } = operation {
-        (path, Some(element))
-    } else {
-        (path, None)
-    }
-}
-
-fn is_base(part: &Operation) -> bool {
-    part.value().and_then(Value::resembled_type).is_some()
+const fn element(part: &(Path, Operation)) -> Option<&Element> {
+    if let Operation::SetAdd { element } | Operation::SetRemove { element } = &part.1 { Some(element) } else { None }
 }
 
 fn is_marker(path: &Path) -> bool {

@@ -3,17 +3,16 @@
 //! Invariant: expired values are hidden at once. Under `lww`, a winner that has expired still hides the values that
 //! it replaced. Equal objects give equal views at equal times.
 
-use std::mem::discriminant;
-
 use serde::{Deserialize, Serialize};
 
 use crate::causality::Dot;
 use crate::object::body::Body;
+use crate::object::counter::held;
 use crate::object::join::DotStore;
-use crate::object::register::winner;
-use crate::object::{Element, MARKER_FIELD, Object, TypeTag, Value};
+use crate::object::register::{Entry, winner};
+use crate::object::{Element, MARKER_FIELD, Object, Value};
 use crate::sorted::SortedMap;
-use crate::time::WallTime;
+use crate::time::{Hlc, WallTime};
 
 /// How a keyspace treats concurrent register values. Fixed when the keyspace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -44,7 +43,8 @@ pub enum View {
     Absent,
     /// A register.
     Register {
-        /// The siblings in the order of their dots, without duplicates; exactly one under `lww`.
+        /// The siblings in the order of their dots, without duplicates; exactly one under `lww`. In a map field they are
+        /// in the order of their dates, and a number or an array includes its edits.
         values: Vec<Value>,
     },
     /// A flag that is on. A flag that is off is `Absent`.
@@ -53,10 +53,10 @@ pub enum View {
     Set(Vec<Element>),
     /// A counter, limited to the range of `i64`.
     Counter(i64),
-    /// A map: the live content of each field. A field has several views if concurrent writes used several types.
-    /// Only a document at the top level can have no field.
+    /// A map: the live content of each field. A field has several views if concurrent writes used several types, and
+    /// the one that was written last comes last. Only a document at the top level can have no field.
     Map(SortedMap<String, Vec<Self>>),
-    /// Several types are live after concurrent writes: one view for each, in the order of the types. Deleting all
+    /// Several types are live after concurrent writes: one view for each, in the order of the types, or beside a map as in a field. Deleting all
     /// but one resolves the conflict.
     Conflict(Vec<Self>),
 }
@@ -65,13 +65,12 @@ impl Object {
     /// Returns the content that a reader sees at the time `wall`.
     #[must_use]
     pub fn view(&self, conflict: Conflict, wall: WallTime) -> View {
-        let mut views = views(&self.body, conflict, wall);
-        if let Some(View::Map(fields)) = views.last_mut() {
+        let mut views = views(&self.body, false, conflict, wall);
+        views.retain_mut(|view| {
+            let View::Map(fields) = view else { return true };
             fields.remove(&MARKER_FIELD.to_owned());
-            if self.hides_fields(conflict, wall) {
-                views.pop();
-            }
-        }
+            !self.hides_fields(conflict, wall)
+        });
         match views.len() {
             0 => View::Absent,
             1 => views.remove(0),
@@ -82,11 +81,9 @@ impl Object {
     /// Returns whether `view` would be `Absent`, without building the view.
     #[must_use]
     pub fn is_absent(&self, conflict: Conflict, wall: WallTime) -> bool {
-        if self.hides_fields(conflict, wall) {
-            has_only_fields(&self.body, conflict, wall)
-        } else {
-            is_absent(&self.body, conflict, wall)
-        }
+        has_only_fields(&self.body, false, conflict, wall)
+            && (self.hides_fields(conflict, wall)
+                || self.body.map.iter().all(|(_, field)| is_absent(field, conflict, wall)))
     }
 
     /// Returns the register values at the top level with their dots, including expired ones.
@@ -95,68 +92,82 @@ impl Object {
     }
 }
 
-fn views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
-    let view = |tag| match tag {
-        TypeTag::Register => {
-            let values = values(body, conflict, wall);
-            (!values.is_empty()).then_some(View::Register { values })
-        }
-        TypeTag::Flag => (!body.flag.is_empty()).then_some(View::Flag(true)),
-        TypeTag::Set if body.set.is_empty() => None,
-        TypeTag::Set => Some(View::Set(body.set.iter().map(|(element, _)| element.clone()).collect())),
-        TypeTag::Counter => body.counter.is_live().then(|| View::Counter(body.counter.value())),
-        TypeTag::Map => {
-            let fields = body.map.iter().map(|(field, body)| (field.clone(), field_views(body, conflict, wall)));
-            let live: SortedMap<_, _> = fields.filter(|(_, views)| !views.is_empty()).collect();
-            (!live.is_empty()).then_some(View::Map(live))
-        }
-    };
-    TypeTag::ALL.into_iter().filter_map(view).collect()
-}
+fn views(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> Vec<View> {
+    let mut entries: Vec<&Entry> = shown_entries(body, conflict, wall).collect();
+    let has_base = |is_base: fn(&Value) -> bool| is_field && entries.iter().any(|entry| is_base(&entry.value));
+    let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };
 
-/// Returns the views of a map field. A base shows as a part of its counter or set.
-fn field_views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
-    let mut views = views(body, conflict, wall);
-    let counter = body.counter_with_base(conflict, wall).map(View::Counter);
-    if let Some(whole) = counter.or_else(|| body.set_with_base(conflict, wall).map(View::Set))
-        && let Some(part) = views.iter_mut().find(|view| discriminant(*view) == discriminant(&whole))
-    {
-        *part = whole;
-        views.remove(0);
+    // Edits show by themselves if no value takes them.
+    let is_plain_set = !body.set.is_empty() && !has_base(|value| value.elements().is_some());
+    let elements = if is_plain_set { body.elements_since(cutoff).cloned().collect() } else { Vec::new() };
+    let sum = body.counter.sum_since(cutoff).filter(|_| !has_base(|value| value.integer().is_some()));
+
+    let mut values: Vec<Value> = Vec::with_capacity(entries.len());
+    if is_field {
+        entries.sort_by_key(|entry| entry.hlc);
+    }
+    for Entry { value, .. } in entries {
+        if is_field {
+            let value = body.edited(value);
+            values.retain(|earlier| *earlier != value);
+            values.push(value);
+        } else if !values.contains(value) {
+            values.push(value.clone());
+        }
+    }
+
+    let fields = body.map.iter().map(|(name, field)| (name.clone(), views(field, true, conflict, wall)));
+    let fields: SortedMap<_, _> = fields.filter(|(_, views)| !views.is_empty()).collect();
+    let is_dated = is_field || !fields.is_empty();
+
+    let mut views = Vec::new();
+    views.extend((!values.is_empty()).then_some(View::Register { values }));
+    views.extend((!body.flag.is_empty()).then_some(View::Flag(true)));
+    views.extend((!elements.is_empty()).then_some(View::Set(elements)));
+    views.extend(sum.map(|sum| View::Counter(held(sum))));
+    views.extend((!fields.is_empty()).then_some(View::Map(fields)));
+    if is_dated && views.len() > 1 {
+        let [value, flag, field] = last_writes(body, conflict, wall);
+        views.sort_by_key(|view| match view {
+            View::Register { .. } => value,
+            View::Flag(_) => flag,
+            View::Map(_) => field,
+            View::Absent | View::Set(_) | View::Counter(_) | View::Conflict(_) => Hlc::default(),
+        });
     }
     views
 }
 
-pub(super) fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
-    has_only_fields(body, conflict, wall) && body.map.iter().all(|(_, body)| is_absent(body, conflict, wall))
+/// Returns the dates of the latest writes that show in the register, the flag and the map at this place.
+fn last_writes(body: &Body, conflict: Conflict, wall: WallTime) -> [Hlc; 3] {
+    [
+        shown_entries(body, conflict, wall).map(|entry| entry.hlc).max(),
+        body.flag.iter().map(|(_, date)| *date).max(),
+        body.map.iter().flat_map(|(_, field)| last_writes(field, conflict, wall)).max(),
+    ]
+    .map(Option::unwrap_or_default)
+}
+
+/// Returns whether nothing shows in this field.
+pub(super) fn is_absent(field: &Body, conflict: Conflict, wall: WallTime) -> bool {
+    has_only_fields(field, true, conflict, wall) && field.map.iter().all(|(_, inner)| is_absent(inner, conflict, wall))
 }
 
 /// Returns whether nothing shows at this place, apart from its map.
-fn has_only_fields(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
-    let Body { register, flag, set, counter, map: _ } = body;
-    let has_value = match conflict {
-        Conflict::Siblings | Conflict::Refuse => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
-        Conflict::Lww | Conflict::DeleteWins => {
-            winner(register).is_some_and(|(_, entry)| !entry.value.is_expired(wall))
-        }
-    };
-    !has_value && flag.is_empty() && set.is_empty() && !counter.is_live()
+pub(super) fn has_only_fields(body: &Body, is_field: bool, conflict: Conflict, wall: WallTime) -> bool {
+    if shown_entries(body, conflict, wall).next().is_some() || !body.flag.is_empty() {
+        return false;
+    }
+    let cutoff = if is_field { body.cutoff(conflict, wall) } else { WallTime(0) };
+    let counts = body.counter.is_live() && (cutoff.0 == 0 || body.counter.sum_since(cutoff).is_some());
+    !counts && body.elements_since(cutoff).next().is_none()
 }
 
-pub(super) fn values(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<Value> {
-    let shown: Vec<&Value> = match conflict {
-        Conflict::Siblings | Conflict::Refuse => body.register.iter().map(|(_, entry)| &entry.value).collect(),
-        Conflict::Lww | Conflict::DeleteWins => {
-            winner(&body.register).map(|(_, entry)| &entry.value).into_iter().collect()
-        }
-    };
-    let mut values: Vec<Value> = Vec::with_capacity(shown.len());
-    for value in shown {
-        if !value.is_expired(wall) && !values.contains(value) {
-            values.push(value.clone());
-        }
-    }
-    values
+/// Returns the written values that show at this place, in the order of their dots.
+pub(super) fn shown_entries(body: &Body, conflict: Conflict, wall: WallTime) -> impl Iterator<Item = &Entry> {
+    let only = conflict.is_lww().then(|| winner(&body.register)).flatten().map(|(dot, _)| dot);
+    let candidates = body.register.iter().filter(move |(dot, _)| only.is_none_or(|only| only == *dot));
+    candidates.map(|(_, entry)| entry).filter(move |entry| !entry.value.is_expired(wall))
 }
 
 #[cfg(test)]

@@ -49,7 +49,8 @@ impl Object {
 
     /// Returns the places whose counters `operation` resets.
     fn reset_by(&self, operation: &Operation) -> Vec<&Body> {
-        if !self.body.has_cells() || !operation.resets_counters() {
+        let writes_field = || matches!(operation.target(), (path, Operation::Put { .. } | Operation::Replace { .. }) if !path.is_empty());
+        if !self.body.has_cells() || !operation.resets_counters() && !writes_field() {
             return Vec::new();
         }
         if let Operation::Patch(patch) = operation

@@ -10,6 +10,8 @@
 //! removals that wait for missing writes. `merge` never refuses: the two sides of a split network may exceed a limit
 //! together, and must still become equal.
 
+mod type_check;
+
 use std::cell::Cell;
 
 use serde::{Deserialize, Serialize};
@@ -20,7 +22,6 @@ use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
 use crate::object::gone::Part;
 use crate::object::join::DotStore;
-use crate::object::register::winner;
 use crate::object::value::JSON_DEPTH_MAX;
 use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, TypeTag};
 use crate::time::WallTime;
@@ -155,8 +156,23 @@ pub enum ValidationError {
 /// # Errors
 /// The first limit that it breaks.
 pub fn validate(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), ValidationError> {
-    let admission =
-        Validation { seen: &current.context, delta, limits, wall, base_bytes_left: Cell::new(BASES_BYTES_MAX) };
+    validate_concurrent(current, delta, limits, wall, false)
+}
+
+/// Does the same as `validate`. If the delta is a patch that `has_read` its key, the content that it leaves is concurrent with it. So its
+/// values are accepted beside other types.
+///
+/// # Errors
+/// The first limit that it breaks.
+pub fn validate_concurrent(
+    current: &Object,
+    delta: &Object,
+    limits: &Limits,
+    wall: WallTime,
+    has_read: bool,
+) -> Result<(), ValidationError> {
+    let base_bytes_left = Cell::new(BASES_BYTES_MAX);
+    let admission = Validation { seen: &current.context, delta, limits, wall, has_read, base_bytes_left };
     validate_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
@@ -209,8 +225,13 @@ fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool
     let joined = current.outline_with(delta);
     let cells =
         current.body.counter.live_count_after(&delta.body.counter) + current.body.live_cells_below_after(&delta.body);
-    let removes =
-        joined.weight < current.weight || (joined.weight == current.weight && cells < current.body.live_cells());
+    // Reset cells stay until tombstone GC, and must not keep a key from being written anew.
+    let starts_anew =
+        || cells + delta.body.live_cells() == 0 && delta.body.has_cells() && delta.context.covers_all(&current.context);
+    let removes = joined.weight < current.weight
+        || joined.weight == current.weight && cells < current.body.live_cells()
+        || delta.is_vacant() && delta.body.marks_count() > 0
+        || starts_anew();
 
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
@@ -289,6 +310,7 @@ struct Validation<'a> {
     limits: &'a Limits,
     /// The time. Values that have expired by then do not count.
     wall: WallTime,
+    has_read: bool,
     base_bytes_left: Cell<usize>,
 }
 
@@ -327,15 +349,12 @@ impl<'a> Validation<'a> {
             if wanted == TypeTag::Map && path.len() >= self.limits.map_depth_max {
                 return Err(ValidationError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
             }
-            for live in current.live_types().filter(|tag| *tag != wanted) {
-                if self.outlives(live, current, delta, path) && !self.is_base([live, wanted], current, delta, path) {
-                    return Err(ValidationError::WrongType { live, wanted });
-                }
-            }
+            self.check_type(wanted, current, delta, path)?;
         }
 
         self.values(delta)?;
         self.siblings(current, delta, path)?;
+        self.check_edited_siblings(current, delta, path)?;
 
         let absent = Body::default();
         for (field, inner) in delta.map.iter() {
@@ -367,38 +386,6 @@ impl<'a> Validation<'a> {
         }
     }
 
-    /// Whether current content of this type at this place is still live after the delta.
-    fn outlives(&self, tag: TypeTag, current: &Body, delta: &Body, path: &[&String]) -> bool {
-        let removed = self.removed(tag, path);
-        let end = |dot| end_of_removed(&removed, dot);
-        let is_shown = |dot: Dot| !current.has_expired(dot, self.wall);
-        match tag {
-            TypeTag::Register => spared(&current.register, end).any(is_shown),
-            TypeTag::Flag => spared(&current.flag, end).next().is_some(),
-            TypeTag::Set => spared(&current.set, end).next().is_some(),
-            TypeTag::Counter => current.counter.live_count_after(&delta.counter) > 0,
-            TypeTag::Map => {
-                current.live_cells_below_after(delta) > 0 || spared(&current.map, end).take(EXPIRED_MAX).any(is_shown)
-            }
-        }
-    }
-
-    /// Returns whether the live type and the wanted one are a counter or a set and its base. A new base must come from a writer
-    /// that has read the field. Otherwise additions from before its write would count on top of it.
-    fn is_base(&self, [live, wanted]: [TypeTag; 2], current: &Body, delta: &Body, path: &[&String]) -> bool {
-        let (holder, tag) = if live == TypeTag::Register { (current, wanted) } else { (delta, live) };
-        let mut left = self.base_bytes_left.get();
-        let fits = !path.is_empty()
-            && [live, wanted].contains(&TypeTag::Register)
-            && winner(&holder.register).is_some_and(|(_, entry)| entry.value.is_base_of(tag, &mut left));
-        self.base_bytes_left.set(left);
-
-        let removes = |tag| !self.delta.gone.at(path, tag).is_empty();
-        let has_read =
-            || self.delta.marker().is_some() || !delta.counter.is_empty() || removes(wanted) || removes(live);
-        fits && (live == TypeTag::Register || has_read())
-    }
-
     /// Returns the contexts whose dots the delta removes from all content of this type at this place. (One operation cannot
     /// add content to a place and remove only a part of another type there.)
     fn removed(&self, tag: TypeTag, path: &[&String]) -> Vec<&Context> {
@@ -412,13 +399,13 @@ impl<'a> Validation<'a> {
     }
 
     fn values(&self, delta: &Body) -> Result<(), ValidationError> {
-        let Body { register, flag: _, set, counter: _, map: _ } = delta;
+        let Body { register, flag: _, set, marks, counter: _, map: _ } = delta;
         register.iter().try_for_each(|(_, entry)| {
             self.bytes(entry.value.bytes.len())?;
             let too_deep = |depth| Err(ValidationError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
-        set.iter().try_for_each(|(element, _)| self.bytes(element.bytes_count()))
+        set.iter().chain(marks.iter()).try_for_each(|(element, _)| self.bytes(element.bytes_count()))
     }
 
     fn bytes(&self, bytes: usize) -> Result<(), ValidationError> {
@@ -435,7 +422,7 @@ impl<'a> Validation<'a> {
         }
         let removed = self.removed(TypeTag::Register, path);
         let end = |dot| end_of_removed(&removed, dot);
-        let is_shown = |dot: &Dot| !current.has_expired(*dot, self.wall);
+        let is_shown = |dot: &Dot| !current.is_hidden(*dot, self.wall);
         let shown =
             (current.register.dots().filter(is_shown).count(), spared(&current.register, end).filter(is_shown).count());
         let all = (current.register.len(), spared(&current.register, end).count());
@@ -488,9 +475,6 @@ const OBJECT_GAPS_FACTOR: usize = 32;
 pub(crate) const CROWDED_GAPS_MAX: usize = 1;
 /// A delta may have this many more gaps than its object, even if the limit of gaps is low.
 const CLOSED_GAPS_MIN: usize = 4_096;
-/// Most expired values that are passed over in search of live content of another type. If there are more, none is
-/// found, and the write makes a type conflict, as concurrent writes do.
-const EXPIRED_MAX: usize = 1_000;
 /// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it must replace nearly
 /// all. Guess: more than the sides of a split network accept together.
 const SIBLINGS_EXCHANGE_FACTOR: usize = 4;

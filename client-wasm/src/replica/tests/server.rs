@@ -9,7 +9,9 @@ use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedCo
 use shoal_protocol::client::{ClientResponse, DataRequest, Got, OperateOnCopy, SessionGrant, Write, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Mint, Object, bind_seen, floors_known, merge, validate};
+use shoal_protocol::object::{
+    Limits, Mint, Object, Operation, bind_offline, bind_seen, floors_known, merge, validate_concurrent,
+};
 use shoal_protocol::time::{Day, WallTime};
 
 pub(super) struct Server {
@@ -85,7 +87,15 @@ impl Server {
         };
         let whole = self.object(place);
         assert!(floors_known(&whole, &delta, Day::NONE), "a floor above every known total");
-        validate(&whole, &delta, &Limits::default(), wall)?;
+        if whole.is_revived_by(&delta) {
+            return Err(RequestError::CounterChanged);
+        }
+        let has_read = matches!(
+            request,
+            DataRequest::Write(Write { has_read: true, .. })
+                | DataRequest::OperateOnCopy(OperateOnCopy { operation: Operation::Patch(_), .. })
+        );
+        validate_concurrent(&whole, &delta, &Limits::default(), wall, has_read)?;
         for node in (0..2).filter(|node| only.is_none_or(|only| only == *node)) {
             self.nodes[node].entry(place.clone()).or_default().merge_into(&delta);
         }
@@ -123,7 +133,7 @@ impl Server {
 
     /// Binds an operation under the server's own actor.
     fn mint(&self, wall: WallTime, operate: &OperateOnCopy) -> Object {
-        let OperateOnCopy { place, operation, seen, contexts } = operate;
+        let OperateOnCopy { place, operation, seen, contexts, offline } = operate;
         let (whole, actor) = (self.object(place), Actor::incarnation(7));
         let proven = self.open(place, contexts);
         let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());
@@ -135,7 +145,10 @@ impl Server {
             hlc: whole.hlc_max().next(wall),
             total: None,
         };
-        bind_seen(operation, &mint, &whole, &seen).unwrap()
+        let Some(terms) = offline else { return bind_seen(operation, &mint, &whole, &seen).unwrap() };
+        let removal = Object::decode_delta(&terms.removal).unwrap();
+        removal.check_removal(&proven, Day::NONE).expect("a replica never claims more than it can prove");
+        bind_offline(operation, &Mint { hlc: terms.date, ..mint }, &whole, &removal).unwrap()
     }
 
     fn open(&self, place: &Place, contexts: &[EncodedContext]) -> Context {

@@ -395,6 +395,7 @@ mod tests {
             observed: Some(Box::new(observed)),
             dated_after: Hlc::default(),
             is_blind: true,
+            offline: None,
         };
         assert!(weight(&request) >= encoded_bytes);
     }

@@ -222,6 +222,7 @@ fn bound(delta: Bytes) -> client::Write {
         can_fall_back: false,
         is_restore: false,
         must_win: false,
+        has_read: false,
     }
 }
 
@@ -287,7 +288,13 @@ fn a_lost_ack_makes_the_outcome_unknown_at_the_deadline() {
 fn large_contexts_are_refused_before_they_are_decoded() {
     let large = Bytes::from(vec![0; 2 << 20]);
     let seen = Some(large.clone());
-    let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
+    let on_copy = client::OperateOnCopy {
+        place: place(),
+        operation: Operation::Delete,
+        seen,
+        contexts: Vec::new(),
+        offline: None,
+    };
     let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(large)) };
     for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
         let mut scene = Scene::new();

@@ -94,11 +94,16 @@ impl Write {
         check_contexts(&write.contexts)?;
         let delta = validate::delta(around, session, &write)?;
         info.spec.check_delta(&delta)?;
-        let has_value = || delta.hlc_max() != Hlc::default();
-        validate::time_known(around, info, || has_value().then(|| !delta.expiring().is_empty()))?;
+        let has_value = delta.has_value();
+        validate::time_known(around, info, || has_value.then(|| !delta.expiring().is_empty()))?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
-        let must_win = (info.spec.conflict.is_lww() && has_value()).then_some(write.must_win);
-        let payload = Payload::Bound { delta: write.delta, visitor: write.can_fall_back.then_some(session), must_win };
+        let must_win = (info.spec.conflict.is_lww() && has_value).then_some(write.must_win);
+        let payload = Payload::Bound {
+            delta: write.delta,
+            visitor: write.can_fall_back.then_some(session),
+            must_win,
+            has_read: write.has_read,
+        };
         let mut op = Self::new(around, info, write.place, wanted, payload)?;
         op.is_restore = write.is_restore;
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
@@ -214,7 +219,7 @@ impl Write {
             (PeerResponse::Minted { delta, applied }, false) => match Object::decode(&delta) {
                 Ok(object) => {
                     self.bound = Some((object.context().clone(), object.hlc_max()));
-                    self.payload = Payload::Bound { delta, visitor: None, must_win: None };
+                    self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
                     self.validated_by(cx, from);
                     self.acked(cx, from, applied);
                     self.decide(cx)

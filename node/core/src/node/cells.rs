@@ -364,6 +364,7 @@ mod tests {
             observed: None,
             dated_after: Default::default(),
             is_blind: true,
+            offline: None,
         }));
         rig.peer_request(PeerRequest::Replica(ReplicaRequest::Get {
             place,

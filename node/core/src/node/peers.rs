@@ -324,6 +324,7 @@ mod tests {
             observed: None,
             dated_after: Default::default(),
             is_blind: true,
+            offline: None,
         });
         rig.peer_request(bind.clone());
         rig.stored(

@@ -12,8 +12,9 @@
 use std::borrow::Cow;
 
 use shoal_protocol::causality::{Context, Dot};
+use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::error::{RequestError, Resource};
-use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
+use shoal_protocol::object::{BindError, Mint, Object, Operation, bind_offline, bind_seen, own_total};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 use shoal_storage::RowKey;
@@ -21,7 +22,7 @@ use shoal_storage::rules::Rule;
 
 use super::backpressure::space::RowWrite;
 use super::serving::{RequestContext, Unserved};
-use super::validating::{check, check_bases, check_date, is_near_limit};
+use super::validating::{Checks, check_date, is_near_limit};
 use super::{Replica, ReplicaEffect};
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
@@ -33,16 +34,36 @@ pub(super) struct Basis<'a> {
     pub(super) dated_after: Hlc,
     /// Whether `observed` is from a read of the coordinator, because the client wants all content removed.
     pub(super) is_blind: bool,
+    /// The date and the removal of an offline write. They take the place of the other fields.
+    pub(super) offline: Option<&'a OfflineTerms>,
 }
 
 impl Basis<'_> {
+    /// Returns the delta of an operation on the object `visible`.
+    fn delta(&self, operation: &Operation, visible: &Object, mint: Mint, horizon: Day) -> Result<Object, Refusal> {
+        let Some(OfflineTerms { removal, .. }) = self.offline else {
+            self.check(operation, visible, horizon)?;
+            return bound(operation, self.seen(operation, visible).as_deref(), visible, mint);
+        };
+        check_additions(operation, visible, mint)?;
+        let removal = Object::decode_shared(removal).map_err(|_| Refusal::Malformed)?;
+        let delta = bind_offline(operation, &mint, visible, &removal).map_err(invalid)?;
+        if visible.is_sum_split_by(&delta, horizon) {
+            Err(Refusal::Request(RequestError::CounterChanged))
+        } else {
+            Ok(delta)
+        }
+    }
+
     /// Checks that an operation finds the part of the object that it removes, and resets no more. If this replica lacks something that the client
     /// has seen, another one may have it. No replica need remember the actors that have ended by `horizon`.
     fn check(&self, operation: &Operation, visible: &Object, horizon: Day) -> Result<(), Refusal> {
         let is_seen = |context: &Context| visible.context().covers_all_after(context, horizon);
         // A delete must find the totals of counters, too. Any key that is not known as a register may have some.
         let may_count = || *operation == Operation::Delete && visible.siblings().next().is_none();
-        let must_find = || removes_part(operation) || may_count() || visible.resets_more_than(operation, 0);
+        let must_find = || {
+            removes_part(operation) || operation.writes_base() || may_count() || visible.resets_more_than(operation, 0)
+        };
         if !self.observed.is_none_or(is_seen) && must_find() {
             return Err(Refusal::Behind);
         }
@@ -56,7 +77,7 @@ impl Basis<'_> {
     /// the read of its coordinator, so that no change of a type can make it fail.
     fn seen(&self, operation: &Operation, visible: &Object) -> Option<Cow<'_, Context>> {
         let mut seen = Cow::Borrowed(self.observed?);
-        if self.is_blind && matches!(operation, Operation::Patch(_)) {
+        if self.is_blind && (matches!(operation, Operation::Patch(_)) || operation.writes_base()) {
             seen.to_mut().join(visible.context());
         }
         Some(seen)
@@ -65,6 +86,9 @@ impl Basis<'_> {
     /// Returns a date, `now` or later, with which the operation wins over these writes, and over those in `visible`. No date
     /// wins over an implausible one, so only a replica that has such a value can replace it.
     fn date(&self, operation: &Operation, visible: &Object, now: Hlc) -> Result<Hlc, Refusal> {
+        if let Some(OfflineTerms { date, .. }) = self.offline {
+            return Ok(if date.is_implausible(now.wall()) { now } else { *date });
+        }
         let held = visible.hlc_before(operation);
         if self.dated_after > held && self.dated_after.is_implausible(now.wall()) {
             return Err(Refusal::Behind);
@@ -109,13 +133,11 @@ impl<T: Clone> Replica<T> {
         }
         let prev = if is_doubtful { dot.n.saturating_sub(dots_count) } else { prev.n };
 
-        basis.check(operation, visible, self.calendar.horizon)?;
-        let delta =
-            bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        check_bases(key, visible, &delta, cx.now.wall)?;
+        let delta = basis.delta(operation, visible, Mint { dot, prev, hlc, total: None }, self.calendar.horizon)?;
+        let has_read = matches!(operation, Operation::Patch(_));
+        Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read }.run(visible, &delta)?;
         if is_lww {
-            check_date(visible, &delta, true, cx.now.wall)?;
+            check_date(visible, &delta, basis.offline.is_none(), cx.now.wall)?;
         }
         let bytes = delta.encode();
         self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
@@ -166,13 +188,11 @@ impl<T: Clone> Replica<T> {
 
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };
         let prev = visible.context().max(dot.actor);
-        basis.check(operation, visible, self.calendar.horizon)?;
-        let delta =
-            bound(operation, basis.seen(operation, visible).as_deref(), visible, Mint { dot, prev, hlc, total: None })?;
-        check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        check_bases(key, visible, &delta, cx.now.wall)?;
+        let delta = basis.delta(operation, visible, Mint { dot, prev, hlc, total: None }, self.calendar.horizon)?;
+        let has_read = matches!(operation, Operation::Patch(_));
+        Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read }.run(visible, &delta)?;
         if is_lww {
-            check_date(visible, &delta, true, cx.now.wall)?;
+            check_date(visible, &delta, basis.offline.is_none(), cx.now.wall)?;
         }
         let bytes = delta.encode();
         self.amplification.add(cx.now.instant, cx.tenant, bytes.len().saturating_sub(operation.bytes_count()))?;
@@ -194,14 +214,19 @@ impl<T: Clone> Replica<T> {
 
 /// Returns the delta of an operation on the object `visible`.
 fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mint: Mint) -> Result<Object, Refusal> {
-    let bad = |reason: String| Refusal::Request(RequestError::BadRequest { reason });
-    for (path, by) in operation.additions() {
-        let before = own_total(visible, mint.dot.actor, &path);
-        check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())?;
-    }
+    check_additions(operation, visible, mint)?;
+    bind_seen(operation, &mint, visible, observed.unwrap_or(visible.context())).map_err(invalid)
+}
 
-    let seen = observed.unwrap_or(visible.context());
-    bind_seen(operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
+fn invalid(error: BindError) -> Refusal {
+    Refusal::Request(RequestError::BadRequest { reason: error.to_string() })
+}
+
+fn check_additions(operation: &Operation, visible: &Object, mint: Mint) -> Result<(), Refusal> {
+    operation.additions().into_iter().try_for_each(|(path, by)| {
+        let before = own_total(visible, mint.dot.actor, &path);
+        check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())
+    })
 }
 
 /// Checks that `amount` may be added to a running `total`. All clients without a session share the total, and no
@@ -221,9 +246,7 @@ fn removes_part(operation: &Operation) -> bool {
         Operation::MapUpdate { operation, .. } => {
             matches!(**operation, Operation::Replace { .. } | Operation::Delete) || removes_part(operation)
         }
-        Operation::Patch(patch) => {
-            patch.is_whole() || patch.writes_base() || patch.parts().any(|(_, part)| !part.brings_content())
-        }
+        Operation::Patch(patch) => patch.is_whole() || patch.parts().any(|(_, part)| !part.brings_content()),
         Operation::Disable
         | Operation::SetRemove { .. }
         | Operation::SetClear
@@ -288,7 +311,8 @@ mod tests {
         let count = |n, visible: &Object| bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap();
         let behind = count(1, &Object::default());
         let seen = merge(&behind, &count(2, &behind));
-        let basis = Basis { observed: Some(seen.context()), dated_after: Hlc::default(), is_blind: false };
+        let basis =
+            Basis { observed: Some(seen.context()), dated_after: Hlc::default(), is_blind: false, offline: None };
         let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
         let empty = Object::default();
         assert_eq!([&empty, &behind, &seen].map(check), [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]);

@@ -22,7 +22,7 @@ use super::backpressure::queue::Passage;
 use super::backpressure::space::{ROW_BYTES, check_space};
 use super::minting::Basis;
 use super::scheduler::{Arrival, Gate, Released, Scheduler};
-use super::validating::{WriterTerms, check, check_actor, check_date};
+use super::validating::{Checks, WriterTerms, check_actor, check_date};
 use super::watching::WatchEnd;
 use super::{IncomingRequest, Replica, ReplicaEffect, refuse};
 
@@ -243,21 +243,34 @@ impl<T: Clone> Replica<T> {
                 &key(place),
                 WantedCopy { have: *have, bytes_max: *bytes_max, footprint: footprint.as_ref() },
             ),
-            ReplicaRequest::Validate { place, delta, visitor, must_win } => {
-                self.validate(cx, &key(place), delta, WriterTerms { visitor: *visitor, must_win: *must_win })
-            }
+            ReplicaRequest::Validate { place, delta, visitor, must_win, has_read } => self.validate(
+                cx,
+                &key(place),
+                delta,
+                WriterTerms { visitor: *visitor, must_win: *must_win, has_read: *has_read },
+            ),
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
-            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind } => {
+            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
                 operation.expire_by_default(*expires_at);
-                let basis = Basis { observed: observed.as_deref(), dated_after: *dated_after, is_blind: *is_blind };
+                let basis = Basis {
+                    observed: observed.as_deref(),
+                    dated_after: *dated_after,
+                    is_blind: *is_blind,
+                    offline: offline.as_deref(),
+                };
                 self.mint(cx, &key(place), operation, basis)
             }
-            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind } => {
+            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
                 operation.expire_by_default(*expires_at);
-                let basis = Basis { observed: observed.as_deref(), dated_after: *dated_after, is_blind: *is_blind };
+                let basis = Basis {
+                    observed: observed.as_deref(),
+                    dated_after: *dated_after,
+                    is_blind: *is_blind,
+                    offline: offline.as_deref(),
+                };
                 self.bind(cx, &key(place), operation, basis)
             }
             ReplicaRequest::StoreHint { target, place, delta } => {
@@ -365,15 +378,12 @@ impl<T: Clone> Replica<T> {
             if cause != ApplyCause::Restore && self.oversize.suspects(key, &delta, &self.limits) {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
                 if self.oversize.confirms(key, visible.object(), &self.limits) {
-                    check(visible.object(), &delta, &self.limits, now.wall, self.calendar)?;
+                    Checks { limits: &self.limits, wall: now.wall, calendar: self.calendar, has_read: true }
+                        .run(visible.object(), &delta)?;
                 }
             }
         }
-        if is_write
-            && now.instant < self.checks_dates_until
-            && self.store.is_lww(key)
-            && delta.hlc_max() != Hlc::default()
-        {
+        if is_write && now.instant < self.checks_dates_until && self.store.is_lww(key) && delta.has_value() {
             match cx.load(&mut self.store, key, &mut self.store_effects) {
                 Ok(mut visible) => check_date(visible.object(), &delta, false, now.wall)?,
                 // A damaged row hides nothing.

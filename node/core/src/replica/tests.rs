@@ -80,7 +80,10 @@ impl Bench {
     fn write(&mut self, tenant: u64, key: u32, bytes: usize) {
         self.dots_count += 1;
         let delta = field(self.dots_count, bytes).encode();
-        self.request(tenant, ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false });
+        self.request(
+            tenant,
+            ReplicaRequest::Validate { place: place(key), delta, visitor: None, must_win: false, has_read: false },
+        );
     }
 
     fn scan(&mut self, tenant: u64) {
@@ -265,6 +268,7 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
             observed: None,
             dated_after: Hlc(0),
             is_blind: true,
+            offline: None,
         };
         bench.request(tenant, request);
         bench.complete(&Object::default());

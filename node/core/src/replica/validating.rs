@@ -7,7 +7,7 @@ use std::mem::take;
 use bytes::Bytes;
 use shoal_protocol::error::{RequestError, Resource};
 use shoal_protocol::id::Actor;
-use shoal_protocol::object::{Limits, Object, floors_known, validate};
+use shoal_protocol::object::{Limits, Object, floors_known, validate_concurrent};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Calendar, WallTime};
 use shoal_storage::RowKey;
@@ -22,6 +22,7 @@ use super::{Replica, ReplicaEffect};
 pub(super) struct WriterTerms {
     pub(super) visitor: Option<Actor>,
     pub(super) must_win: bool,
+    pub(super) has_read: bool,
 }
 
 impl<T: Clone> Replica<T> {
@@ -31,7 +32,7 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         bytes: &mut Bytes,
-        WriterTerms { visitor, must_win }: WriterTerms,
+        WriterTerms { visitor, must_win, has_read }: WriterTerms,
     ) -> Result<(), Unserved> {
         if self.store.awaits_flush(key) {
             return Err(Refusal::overloaded(Resource::Writes).into());
@@ -47,16 +48,16 @@ impl<T: Clone> Replica<T> {
 
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
-        match check(object, &delta, &self.limits, cx.now.wall, self.calendar) {
+        let checks = Checks { limits: &self.limits, wall: cx.now.wall, calendar: self.calendar, has_read };
+        match checks.run(object, &delta) {
             Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
                 return Err(Refusal::Request(RequestError::Crowded).into());
             }
             verdict => verdict?,
         }
-        if object.is_sum_split_by(&delta, self.calendar.horizon) {
+        if object.is_sum_split_by(&delta, self.calendar.horizon) || object.is_revived_by(&delta) {
             return Err(Refusal::Request(RequestError::CounterChanged).into());
         }
-        check_bases(key, object, &delta, cx.now.wall)?;
         if is_lww {
             check_date(object, &delta, must_win, cx.now.wall)?;
         }
@@ -71,30 +72,26 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
-/// replica does not know yet, and another replica may validate it.
-pub(super) fn check(
-    current: &Object,
-    delta: &Object,
-    limits: &Limits,
-    wall: WallTime,
-    calendar: Calendar,
-) -> Result<(), Refusal> {
-    check_actor(delta, calendar)?;
-    if !floors_known(current, delta, calendar.horizon) {
-        return Err(Refusal::Behind);
-    }
-    validate(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+/// What a delta is checked by.
+pub(super) struct Checks<'a> {
+    pub(super) limits: &'a Limits,
+    pub(super) wall: WallTime,
+    pub(super) calendar: Calendar,
+    /// As in `client::Write`.
+    pub(super) has_read: bool,
 }
 
-/// Checks that no counter of `delta` would outlive its base. Under `delete_wins`, both end with their document.
-pub(super) fn check_bases(key: &RowKey, current: &Object, delta: &Object, wall: WallTime) -> Result<(), Refusal> {
-    if current.counts_on_expiring_base(delta, wall) && !key.keyspace().is_delete_wins() {
-        let reason = "the number in this field expires, but additions never do; write the sum instead, or use a keyspace \
-                      with the conflict `delete_wins`, whose documents expire whole";
-        return Err(Refusal::Request(RequestError::BadRequest { reason: reason.into() }));
+impl Checks<'_> {
+    /// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
+    /// replica does not know yet, and another replica may validate it.
+    pub(super) fn run(&self, current: &Object, delta: &Object) -> Result<(), Refusal> {
+        check_actor(delta, self.calendar)?;
+        if !floors_known(current, delta, self.calendar.horizon) {
+            return Err(Refusal::Behind);
+        }
+        validate_concurrent(current, delta, self.limits, self.wall, self.has_read)
+            .map_err(|refusal| Refusal::Request(refusal.into()))
     }
-    Ok(())
 }
 
 /// Checks that no older value of an `lww` key hides the value of `delta`; see `Object::superseding`.

@@ -114,6 +114,11 @@ impl Problem {
         self.code == RequestError::Crowded.code()
     }
 
+    /// Whether too few replicas have responded.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        self.code == RequestError::Unavailable { replied: 0, needed: 0 }.code()
+    }
+
     /// Whether the same request will be refused again.
     pub(super) fn is_final(&self) -> bool {
         self.status.is_client_error() && self.retry_after_ms.is_none()

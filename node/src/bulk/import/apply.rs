@@ -109,7 +109,7 @@ impl<'a> Applier<'a> {
         if let Some(restoring) = self.restoring.as_ref().filter(|_| !refused.is_empty()) {
             let client = restoring.get_or_try_init(|| self.connect.open_restoring()).await?;
             let mut open: Vec<_> =
-                refused.into_iter().map(|(open, _)| PendingLine { is_blind: false, ..open }).collect();
+                refused.into_iter().map(|(open, _)| PendingLine { is_blind: false, offline: None, ..open }).collect();
             // Stores rely on `ttl_max`, so no client can exceed it.
             if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s {
                 let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));

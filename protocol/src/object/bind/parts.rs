@@ -9,9 +9,9 @@ use super::{BindError, Binding};
 use crate::causality::Context;
 use crate::object::body::Body;
 use crate::object::gone::Part;
-use crate::object::join::{DotStore, Join};
+use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
-use crate::object::{Element, Operation, Patch, Path, TypeTag, Value};
+use crate::object::{Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
 
 impl Binding<'_> {
@@ -26,23 +26,29 @@ impl Binding<'_> {
         self.remove_all();
         let nothing = Context::default();
         let mut blind = Binding::new(self.mint, self.totals, self.observed, &nothing);
-        Ok(joined(blind.fields(&patch.parts, &Body::default())?, self.observed.body.floors()))
+        Ok(blind.fields(&patch.parts, &Body::default())?.joined(self.observed.body.floors()))
     }
 
-    /// Applies a single operation to the base in its field. Returns the content that this adds to the delta.
-    pub(super) fn change_base(&mut self, operation: &Operation, here: &Body) -> Body {
-        if let Operation::SetRemove { element } = operation {
-            return self.remove_from_base(&[element], here).unwrap_or_default();
-        }
-        let empties = matches!(operation, Operation::SetClear)
-            || matches!(operation, Operation::CounterReset) && here.counter.is_live();
-        if empties
+    /// Lets a single write into a field replace the edits there, and a reset the written value. Returns the floors for that.
+    pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
+        if let Operation::Put { value } | Operation::Replace { value } = operation {
+            // A plain counter or set stays, and validation refuses a value of another type.
+            let replaces = |tag| !here.register.is_empty() || value.resembled_type() == Some(tag);
+            if replaces(TypeTag::Set) {
+                self.remove_element_edits(operation, here);
+            }
+            if replaces(TypeTag::Counter) {
+                return Ok(Body { counter: here.counter.floors(), ..Body::default() });
+            }
+        } else if matches!(operation, Operation::SetRemove { .. }) {
+            self.check_array(here)?;
+        } else if matches!(operation, Operation::SetClear | Operation::CounterReset)
             && let Some((value, tag)) = self.latest_seen(here).zip(operation.type_tag())
             && value.is_base_of(tag, &mut self.base_bytes_left)
         {
             self.remove(Part::Type(TypeTag::Register));
         }
-        Body::default()
+        Ok(Body::default())
     }
 
     /// Binds parts whose paths lead through the current place.
@@ -58,7 +64,7 @@ impl Binding<'_> {
             } else if self.latest_seen(here).is_some_and(Value::has_members) {
                 return Err(BindError::InsideValue);
             } else if parts.iter().any(|(_, part)| matches!(part.type_tag(), None | Some(TypeTag::Register))) {
-                joined(self.fields(parts, here)?, self.remove_types_except(TypeTag::Map, here))
+                self.fields(parts, here)?.joined(self.remove_types_except(TypeTag::Map, here))
             } else {
                 self.remove_placeholder(parts, here);
                 self.fields(parts, here)?
@@ -74,7 +80,10 @@ impl Binding<'_> {
         let clears = matches!(first, Operation::SetClear | Operation::CounterReset);
         let has_base = self.latest_seen(here).is_some_and(|value| value.resembled_type() == first.type_tag());
         let mut body = match first.type_tag() {
-            Some(tag @ (TypeTag::Register | TypeTag::Flag | TypeTag::Map)) => self.remove_types_except(tag, here),
+            Some(tag @ (TypeTag::Register | TypeTag::Flag | TypeTag::Map)) => {
+                self.remove_element_edits(first, here);
+                self.remove_types_except(tag, here)
+            }
             // Other content stays. Validation then refuses an addition, and nothing is lost.
             Some(TypeTag::Counter | TypeTag::Set) => {
                 if clears && has_base {
@@ -86,12 +95,11 @@ impl Binding<'_> {
             None => Body::default(),
         };
 
-        let removed: Vec<&Element> = parts.iter().filter_map(|(_, operation)| removed_element(operation)).collect();
+        if !clears && parts.iter().any(|(_, part)| matches!(part, Operation::SetRemove { .. })) {
+            self.check_array(here)?;
+        }
         for (_, operation) in parts {
-            if has_base && !clears && removed_element(operation).is_some_and(|element| element == removed[0]) {
-                body = joined(body, self.remove_from_base(&removed, here).ok_or(BindError::NotASet)?);
-            }
-            body = joined(body, self.at(operation, here)?);
+            body = body.joined(self.at(operation, here)?);
             self.mint.dot.n = self.mint.dot.n.saturating_add(1);
             if self.gone.len() > 1 && self.gone.ranges_count() > GONE_RANGES_MAX {
                 return Err(BindError::TooManyRemovals);
@@ -112,52 +120,39 @@ impl Binding<'_> {
 
     /// Removes the other types that were seen at the current place. Returns the floors that reset their counters.
     fn remove_types_except(&mut self, kept: TypeTag, here: &Body) -> Body {
-        let mut floors = Body::default();
-        for tag in here.live_types().filter(|tag| *tag != kept) {
-            let has_dots = !here.covered_of_type(tag, self.seen).is_empty();
-            if has_dots {
+        for tag in TypeTag::ALL.into_iter().filter(|tag| *tag != kept) {
+            if !here.covered_of_type(tag, self.seen).is_empty() {
                 self.remove(Part::Type(tag));
             }
-            if tag == TypeTag::Counter {
-                floors.counter = here.counter.floors();
-            } else if tag == TypeTag::Map && (has_dots || here.map.live_cells() > 0) {
-                floors.map = here.map.counting_parts(Body::floors);
-            }
         }
-        floors
+        // Cells that are reset already get their floors again, for a replica that has missed that reset.
+        if kept == TypeTag::Map { Body { counter: here.counter.floors(), ..Body::default() } } else { here.floors() }
     }
 
-    /// Writes the base of a set again without `removed`, which is in order. Returns `None` if there is no such base.
-    fn remove_from_base(&mut self, removed: &[&Element], here: &Body) -> Option<Body> {
-        let base = self.latest_seen(here)?;
-        base.is_base_of(TypeTag::Set, &mut self.base_bytes_left).then(|| {
-            let Some(rest) = base.without(removed) else { return Body::default() };
-            // Concurrent writes of one array show as one value.
-            let equal = here.register.iter().filter(|(_, entry)| entry.value == *base);
-            self.replace_all(Part::Type(TypeTag::Register), equal.map(|(dot, _)| dot));
-            Body { register: self.write(&rest), ..Body::default() }
-        })
+    /// Removes the edits of elements that a write has seen. An array also removes those that an earlier write has replaced, for
+    /// a replica that has missed that write.
+    fn remove_element_edits(&mut self, write: &Operation, here: &Body) {
+        if here.has_element_edits() || write.value().and_then(Value::resembled_type) == Some(TypeTag::Set) {
+            self.remove(Part::Type(TypeTag::Set));
+        }
+    }
+
+    /// Checks that the field has no array from which marks can remove nothing.
+    fn check_array(&mut self, here: &Body) -> Result<(), BindError> {
+        let is_array =
+            |value: &&Value| value.resembled_type() == Some(TypeTag::Set) && !value.is_expired(self.mint.hlc.wall());
+        let array = self.latest_seen(here).filter(is_array);
+        if array.is_none_or(|array| array.is_base_of(TypeTag::Set, &mut self.base_bytes_left)) {
+            Ok(())
+        } else {
+            Err(BindError::NotASet)
+        }
     }
 
     fn latest_seen<'b>(&self, here: &'b Body) -> Option<&'b Value> {
         let seen = here.register.iter().filter(|(dot, _)| self.seen.covers(*dot));
         seen.max_by_key(|(dot, entry)| (entry.hlc, *dot)).map(|(_, entry)| &entry.value)
     }
-}
-
-/// Returns the content of two pieces of one delta together.
-pub(super) fn joined(mut body: Body, other: Body) -> Body {
-    if body.is_empty() {
-        return other;
-    }
-    if !other.is_empty() {
-        body.merge(&other, &mut Join::new(&Context::default()), &[]);
-    }
-    body
-}
-
-const fn removed_element(operation: &Operation) -> Option<&Element> {
-    if let Operation::SetRemove { element } = operation { Some(element) } else { None }
 }
 
 /// Most ranges in the removals of a patch, each of which repeats the context. A full patch of a crowded key fits.

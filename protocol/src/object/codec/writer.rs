@@ -1,6 +1,6 @@
 //! Writes the body and the removals of an object in their canonical form (docs/formats/object.md).
 
-use super::EPOCH;
+use super::MARKS_TAG;
 use crate::causality::{ActorTable, Dot};
 use crate::msgpack::{write_array, write_bin, write_int, write_map, write_nil, write_str, write_uint};
 use crate::object::body::Body;
@@ -23,7 +23,7 @@ pub(super) fn write_body(out: &mut Vec<u8>, body: &Body, actors: &ActorTable) {
         TypeTag::Map => !body.map.is_empty(),
     };
 
-    write_map(out, TypeTag::ALL.iter().filter(|tag| present(tag)).count());
+    write_map(out, TypeTag::ALL.iter().filter(|tag| present(tag)).count() + usize::from(!body.marks.is_empty()));
     for tag in TypeTag::ALL.iter().filter(|tag| present(tag)) {
         out.push(tag.number());
         match tag {
@@ -39,6 +39,10 @@ pub(super) fn write_body(out: &mut Vec<u8>, body: &Body, actors: &ActorTable) {
                 }
             }
         }
+    }
+    if !body.marks.is_empty() {
+        out.push(MARKS_TAG);
+        write_set(out, &body.marks, actors);
     }
 }
 
@@ -96,22 +100,20 @@ pub(super) fn write_gone(out: &mut Vec<u8>, gone: &Gone) {
 }
 
 fn write_counter(out: &mut Vec<u8>, counter: &Counter, actors: &ActorTable) {
-    write_array(out, 3);
-    write_uint(out, EPOCH);
-    write_array(out, 0);
-    write_array(out, 5 * counter.len());
+    write_array(out, 6 * counter.len());
     for (actor, cell) in counter.iter() {
         actors.write_index(out, actor);
-        for total in [cell.p, cell.n, cell.pr, cell.nr] {
+        for total in [cell.p, cell.n, cell.pr, cell.nr, cell.date.0] {
             write_uint(out, total);
         }
     }
 }
 
 fn write_dots(out: &mut Vec<u8>, dots: &DotSet, actors: &ActorTable) {
-    write_array(out, 2 * dots.len());
-    for (dot, ()) in dots.iter() {
+    write_array(out, 3 * dots.len());
+    for (dot, date) in dots.iter() {
         write_dot(out, dot, actors);
+        write_uint(out, date.0);
     }
 }
 

@@ -184,7 +184,7 @@ impl Cell {
         let common = live[0].min(live[1]) >> 63 << 63;
         let [pr, nr] = [add(|cell| cell.pr), add(|cell| cell.nr)].map(|reset| (reset % (1 << 63)) as u64);
         let total = |reset: u64, live: u128| u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX);
-        Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr }
+        Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr, date: self.live_date().max(other.live_date()) }
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
         let part =
             (1..8u16, 0..4u16, [number(), number(), number(), number()]).prop_map(|(day, length, [p, n, pr, nr])| {
                 let actor = if length == 3 { cell(day, 0, 0, 0).0 } else { Actor::sum(Day(day), Day(day + length)) };
-                (actor, Cell { p, n, pr, nr })
+                (actor, Cell { p, n, pr, nr, ..Cell::default() })
             });
         prop::collection::vec(part, 0..5)
             .prop_map(|parts| Counter::default().merged_around_sums(&Counter::from_cells(parts.into_iter())))
@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn cell(day: u16, p: u64, n: u64, pr: u64) -> (Actor, Cell) {
-        (Actor::incarnation(1).until(Day(day)), Cell { p, n, pr, nr: 0 })
+        (Actor::incarnation(1).until(Day(day)), Cell { p, n, pr, ..Cell::default() })
     }
 
     #[test]

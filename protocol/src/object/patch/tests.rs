@@ -6,7 +6,8 @@ use crate::id::{Actor, KeyspaceId};
 use crate::object::Operation::{CounterReset, Delete, Enable, SetClear};
 use crate::object::gone::{Part, Spot};
 use crate::object::{
-    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, ValidationError, View, bind, merge, validate,
+    AuthorError, BindError, DecodeError, Limits, Mint, Numbered, Object, Totals, ValidationError, View, bind, merge,
+    validate,
 };
 use crate::time::{Day, Hlc, WallTime};
 
@@ -161,7 +162,7 @@ fn counters_sets_and_flags_replace_only_placeholders_on_their_path() {
 fn an_addition_does_not_remove_the_sibling_of_a_placeholder() {
     let base = concurrently(&Object::default(), &["10", "null"].map(|json| patch(&[("n", put(json))])));
     let addition = delta(4, &patch(&[("n", add(1))]), &base);
-    assert!(matches!(applied(&base, &addition), Err(ValidationError::WrongType { .. })));
+    assert_eq!(shown(&applied(&base, &addition).unwrap(), Conflict::Siblings), "{n:11|null}");
 }
 
 #[test]
@@ -176,12 +177,17 @@ fn a_part_loses_no_value_that_it_does_not_name() {
 
 #[test]
 fn a_number_or_an_array_is_written_only_over_a_read_of_the_additions_to_its_field() {
-    let found = state(&[patch(&[("n", add(-3)), ("s", insert(1))])]);
-    for (field, json, expected) in
-        [("n", "10", [true; 2]), ("s", "[]", [true; 2]), ("x", "10", [true, false]), ("x", "true", [false; 2])]
-    {
-        let write = Patch::new(parts(&[(field, put(json))])).unwrap();
-        assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
+    let found = state(&[patch(&[("n", add(-3)), ("r", remove(1)), ("s", insert(1))])]);
+    for (field, json, expected) in [
+        ("n", "10", [true; 2]),
+        ("r", "[1]", [true; 2]),
+        ("s", "[]", [true; 2]),
+        ("x", "10", [true, false]),
+        ("x", "true", [false; 2]),
+    ] {
+        for write in [patch(&[(field, put(json))]), update(field, put(json))] {
+            assert_eq!([write.needs_read(Conflict::Lww), write.depends_on(&found, Conflict::Lww)], expected);
+        }
     }
 }
 
@@ -198,20 +204,20 @@ fn concurrent_additions_start_from_the_written_value_and_survive_a_whole_write()
     let base = state(&[whole(&[("n", put("10")), ("s", put("[3, 1]"))])]);
     let change = |element| patch(&[("n", add(-1)), ("s", insert(element))]);
     let read = concurrently(&base, &[change(1), change(2)]);
-    assert_eq!(shown(&read, Conflict::Siblings), "{n:#8 s:#[1,2,3]}");
+    assert_eq!(shown(&read, Conflict::Siblings), "{n:8 s:[3,1,2]}");
 
     let put_back = whole(&[("n", put("8")), ("s", put("[1,2,3]"))]);
     for (operations, expected) in [
-        (vec![change(4), put_back.clone(), put_back], "{n:#7 s:#[1,2,3,4]}"),
-        (vec![patch(&[("n", CounterReset), ("s", remove(1)), ("s", remove(3)), ("s", insert(0))])], "{s:#[0,2]}"),
+        (vec![change(4), put_back.clone(), put_back], "{n:7 s:[1,2,3,4]}"),
+        (vec![patch(&[("n", CounterReset), ("s", remove(1)), ("s", remove(3)), ("s", insert(0))])], "{s:[2,0]}"),
         (vec![patch(&[("n", put("5")), ("s", SetClear), ("s", insert(9))])], "{n:5 s:#[9]}"),
-        (vec![update("n", CounterReset), update("s", remove(3))], "{s:#[1,2]}"),
-        (vec![update("s", SetClear)], "{n:#8}"),
+        (vec![update("n", CounterReset), update("s", remove(3))], "{s:[1,2]}"),
+        (vec![update("s", SetClear)], "{n:8}"),
+        (vec![update("s", remove(3)), update("s", remove(1)), update("n", put("true"))], "{n:true s:[2]}"),
+        (vec![patch(&[("s", insert(9)), ("s", insert(7))]), update("n", put("5"))], "{n:5 s:[3,1,2,9,7]}"),
     ] {
         assert_eq!(shown(&concurrently(&read, &operations), Conflict::Siblings), expected);
     }
-    let blind = delta(7, &patch(&[("n", put("5"))]), &Object::default());
-    assert!(applied(&read, &blind).is_err(), "it would show as 3");
 }
 
 #[test]
@@ -287,15 +293,62 @@ fn the_marker_expires_with_the_values_of_its_write() {
 }
 
 #[test]
-fn a_counter_depends_on_no_base_that_is_zero_or_replaced_or_expired() {
-    let mut creation = whole(&[("m.n", put("10")), ("zero", put("0"))]);
+fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
+    let mut creation = whole(&[("m.n", put("10"))]);
     creation.expire_by_default(Some(WallTime(9)));
-    let base = state(&[creation]);
-    let depends = |operation, wall| base.counts_on_expiring_base(&delta(2, &operation, &base), wall);
-    assert!(depends(patch(&[("m.n", add(1))]), NOW));
-    assert!(!depends(patch(&[("zero", add(1))]), NOW));
-    assert!(!depends(whole(&[("m.n", add(1))]), NOW));
-    assert!(!depends(patch(&[("m.n", add(1))]), WallTime(9)));
+    let mut expired = state(&[creation, patch(&[("m.n", add(-1))])]);
+    expired.expire(Conflict::Siblings, WallTime(9));
+    assert_eq!(shown(&expired, Conflict::Siblings), "absent");
+
+    let (dot, total) = (Dot { actor: writer(1), n: 4 }, Some(Totals { p: 5, n: 1 }));
+    let mint = Mint { dot, prev: 3, hlc: Hlc(0).next(WallTime(9)), total };
+    let [blind, read] =
+        [&Object::default(), &expired].map(|seen| bind(&patch(&[("m.n", add(5))]), &mint, seen).unwrap());
+    assert!(expired.is_revived_by(&blind) && !expired.is_revived_by(&read));
+    assert_eq!(shown(&merge(&expired, &read), Conflict::Siblings), "{m:{n:#5}}");
+    for other_type in [patch(&[("m.n", insert(1))]), update("m", add(1)), add(1)] {
+        assert!(applied(&expired, &delta(2, &other_type, &Object::default())).is_ok());
+    }
+}
+
+#[test]
+fn sweeps_keep_a_queue_small_and_drop_no_mark_that_hides_an_element() {
+    let mut queue = state(&[whole(&[("q", put("[-1,-2]"))]), patch(&[("q", remove(-1))])]);
+    let (mut lagging, mut weights) = (Object::default(), Vec::new());
+    for round in 0..8 {
+        let removals: Vec<_> = (0..200).map(|n| ("q", remove(200 * round + n))).collect();
+        let delta = delta(2, &patch(&removals), &queue);
+        queue.merge_into(&delta);
+        lagging.merge_into(&delta);
+        if !queue.expiring().is_empty() {
+            queue.expire(Conflict::Lww, NOW);
+        }
+        weights.push(queue.weight());
+    }
+    assert_eq!((weights[7], shown(&queue, Conflict::Lww)), (weights[3], "{q:[-2]}".into()));
+    assert!(lagging.is_vacant() && lagging.expiring().is_empty(), "the array that it has missed may need its marks");
+}
+
+#[test]
+fn a_document_that_is_full_of_removed_counters_can_be_replaced_and_deleted() {
+    let (mut cart, limits) = (Object::default(), Limits { object_bytes_max: 256 << 10, ..Limits::default() });
+    for round in 0.. {
+        let parts = (0..100).map(|n| (vec![format!("{round}-{n}")], add(1))).collect();
+        cart.merge_into(&delta(1, &Operation::Patch(Patch::new(parts).unwrap()), &cart));
+        if cart.weight() > limits.object_bytes_max {
+            break;
+        }
+    }
+    for (number, (operation, expected)) in (2..).zip([
+        (Delete, "absent"),
+        (whole(&[("a", put("1"))]), "{a:1}"),
+        (Operation::Replace { value: Value::json("1") }, "1"),
+    ]) {
+        let delta = delta(number, &operation, &cart);
+        assert_eq!(validate(&cart, &delta, &limits, NOW), Ok(()));
+        cart.merge_into(&delta);
+        assert_eq!(shown(&cart, Conflict::Lww), expected);
+    }
 }
 
 #[test]

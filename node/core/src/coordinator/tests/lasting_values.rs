@@ -21,6 +21,7 @@ fn is_refused(content_type: &str, expires_at: Option<WallTime>) -> Vec<bool> {
             can_fall_back: false,
             is_restore: false,
             must_win: false,
+            has_read: false,
         };
         let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
         [DataRequest::Write(write), DataRequest::Operate(operate)]

@@ -151,6 +151,7 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
         can_fall_back: false,
         is_restore: false,
         must_win: false,
+        has_read: false,
     });
 
     scene.start(write(None));

@@ -36,6 +36,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
         can_fall_back: false,
         is_restore: false,
         must_win: false,
+        has_read: false,
     };
     scene.start(DataRequest::Write(write));
     scene.trace

@@ -9,7 +9,9 @@
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
+use shoal_protocol::client::{
+    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, check_contexts, decode_seen,
+};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::{Conflict, Footprint, Object, Operation};
@@ -27,20 +29,28 @@ impl Write {
         let info = validate::keyspace(around, operate.place.keyspace)?;
         let observed = operate.context.as_ref().map(|context| validate::open(around, &operate.place, context));
         let observed = observed.transpose()?;
-        Self::unbound(around, info, operate, observed)
+        Self::unbound(around, info, operate, observed, None)
     }
 
     /// Does the same for a client that keeps a copy of the object.
     pub(crate) fn minted_for_copy(around: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
-        let OperateOnCopy { place, operation, seen, contexts } = request;
+        let OperateOnCopy { place, operation, seen, contexts, offline } = request;
         let info = validate::keyspace(around, place.keyspace)?;
         check_contexts(&contexts)?;
         let seen = seen.as_deref().map(decode_seen).transpose()?;
         let proven = validate::open_all(around, &place, &contexts)?;
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
+        if let Some(terms) = &offline {
+            let removal = Object::decode_delta(&terms.removal).map_err(|error| RequestError::BadRequest {
+                reason: format!("the removal does not decode: {error}"),
+            })?;
+            removal.check_removal(&proven, around.calendar.horizon).map_err(|_| RequestError::ForgedContext)?;
+        }
+        // In an expiring keyspace, a row has one value and no removals.
+        let offline = offline.filter(|_| info.spec.ttl_max_s.is_none());
 
         let operate = Operate { place, operation, context: None, w: None, quorum: None };
-        Ok(Self { returns_delta: true, ..Self::unbound(around, info, operate, observed)? })
+        Ok(Self { returns_delta: true, ..Self::unbound(around, info, operate, observed, offline)? })
     }
 
     /// Creates the write of an operation whose client has proven that it `observed` these events.
@@ -49,6 +59,7 @@ impl Write {
         info: &KeyspaceInfo,
         mut operate: Operate,
         observed: Option<Context>,
+        offline: Option<Box<OfflineTerms>>,
     ) -> Result<Self, RequestError> {
         // In an expiring keyspace this turns a delete into a put, which depends on the time.
         info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
@@ -64,6 +75,7 @@ impl Write {
             observed,
             expires_at,
             dated_after: Hlc::default(),
+            offline,
         };
         let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
         Self::new(around, info, operate.place, wanted, payload)
@@ -74,14 +86,14 @@ impl Write {
     /// Under `delete_wins` it also tells whether the document of a patch exists.
     pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
         let is_needed = match &self.payload {
+            Payload::Unbound { offline: Some(_), .. } | Payload::Sent => false,
             Payload::Unbound { operation, observed, .. } => {
                 let conflict = self.conflict(around);
                 let is_dated = || operation.is_blind_put() || matches!(**operation, Operation::Patch(_));
-                observed.is_none() && (removes_seen(operation, conflict) || operation.needs_document(conflict))
+                observed.is_none() && (operation.needs_read(conflict) || operation.needs_document(conflict))
                     || around.clocks_differ && is_dated()
             }
             Payload::Bound { must_win, .. } => around.clocks_differ && must_win.is_some(),
-            Payload::Sent => false,
         };
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
@@ -110,12 +122,14 @@ impl Write {
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.superseded_in(read, wall).map_or(Ok(()), |hlc| Err(RequestError::Superseded { hlc }));
         };
-        let mut needs_context = observed.is_none() && removes_seen(operation, conflict);
+        let mut needs_context = observed.is_none() && operation.needs_read(conflict);
         let is_patch = matches!(**operation, Operation::Patch(_));
         let needs_read = needs_context || is_patch && operation.needs_document(conflict);
         let got = match read {
             Ok(ClientResponse::Got(got)) => got,
-            Err(error @ RequestError::Overloaded { .. }) if needs_context => return Err(error),
+            Err(error @ RequestError::Overloaded { .. }) if needs_context && operation.removes_seen(conflict) => {
+                return Err(error);
+            }
             Err(error) if needs_read && !self.weak && self.fallbacks.left() == 0 => return Err(error),
             Ok(_) | Err(_) => return Ok(()),
         };
@@ -126,9 +140,7 @@ impl Write {
             found.check_target(operation, conflict, wall)?;
             *dated_after = found.hlc_before(operation);
             // At a busy key, each replica can lack a part of what was read.
-            if let Operation::Patch(patch) = &**operation {
-                needs_context &= patch.depends_on(&found, conflict);
-            }
+            needs_context &= operation.depends_on(&found, conflict);
         }
         if needs_context {
             *observed = Object::context_in(&got.object).ok();
@@ -167,7 +179,7 @@ impl Write {
     pub(super) fn bound_by(&mut self, cx: &mut OpContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
         self.bound = Some((object.context().clone(), object.hlc_max()));
-        self.payload = Payload::Bound { delta, visitor: None, must_win: None };
+        self.payload = Payload::Bound { delta, visitor: None, must_win: None, has_read: false };
         self.validators.open(node);
         self.spread(cx);
         self.decide(cx)
@@ -192,9 +204,4 @@ impl Write {
         }
         self.decide(cx)
     }
-}
-
-/// Returns whether an operation without a context removes all that a read would show of its places.
-fn removes_seen(operation: &Operation, conflict: Conflict) -> bool {
-    if let Operation::Patch(patch) = operation { patch.needs_read(conflict) } else { !operation.brings_content() }
 }

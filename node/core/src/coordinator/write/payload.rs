@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Context;
+use shoal_protocol::client::OfflineTerms;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::Operation;
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
@@ -13,7 +14,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 pub(crate) enum Payload {
     /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is the session, if its
     /// client can write without it. `must_win` is as in `client::Write`, and `None` unless a session writes an `lww` value.
-    Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool> },
+    Bound { delta: Bytes, visitor: Option<Actor>, must_win: Option<bool>, has_read: bool },
     /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
     /// applies it in one step, which is called minting.
     Unbound {
@@ -22,6 +23,7 @@ pub(crate) enum Payload {
         expires_at: Option<WallTime>,
         dated_after: Hlc,
         is_blind: bool,
+        offline: Option<Box<OfflineTerms>>,
     },
     /// Dropped to free memory, because every replica was sent the write.
     Sent,
@@ -46,8 +48,9 @@ impl Payload {
     pub(crate) fn bytes_count(&self) -> usize {
         match self {
             Self::Bound { delta, .. } => delta.len(),
-            Self::Unbound { operation, observed, .. } => {
-                operation.bytes_count() + observed.as_ref().map_or(0, Context::weight)
+            Self::Unbound { operation, observed, offline, .. } => {
+                let removal_bytes = offline.as_ref().map_or(0, |terms| terms.removal.len());
+                operation.bytes_count() + removal_bytes + observed.as_ref().map_or(0, Context::weight)
             }
             Self::Sent => 0,
         }
@@ -57,28 +60,32 @@ impl Payload {
     pub(crate) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
-            Self::Bound { delta, visitor, must_win } => {
+            Self::Bound { delta, visitor, must_win, has_read } => {
                 let delta = delta.clone();
                 Some(match role {
-                    WriteRole::Bind | WriteRole::Validate => {
-                        ReplicaRequest::Validate { place, delta, visitor: *visitor, must_win: *must_win == Some(true) }
-                    }
+                    WriteRole::Bind | WriteRole::Validate => ReplicaRequest::Validate {
+                        place,
+                        delta,
+                        visitor: *visitor,
+                        must_win: *must_win == Some(true),
+                        has_read: *has_read,
+                    },
                     WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
                     WriteRole::Restore => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Restore },
                     WriteRole::StoreHint { target } => ReplicaRequest::StoreHint { target, place, delta },
                 })
             }
-            Self::Unbound { operation, observed, expires_at, dated_after, is_blind } => {
-                let operation = operation.clone();
+            Self::Unbound { operation, observed, expires_at, dated_after, is_blind, offline } => {
+                let (operation, offline) = (operation.clone(), offline.clone());
                 let expires_at = *expires_at;
                 let (dated_after, is_blind) = (*dated_after, *is_blind);
                 let observed = observed.clone().map(Box::new);
                 Some(match role {
                     WriteRole::Bind => {
-                        ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind }
+                        ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline }
                     }
                     WriteRole::Validate | WriteRole::Apply | WriteRole::Restore | WriteRole::StoreHint { .. } => {
-                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind }
+                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
                     }
                 })
             }

@@ -61,6 +61,7 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
                 can_fall_back: false,
                 is_restore: false,
                 must_win: false,
+                has_read: false,
             })
         }
         DataRequest::Write(_) => {
@@ -74,7 +75,13 @@ fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
         DataRequest::Scan(_) => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
         DataRequest::Watch(_) => {
             let operation = Operation::CounterAdd { by: 1 };
-            DataRequest::OperateOnCopy(OperateOnCopy { place, operation, seen: None, contexts: Vec::new() })
+            DataRequest::OperateOnCopy(OperateOnCopy {
+                place,
+                operation,
+                seen: None,
+                contexts: Vec::new(),
+                offline: None,
+            })
         }
         DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
         DataRequest::Propose(Proposal { write: None, .. }) => {

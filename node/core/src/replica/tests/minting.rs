@@ -18,7 +18,15 @@ fn a_refused_operation_uses_no_dot_of_the_lease() {
         let (place, dated_after) = (place(1), Hlc::default());
         bench.request(
             HOG,
-            ReplicaRequest::Mint { place, operation, expires_at: None, observed: None, dated_after, is_blind: true },
+            ReplicaRequest::Mint {
+                place,
+                operation,
+                expires_at: None,
+                observed: None,
+                dated_after,
+                is_blind: true,
+                offline: None,
+            },
         );
         bench.complete(&Object::default());
         bench.replica.store.next_dot().n

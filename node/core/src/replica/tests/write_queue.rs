@@ -30,7 +30,7 @@ impl Bench {
 }
 
 fn new(place: Place, bytes: usize) -> ReplicaRequest {
-    ReplicaRequest::Validate { place, delta: field(1, bytes).encode(), visitor: None, must_win: false }
+    ReplicaRequest::Validate { place, delta: field(1, bytes).encode(), visitor: None, must_win: false, has_read: false }
 }
 
 fn accepted(place: Place, bytes: usize) -> ReplicaRequest {

@@ -186,24 +186,27 @@ impl AddressedObject {
         if self.info.spec.ttl_max_s.is_some() {
             return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
         }
-        let reading = ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
-        let footprint = Footprint::of(&change.operation);
-        let is_partial = footprint.is_some();
-        let mut got = self.get(caller, &reading, change.seen.clone(), footprint).await?;
-        // The delta of a repetition removes all that the object lacks, so it needs the whole object.
-        if is_partial && numbered.is_repetition(&got.context, &change.operation) {
-            got = self.get(caller, &reading, change.seen.clone(), None).await?;
-        }
         let (place, w) = (self.place.clone(), writing.w);
         // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
         let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
 
-        if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
+        // A weak or sloppy write keeps half of its time, and goes on without its session if no quorum can be read.
+        let is_relaxed = quorum == Some(QuorumMode::Sloppy) || w.is_some_and(|w| self.info.spec.class.is_weak_write(w));
+        let timeout_ms = writing.timeout_ms.map(|ms| if is_relaxed { ms.div_ceil(2) } else { ms });
+        let got = match self
+            .read_before(caller, &ReadParameters { timeout_ms, ..ReadParameters::default() }, &change, numbered)
+            .await
+        {
+            Err(problem) if is_relaxed && problem.lacks_quorum() => None,
+            got => Some(got?),
+        };
+
+        if let Some(got) = got
+            && let Some(delta) = self.bind(caller, &got, &change, numbered).await?
+        {
             let contexts = vec![got.context.clone()];
             // A session that the read has shown stays exact, even if the validating replica does not know it yet.
-            // A delta with too many parts must not fall back either: the key is not crowded, and would miss this number.
-            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0)
-                && Object::decode_delta(&delta).is_ok();
+            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0);
             let write = client::Write {
                 place: place.clone(),
                 delta,
@@ -213,6 +216,7 @@ impl AddressedObject {
                 can_fall_back,
                 is_restore: false,
                 must_win: false,
+                has_read: matches!(change.operation, Operation::Patch(_)),
             };
             match send(caller, writing, DataRequest::Write(write)).await {
                 // The key became crowded after the read.
@@ -228,7 +232,26 @@ impl AddressedObject {
         Ok(client::Written { at_least_once: true, ..written })
     }
 
-    /// Returns the delta of a numbered write; `None` if the key that was read has no capacity for its session.
+    /// Reads what a numbered write is bound to.
+    async fn read_before(
+        &self,
+        caller: &HttpCaller,
+        reading: &ReadParameters,
+        change: &RequestedWrite,
+        numbered: WriteNumber,
+    ) -> Result<Got, Problem> {
+        let footprint = Footprint::of(&change.operation);
+        let is_partial = footprint.is_some();
+        let got = self.get(caller, reading, change.seen.clone(), footprint).await?;
+        // The delta of a repetition removes all that the object lacks, so it needs the whole object.
+        if is_partial && numbered.is_repetition(&got.context, &change.operation) {
+            return self.get(caller, reading, change.seen.clone(), None).await;
+        }
+        Ok(got)
+    }
+
+    /// Returns the delta of a numbered write; `None` if the key that was read has no capacity for its session, or so many
+    /// counters that only a replica can reset them.
     async fn bind(
         &self,
         caller: &HttpCaller,
@@ -247,7 +270,8 @@ impl AddressedObject {
                 return Ok(None);
             }
             numbered.check_target(now, &found, &operation, conflict)?;
-            numbered.bind(now, &found, &operation, seen.as_ref()).map(Some)
+            let delta = numbered.bind(now, &found, &operation, seen.as_ref())?;
+            Ok(Object::decode_delta(&delta).is_ok().then_some(delta))
         };
         caller.beside(got.object.len(), bind).await?
     }

@@ -202,6 +202,7 @@ fn content(piece: &Live<'_>, now: WallTime) -> String {
         Content::Value(value, _) => plain(value),
         Content::On => "on".to_owned(),
         Content::Element(element) => element_json(&beginning(element)).to_string(),
+        Content::Removed(element) => format!("without {}", element_json(&beginning(element))),
         Content::Part(part) => format!("{part:+}"),
     };
     let path: String = path(piece).iter().map(|field| format!("{field}: ")).collect();
@@ -241,7 +242,7 @@ fn live_document(piece: &Live<'_>, now: WallTime) -> Json {
     let (writer, number) = writer(piece);
     let written_at = match piece.content {
         Content::Value(_, hlc) => Some(hlc.wall().0),
-        Content::On | Content::Element(_) | Content::Part(_) => None,
+        Content::On | Content::Element(_) | Content::Removed(_) | Content::Part(_) => None,
     };
     json!({
         "path": path(piece), "content": content(&Live { path: Vec::new(), ..piece.clone() }, now), "writer": writer.to_string(),

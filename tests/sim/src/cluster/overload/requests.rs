@@ -176,6 +176,7 @@ impl Dataset {
             can_fall_back: false,
             is_restore: false,
             must_win: false,
+            has_read: false,
         }))
     }
 

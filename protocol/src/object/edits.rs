@@ -1,0 +1,96 @@
+//! Edits: additions to the number in a map field, and additions and removals of the elements of its array.
+//!
+//! Shape: a field keeps written values in its register, and edits in its counter, its set and its removal `marks`. They merge
+//! separately, and a read applies all edits to each shown value that is a `base` for them. When the last shown value expires, so do
+//! the edits that are dated before that moment, the field's *cutoff*.
+//! Source: docs/design/fields.md.
+//! Invariant: an edit never changes a stored value, so concurrent edits cannot undo each other.
+
+use std::collections::BinaryHeap;
+
+use crate::causality::Dot;
+use crate::document::element_json;
+use crate::json;
+use crate::object::body::Body;
+use crate::object::counter::{Cell, Counter};
+use crate::object::dot_map::DotSet;
+use crate::object::register::{Entry, winner};
+use crate::object::{Conflict, Element, Object, Value};
+use crate::time::{Hlc, WallTime};
+
+impl Object {
+    /// Returns whether `delta` adds to a counter cell that has expired, without resetting it. The cell would get a new date, and
+    /// its earlier additions would count again.
+    #[must_use]
+    pub fn is_revived_by(&self, delta: &Self) -> bool {
+        self.body.revived_by(&delta.body) != Body::default()
+    }
+}
+
+impl Body {
+    /// Returns the time before which the edits of this field have expired; 0 if it has no value, or one that shows at `wall`.
+    pub(super) fn cutoff(&self, conflict: Conflict, wall: WallTime) -> WallTime {
+        let end = |(_, entry): (Dot, &Entry)| entry.value.expired_at(wall);
+        if conflict.is_lww() {
+            return winner(&self.register).and_then(end).unwrap_or_default();
+        }
+        self.register.iter().try_fold(WallTime(0), |last, entry| Some(last.max(end(entry)?))).unwrap_or_default()
+    }
+
+    /// Returns the elements of the set that were added since `cutoff`, in order.
+    pub(super) fn elements_since(&self, cutoff: WallTime) -> impl Iterator<Item = &Element> {
+        let is_live = move |dots: &DotSet| dots.iter().any(|(_, date)| date.wall() >= cutoff);
+        self.set.iter().filter(move |(_, dots)| is_live(dots)).map(|(element, _)| element)
+    }
+
+    /// Returns a written number with the additions to this field; `None` if it is not their base.
+    pub(super) fn edited_number(&self, value: &Value) -> Option<i128> {
+        Some(i128::from(value.integer()?) + self.counter.sum_since(WallTime(0)).unwrap_or(0))
+    }
+
+    /// Returns a written array with the edits of this field; `None` if it is not their base. A mark hides all written copies
+    /// of its element. Added elements that are missing follow, in the order of their first additions.
+    pub(super) fn edited_array(&self, value: &Value) -> Option<Vec<Element>> {
+        let mut elements = value.elements()?;
+        elements.retain(|element| self.marks.get(element).is_none());
+
+        // Browsers would have to load far more code for `sort`.
+        let present = elements.iter().filter_map(|element| first_addition(self.set.get(element)?));
+        let present = present.collect::<BinaryHeap<_>>().into_sorted_vec();
+        let added: BinaryHeap<_> = self.set.iter().filter_map(|(_, dots)| first_addition(dots)).collect();
+        for addition in added.into_sorted_vec() {
+            if present.binary_search(&addition).is_err() {
+                elements.extend(self.set.key_of(addition.1).cloned());
+            }
+        }
+        Some(elements)
+    }
+
+    /// Returns a written value as a reader sees it.
+    pub(super) fn edited(&self, value: &Value) -> Value {
+        let number = || self.counter.is_live().then(|| self.edited_number(value))?.map(|number| number.to_string());
+        let array =
+            || Some(json::array(self.has_element_edits().then(|| self.edited_array(value))??.iter().map(element_json)));
+        number().or_else(array).map_or_else(|| value.clone(), |json| Value { bytes: json.into(), ..value.clone() })
+    }
+
+    /// Returns the floors that `delta` lacks for the expired cells that it adds to, in the fields below this place.
+    pub(super) fn revived_by(&self, delta: &Self) -> Self {
+        let map = delta.map.counting_parts(&|field, change| {
+            let Some(here) = self.map.get(field) else { return Self::default() };
+            let revived = change.counter.iter().filter_map(|(actor, new)| {
+                let old = here.counter.cell(actor);
+                let rest = Cell { pr: old.pr.max(new.pr), nr: old.nr.max(new.nr), ..old };
+                let cutoff = rest.is_live().then(|| here.cutoff(Conflict::Siblings, new.date.wall()))?;
+                (old.date.wall() < cutoff && cutoff <= new.date.wall()).then(|| (actor, old.floor()))
+            });
+            Self { counter: Counter::from_cells(revived), ..here.revived_by(change) }
+        });
+        Self { map, ..Self::default() }
+    }
+}
+
+/// Returns the addition that gives an element its position in an array.
+pub(super) fn first_addition(dots: &DotSet) -> Option<(Hlc, Dot)> {
+    dots.iter().map(|(dot, date)| (*date, dot)).min()
+}

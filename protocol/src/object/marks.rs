@@ -1,0 +1,68 @@
+//! Removal marks: the removal of an element in a map field hides that element in the arrays that are written there.
+//!
+//! Shape: every removal leaves a mark under its own dot, because a concurrent write may hold the element. A mark is *idle* while no
+//! written array does. Tombstone GC drops idle marks, and sweeps drop the oldest ones beyond `IDLE_BYTES_MAX`.
+//! Source: docs/design/fields.md#removal-marks.
+//! Invariants: marks are not content. Only a replica's whole row can tell that a mark is idle.
+
+use crate::causality::Dot;
+use crate::object::body::Body;
+use crate::object::join::DotStore;
+use crate::object::keyed::Key;
+use crate::object::{Element, Object};
+use crate::time::Hlc;
+
+/// A mark that hides nothing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct IdleMark {
+    pub(super) date: Hlc,
+    pub(super) dot: Dot,
+    /// About what it adds to `Object::weight`, in bytes.
+    pub(super) weight: usize,
+}
+
+impl Object {
+    /// Returns the idle marks, in no particular order.
+    pub(super) fn idle_marks(&self) -> Vec<IdleMark> {
+        let mut found = Vec::new();
+        collect_idle(&self.body, &mut found);
+        found
+    }
+
+    /// Returns the oldest idle marks beyond the limit. There are none while a removal waits for a missing write, which may
+    /// bring their array.
+    pub(super) fn surplus_marks(&self) -> Vec<IdleMark> {
+        if self.weight <= IDLE_BYTES_MAX || !self.gone.is_empty() {
+            return Vec::new();
+        }
+        let (mut marks, mut kept_bytes) = (self.idle_marks(), 0);
+        marks.sort_unstable();
+        while let Some(kept) = marks.pop_if(|mark| kept_bytes + mark.weight <= IDLE_BYTES_MAX) {
+            kept_bytes += kept.weight;
+        }
+        marks
+    }
+}
+
+fn collect_idle(body: &Body, found: &mut Vec<IdleMark>) {
+    if !body.marks.is_empty() {
+        let arrays = body.register.iter().filter_map(|(_, entry)| entry.value.elements());
+        let mut written: Vec<Element> = arrays.flatten().collect();
+        written.sort_unstable();
+        for (element, dots) in body.marks.iter().filter(|(element, _)| written.binary_search(element).is_err()) {
+            found.extend(dots.iter().map(|(dot, &date)| IdleMark {
+                date,
+                dot,
+                weight: element.weight() + MARK_WEIGHT,
+            }));
+        }
+    }
+    if body.map.marks_count() > 0 {
+        body.map.iter().for_each(|(_, field)| collect_idle(field, found));
+    }
+}
+
+/// Most weight of the idle marks of one object, in bytes. Guess: the last 500 removals of short elements.
+const IDLE_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a mark without its element: a dot with a date, and its entries in two indexes.
+const MARK_WEIGHT: usize = 72;
