@@ -30,7 +30,7 @@ use crate::index::{IndexId, IndexPage, IndexProgress, PeerLookup};
 use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
 use crate::object::{Digest, Footprint, Operation};
-use crate::quota::UsageRequest;
+use crate::quota::{SubtreeBytes, UsageRequest};
 use crate::repair::{RepairRequest, RepairResponse};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::{WatchRequest, WatchResponse};
@@ -496,7 +496,7 @@ pub enum PeerResponse {
     /// The progress of each index that the receiver knows.
     Indexes(Vec<(IndexId, IndexProgress)>),
     /// The bytes of each requested subtree in the requested partitions; empty if there were none.
-    Usage(Vec<u64>),
+    Usage(Vec<SubtreeBytes>),
 }
 
 impl PeerResponse {

@@ -1,6 +1,6 @@
-//! Storage quotas: soft limits on the stored bytes of a keyspace, or of a collection with those below it.
+//! Storage quotas: soft limits on the live bytes of a keyspace, or of a collection with those below it.
 //!
-//! Units: uncompressed bytes of the keys and objects of one replica, including tombstones.
+//! Units: uncompressed bytes of the keys and objects of one replica.
 //! Source: docs/design/quotas.md.
 
 use std::fmt;
@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::{AddressError, COLLECTION_BYTES_MAX, KeyspaceName, decode_part, encode_part};
 use crate::id::{KeyspaceId, Partition};
+use crate::object::{Conflict, Object};
+use crate::time::WallTime;
 
 /// What a quota applies to. Written as `app`, `app/user:ada` or `app/user:*`, percent-encoded like a grant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ pub struct QuotaInfo {
     pub fullest: Option<QuotaScope>,
     /// How many keyspaces or collections are known to have reached the limit; at most 1, except for a pattern.
     pub exceeded: u64,
+    /// The bytes of deleted keys, which are not part of the use; for a pattern, the most in one measured collection.
+    pub deleted_bytes: u64,
 }
 
 /// The rows that count against one limit.
@@ -78,7 +82,31 @@ pub struct UsageRequest {
     /// The partitions in which the receiver measures them.
     pub partitions: Vec<Partition>,
     /// The totals of the sender's last round.
-    pub totals: Vec<(Subtree, u64)>,
+    pub totals: Vec<(Subtree, SubtreeBytes)>,
+}
+
+/// The bytes of the rows of a subtree, or of some of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubtreeBytes {
+    /// The rows that count against a quota.
+    pub live: u64,
+    /// The rows for which [`is_deleted`] holds.
+    pub deleted: u64,
+}
+
+impl SubtreeBytes {
+    /// Returns the sum, which saturates.
+    #[must_use]
+    pub const fn plus(self, other: Self) -> Self {
+        Self { live: self.live.saturating_add(other.live), deleted: self.deleted.saturating_add(other.deleted) }
+    }
+}
+
+/// Returns whether reads show nothing of an object, at any time. That is true of a tombstone, a fragment, a reset counter,
+/// emptied values, and a consistent key without a value.
+#[must_use]
+pub fn is_deleted(object: &Object, keyspace: KeyspaceId) -> bool {
+    object.is_absent(if keyspace.is_delete_wins() { Conflict::DeleteWins } else { Conflict::Siblings }, WallTime(0))
 }
 
 impl FromStr for QuotaScope {

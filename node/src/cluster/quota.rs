@@ -11,7 +11,7 @@ use crate::terminal::output::{Output, note};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Limit the stored bytes. Existing data counts, and stays.
+    /// Limit the stored bytes. Existing data counts, and stays. Deleted keys do not count.
     Set {
         /// A keyspace, a collection with those below it, or a pattern such as `app/user:*` for each such collection.
         #[arg(value_name = "KEYSPACE[/COLLECTION]")]
@@ -57,12 +57,13 @@ fn print(quotas: &[QuotaInfo], out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         return quotas.iter().try_for_each(|info| out.document(info));
     }
-    let mut table = vec![["SCOPE", "LIMIT", "USED", "EXCEEDED", "FULLEST"].map(str::to_owned).to_vec()];
+    let mut table = vec![["SCOPE", "LIMIT", "USED", "DELETED", "EXCEEDED", "FULLEST"].map(str::to_owned).to_vec()];
     for info in quotas {
         table.push(vec![
             info.scope.to_string(),
             DecimalBytes(info.limit_bytes).to_string(),
             info.used_bytes.map_or_else(|| "-".into(), |bytes| DecimalBytes(bytes).to_string()),
+            DecimalBytes(info.deleted_bytes).to_string(),
             info.exceeded.to_string(),
             info.fullest.as_ref().map_or_else(|| "-".into(), ToString::to_string),
         ]);

@@ -77,6 +77,8 @@ pub(crate) struct RowSize {
     pub(crate) stored: usize,
     /// The canonical object: the measure of work and memory.
     pub(crate) plain: usize,
+    /// Whether reads show nothing of the object, so that quotas do not charge these bytes.
+    pub(crate) is_deleted: bool,
 }
 
 /// An object as it is stored: its pieces, if the row is long and has any, followed by its tail.
@@ -93,7 +95,7 @@ pub(crate) struct Packed<'a> {
 impl RowSize {
     /// Returns the size of the row that `value` has decoded to. Of an unreadable row, only the value counts.
     pub(crate) fn of(row: Option<&Row<'_>>, value: &[u8]) -> Self {
-        row.map_or(Self { stored: value.len(), plain: value.len() }, |row| row.size)
+        row.map_or(Self { stored: value.len(), plain: value.len(), is_deleted: false }, |row| row.size)
     }
 }
 
@@ -109,14 +111,15 @@ impl<'a> Row<'a> {
         let flags = (u8::from(self.partial) * PARTIAL)
             | (u8::from(end.is_some()) * HAS_END)
             | (u8::from(is_compressed) * COMPRESSED)
-            | (u8::from(self.digest.is_some()) * LONG);
+            | (u8::from(self.digest.is_some()) * LONG)
+            | (u8::from(self.size.is_deleted) * DELETED);
         seal(SealedKind::Row, key, &[&[flags], &self.lsn.0.to_be_bytes(), end.as_slice().as_flattened(), &long, tail])
     }
 
     /// Decodes a row; `None` if it is damaged.
     pub(crate) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
         let rest = &mut unseal(SealedKind::Row, key, value)?;
-        let [flags] = take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG)?;
+        let [flags] = take(rest).filter(|[flags]| *flags <= PARTIAL | HAS_END | COMPRESSED | LONG | DELETED)?;
         let lsn = Lsn(u64::from_be_bytes(take(rest)?));
         let ends_at = if flags & HAS_END == 0 { None } else { Some(WallTime(u64::from_be_bytes(take(rest)?))) };
 
@@ -131,7 +134,7 @@ impl<'a> Row<'a> {
         } else if packed.is_compressed {
             plain = get_frame_content_size(rest).ok()??.try_into().ok()?;
         }
-        let size = RowSize { stored: value.len() + packed.pieces_bytes, plain };
+        let size = RowSize { stored: value.len() + packed.pieces_bytes, plain, is_deleted: flags & DELETED != 0 };
         Some(Self { lsn, partial: flags & PARTIAL != 0, ends_at, size, digest, packed })
     }
 }
@@ -164,6 +167,7 @@ const PARTIAL: u8 = 1;
 const HAS_END: u8 = 2;
 const COMPRESSED: u8 = 4;
 const LONG: u8 = 8;
+const DELETED: u8 = 16;
 /// Most bytes before the object of a short row.
 pub(crate) const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 8 + 8;
 /// Bytes that a long row has in addition.
@@ -176,7 +180,7 @@ mod tests {
     #[test]
     fn a_row_with_a_flipped_bit_or_under_another_key_is_damaged() {
         let packed = Packed { is_compressed: true, pieces_bytes: 100, pieces_sum: 7, tail: b"tail" };
-        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 104, plain: 500 };
+        let size = RowSize { stored: HEAD_BYTES_MAX + LONG_HEAD_BYTES + 104, plain: 500, is_deleted: true };
         let row =
             Row { lsn: Lsn(5), partial: false, ends_at: Some(WallTime(9)), size, digest: Some(Digest(3)), packed };
         let sealed = row.encode(b"key");

@@ -64,9 +64,10 @@ impl Resource {
 /// A kind of limit that an operator can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Quota {
-    /// The bytes stored in a keyspace or collection. Deletes are still accepted.
+    /// The live bytes in a keyspace or collection. Deletes are still accepted.
     StoredBytes,
-    /// The operations per second of a credential at one node.
+    /// The operations per second of a credential at one node, or the bytes per second of new keys and metadata in a
+    /// keyspace or collection with very many deleted keys.
     Rate {
         /// Time to wait in ms.
         retry_after_ms: u32,

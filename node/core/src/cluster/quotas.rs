@@ -2,6 +2,7 @@
 //!
 //! Shape: the limits come from the cluster metadata. The use is in the `ledger`, which all workers share, and which
 //! `rounds` of measurements keep current. A write to a keyspace without quotas takes no lock.
+//! Only live rows count against a limit. The `throttle` bounds the deleted ones.
 //! Source: docs/design/quotas.md. Units: uncompressed bytes of the keys and objects of one replica.
 //! Invariants: no write waits for a measurement. Only the side that admits a write checks it.
 
@@ -9,6 +10,7 @@ mod ledger;
 mod rounds;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,12 +20,13 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::error::{Quota, RequestError};
 use shoal_protocol::id::{KeyspaceId, ReplicationClass};
 use shoal_protocol::object::{Object, merge};
-use shoal_protocol::quota::{QuotaInfo, QuotaScope, QuotaTarget, SEPARATORS, Subtree};
+use shoal_protocol::quota::{QuotaInfo, QuotaScope, QuotaTarget, SEPARATORS, Subtree, SubtreeBytes, is_deleted};
 use shoal_protocol::time::Instant;
 use shoal_storage::RowKey;
 
 use self::ledger::UsageLedger;
 pub(crate) use self::rounds::{ROUND_DEADLINE, UsageRounds};
+use self::throttle::residue_bytes;
 
 /// The quotas of a cluster, with what this node knows of their use. Clones share that knowledge.
 #[derive(Clone, Debug, Default)]
@@ -68,26 +71,41 @@ impl Quotas {
     ) -> Result<(), RequestError> {
         let Some(keyspace) = self.limits.get(&key.keyspace()) else { return Ok(()) };
         let (limits, key_bytes) = (self.limits_of(&key.place()), key.as_bytes().len());
-        if let Some(Excess { error, is_far }) = self.excess(now, &limits, key_bytes + delta.weight()) {
+        let excess = self.excess(now, &limits, key_bytes + delta.weight());
+        let is_live = |object: &Object| !is_deleted(object, key.keyspace());
+        if excess.is_some() || self.is_throttled(&limits) {
             let mut merged = merge(current, delta);
-            let is_repeated = merged == *current;
+            if merged == *current {
+                return Ok(());
+            }
             if keyspace.is_lww {
                 merged.prune_lww();
             }
-            let shrinks = || merged.encode().len() <= current.encode().len();
+
             // The removal of a few bytes can bring kilobytes about writes that never come.
             let adds_little = merged.history_weight() <= current.history_weight() + FAR_HISTORY_BYTES_MAX;
-            // Concurrent replacements become siblings, so they could grow an object without end.
-            let may_pass = !is_far || delta.is_removal() && (adds_little && current.is_reduced_by(delta) || shrinks());
-            let is_admitted = is_repeated || may_pass && (delta.is_small_removal() || shrinks());
-            if !is_admitted {
-                return Err(error);
+            let frees = delta.is_removal() && adds_little && current.is_reduced_by(delta);
+            if let Some(Excess { error, is_far }) = excess {
+                let revives = is_live(&merged) && !is_live(current);
+                let shrinks = || !revives && merged.encode().len() <= current.encode().len();
+                // Concurrent replacements become siblings, so they could grow an object without end.
+                let may_pass = !is_far || frees || delta.is_removal() && shrinks();
+                let is_admitted = may_pass && (delta.is_small_removal() || shrinks());
+                if !is_admitted {
+                    return Err(error);
+                }
+            }
+            if self.is_throttled(&limits) {
+                let bytes = residue_bytes(key, &merged).saturating_sub(residue_bytes(key, current));
+                self.throttle(now, &limits, bytes, frees)?;
             }
         }
 
         // This must not exceed the true growth, or a write could be refused below its limit.
         let growth = if current.context().is_empty() {
-            (key_bytes + delta.encode().len()) as i64
+            if is_live(delta) { (key_bytes + delta.encode().len()) as i64 } else { 0 }
+        } else if delta.is_removal() {
+            i64::MIN
         } else {
             (delta.weight() as i64 - current.weight() as i64).min(0)
         };
@@ -141,7 +159,7 @@ impl Quotas {
     }
 
     /// Takes the totals of a round, of this node or another one.
-    pub(crate) fn note_totals(&self, now: Instant, totals: &[(Subtree, u64)]) {
+    pub(crate) fn note_totals(&self, now: Instant, totals: &[(Subtree, SubtreeBytes)]) {
         for (subtree, bytes) in totals {
             if let Some(limit) = self.limit_of(subtree) {
                 self.ledger().measured(now, &limit, *bytes);
@@ -163,11 +181,18 @@ impl Quotas {
     pub(crate) fn report(&self) -> Vec<QuotaInfo> {
         let ledger = self.ledger();
         let info = |(keyspace, target, limit_bytes): (_, &QuotaTarget, _)| {
-            let (fullest, exceeded) = ledger.summary(keyspace, target);
+            let (fullest, exceeded, deleted_bytes) = ledger.summary(keyspace, target);
             let used_bytes = fullest.as_ref().map(|(bytes, _)| *bytes);
             let fullest = fullest.map(|(_, name)| QuotaTarget::One(name)).filter(|fullest| fullest != target);
             let fullest = fullest.map(|fullest| self.scope(keyspace, fullest));
-            QuotaInfo { scope: self.scope(keyspace, target.clone()), limit_bytes, used_bytes, fullest, exceeded }
+            QuotaInfo {
+                scope: self.scope(keyspace, target.clone()),
+                limit_bytes,
+                used_bytes,
+                fullest,
+                exceeded,
+                deleted_bytes,
+            }
         };
         let mut all: Vec<_> = self.each().map(info).collect();
         all.sort_by(|a, b| a.scope.cmp(&b.scope));

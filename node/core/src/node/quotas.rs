@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
-use shoal_protocol::quota::UsageRequest;
+use shoal_protocol::quota::{SubtreeBytes, UsageRequest};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
 use shoal_storage::{CellId, UsageSearch, UsageSum, UsageTask};
@@ -35,7 +35,7 @@ struct ServedUsage {
     peer: Option<PeerTag>,
     deadline: Instant,
     stores_left: usize,
-    sums: Vec<u64>,
+    sums: Vec<SubtreeBytes>,
 }
 
 impl Node {
@@ -133,12 +133,12 @@ impl Node {
 
         self.measuring.tasks_count += 1;
         self.measuring.next_at.get_or_insert(now + PERIOD);
-        let (id, sums) = (self.measuring.tasks_count, vec![0; request.subtrees.len()]);
+        let (id, sums) = (self.measuring.tasks_count, vec![SubtreeBytes::default(); request.subtrees.len()]);
         self.measuring
             .served
             .insert(from, ServedUsage { id, peer, deadline: now + ROUND_DEADLINE, stores_left: parts.len(), sums });
         for (cell, left) in parts {
-            let sums = request.subtrees.iter().map(|subtree| (subtree.clone(), 0)).collect();
+            let sums = request.subtrees.iter().map(|subtree| (subtree.clone(), SubtreeBytes::default())).collect();
             self.cells.get_mut(cell).store_mut().flush_soon();
             self.cells.measure(cell, UsageTask::Sum(UsageSum { id, sums, left }), out);
         }
@@ -154,7 +154,7 @@ impl Node {
                     return self.cells.measure(cell, UsageTask::Sum(sum), out);
                 }
                 for (total, (_, bytes)) in served.sums.iter_mut().zip(sum.sums) {
-                    *total = total.saturating_add(bytes);
+                    *total = total.plus(bytes);
                 }
                 served.stores_left -= 1;
                 if served.stores_left == 0
@@ -186,7 +186,7 @@ impl Node {
         &mut self,
         now: Instant,
         peer: Option<PeerTag>,
-        sums: Option<Vec<u64>>,
+        sums: Option<Vec<SubtreeBytes>>,
         out: &mut Vec<Effect>,
     ) {
         let response = sums.map_or(PeerResponse::Refused(Refusal::Storage), PeerResponse::Usage);

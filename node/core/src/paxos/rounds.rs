@@ -185,7 +185,11 @@ impl<T> Proposer<T> {
     fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         if newest.ballot == Ballot(0) {
             for waiter in std::mem::take(&mut queue.batch) {
-                match waiter.lack_of_space(at.around, &queue.place) {
+                let mut refusal = waiter.lack_of_space(at.around, &queue.place);
+                if refusal.is_none() && waiter.write.is_some() {
+                    refusal = at.around.quotas.throttle_new_row(at.around.now.instant, &queue.place, 0).err();
+                }
+                match refusal {
                     Some(error) => self.give_up(at, waiter, error),
                     None => queue.batch.push(waiter),
                 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition};
-use shoal_protocol::quota::Subtree;
+use shoal_protocol::quota::{Subtree, SubtreeBytes};
 
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect};
@@ -22,12 +22,12 @@ pub struct UsageSum {
     /// The caller's name for the task.
     pub id: u64,
     /// Each subtree with its bytes so far.
-    pub sums: Vec<(Subtree, u64)>,
+    pub sums: Vec<(Subtree, SubtreeBytes)>,
     /// The partitions that are left, each with an index into `sums`.
     pub left: Vec<(Partition, usize)>,
 }
 
-/// Lists the collections that have at least a given size.
+/// Lists the collections whose live rows have at least a given size.
 #[derive(Clone, Debug, Default)]
 pub struct UsageSearch {
     /// The caller's name for the task.

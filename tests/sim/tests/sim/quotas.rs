@@ -122,3 +122,36 @@ fn conditional_and_sloppy_writes_do_not_pass_a_full_quota() {
     stage.pause(20);
     (0..20).for_each(|key| assert_eq!(stage.put(0, &Stage::place(app, key), 1, 0), exceeded("app", 0)));
 }
+
+#[test]
+fn deleted_and_expired_keys_use_no_quota_in_any_kind_of_keyspace() {
+    let mut stage = Stage::new(3);
+    let mut keyspaces = Vec::new();
+    for (name, conflict) in [("app", Conflict::Siblings), ("last", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
+        let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ..USUAL });
+        for (key, operation) in [(0, Operation::Put { value: value() }), (1, Operation::CounterAdd { by: 1 })] {
+            stage.operate(0, keyspace, key, operation).unwrap();
+            stage.operate(0, keyspace, key, Operation::Delete).unwrap();
+        }
+        keyspaces.push(keyspace);
+    }
+    let cache = stage.create_as("cache", KeyspaceSpec { conflict: Conflict::Lww, ttl_s: Some(2), ..USUAL });
+    stage.operate(0, cache, 0, Operation::Put { value: value() }).unwrap();
+    keyspaces.push(cache);
+    let core = stage.create_as("core", CONSISTENT);
+    let put = || Change::Put { value: value(), condition: Condition::Always };
+    stage.decide(0, core, 0, put()).unwrap().unwrap();
+    stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
+
+    for name in ["app", "last", "docs", "cache", "core"] {
+        set(&mut stage, 0, name, Some(1));
+    }
+    stage.pause(60);
+    for info in stage.quotas(0, QuotaRequest::List) {
+        assert!(info.used_bytes == Some(0) && info.deleted_bytes > 0, "{info:?}");
+    }
+    for keyspace in keyspaces {
+        stage.operate(0, keyspace, 9, Operation::Put { value: value() }).unwrap();
+    }
+    stage.decide(0, core, 9, put()).unwrap().unwrap();
+}

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::quota::{QuotaTarget, Subtree};
+use shoal_protocol::quota::{QuotaTarget, Subtree, SubtreeBytes};
 use shoal_protocol::time::Instant;
 
 use super::SubtreeLimit;
+use super::throttle::DeletedKeys;
 
 #[derive(Debug, Default)]
 pub(super) struct UsageLedger {
@@ -29,7 +30,9 @@ pub(super) struct UsageLedger {
 struct SubtreeUse {
     target: QuotaTarget,
     limit: u64,
+    /// The live bytes.
     measured: Option<u64>,
+    deleted: DeletedKeys,
     measured_at: Instant,
     active_until: Instant,
     /// The bytes of recent writes at this node. Each measurement halves them.
@@ -73,8 +76,10 @@ impl UsageLedger {
         }
     }
 
-    pub(super) fn measured(&mut self, now: Instant, limit: &SubtreeLimit, bytes: u64) {
+    pub(super) fn measured(&mut self, now: Instant, limit: &SubtreeLimit, total: SubtreeBytes) {
         let Some(entry) = self.entry(limit, now) else { return };
+        let bytes = total.live;
+        entry.deleted.bytes = total.deleted;
         if entry.measured.is_some_and(|before| bytes < before) {
             entry.estimate.1 = now;
         }
@@ -84,8 +89,14 @@ impl UsageLedger {
         (entry.measured, entry.measured_at, entry.written) = (Some(bytes), now, entry.written / 2);
     }
 
-    pub(super) fn last_measured(&self, subtree: &Subtree) -> Option<u64> {
-        self.entries.get(subtree)?.measured
+    pub(super) fn last_measured(&self, subtree: &Subtree) -> Option<SubtreeBytes> {
+        let entry = self.entries.get(subtree)?;
+        Some(SubtreeBytes { live: entry.measured?, deleted: entry.deleted.bytes })
+    }
+
+    /// Returns the deleted keys of a subtree, if they are so many that it is throttled.
+    pub(super) fn throttled(&mut self, subtree: &Subtree) -> Option<&mut DeletedKeys> {
+        self.entries.get_mut(subtree).filter(|entry| entry.is_throttled()).map(|entry| &mut entry.deleted)
     }
 
     /// Gives each entry its new limit, and drops those that have none.
@@ -115,8 +126,9 @@ impl UsageLedger {
         due[..count].iter().map(|(.., subtree)| (*subtree).clone()).collect()
     }
 
-    /// Returns the bytes and the name of a quota's fullest subtree, and the number of those at the limit.
-    pub(super) fn summary(&self, keyspace: KeyspaceId, target: &QuotaTarget) -> (Option<(u64, Bytes)>, u64) {
+    /// Returns the bytes and the name of a quota's fullest subtree, the number of those at the limit, and the most deleted
+    /// bytes in one.
+    pub(super) fn summary(&self, keyspace: KeyspaceId, target: &QuotaTarget) -> (Option<(u64, Bytes)>, u64, u64) {
         let (name, count_max) = match target {
             QuotaTarget::One(name) => (name, 1),
             QuotaTarget::Each(prefix) => (prefix, usize::MAX),
@@ -127,7 +139,8 @@ impl UsageLedger {
         let fullest = own.clone().filter_map(|(subtree, entry)| Some((entry.measured?, &subtree.collection))).max();
         (
             fullest.map(|(bytes, name)| (bytes, name.clone())),
-            own.filter(|(_, entry)| entry.percent() >= 100).count() as u64,
+            own.clone().filter(|(_, entry)| entry.percent() >= 100).count() as u64,
+            own.map(|(_, entry)| entry.deleted.bytes).max().unwrap_or(0),
         )
     }
 
@@ -158,6 +171,7 @@ impl UsageLedger {
                 target: target.clone(),
                 limit: *bytes,
                 measured,
+                deleted: DeletedKeys::default(),
                 measured_at,
                 active_until,
                 written,
@@ -169,10 +183,12 @@ impl UsageLedger {
         self.entries.get_mut(subtree)
     }
 
-    /// Makes room for the new subtrees of the next second. The urgent and the fullest ones stay.
+    /// Makes room for the new subtrees of the next second. The urgent, the throttled and the fullest ones stay.
     fn evict(&mut self, now: Instant) {
         let Some(mut excess) = self.entries.len().checked_sub(ENTRIES_MAX / 2) else { return };
-        let worth = |entry: &SubtreeUse| (entry.is_single(), entry.is_urgent(now), entry.percent(), entry.active_until);
+        let worth = |entry: &SubtreeUse| {
+            (entry.is_single(), entry.is_urgent(now) || entry.is_throttled(), entry.percent(), entry.active_until)
+        };
         let mut all: Vec<_> = self.entries.values().map(worth).collect();
         let least = *all.select_nth_unstable(excess).1;
         self.entries.retain(|_, entry| {
@@ -188,6 +204,10 @@ impl SubtreeUse {
         matches!(self.target, QuotaTarget::One(_))
     }
 
+    fn is_throttled(&self) -> bool {
+        self.deleted.exceed_allowance(self.limit)
+    }
+
     fn percent(&self) -> u64 {
         self.measured.map_or(0, |bytes| bytes.saturating_mul(100).checked_div(self.limit).unwrap_or(100))
     }
@@ -201,7 +221,7 @@ impl SubtreeUse {
     fn is_due(&self, now: Instant) -> bool {
         let age = now.since(self.measured_at);
         // Expiry, repair and tombstone GC change the use without a write.
-        let is_watched = self.is_single() || self.percent() >= 50;
+        let is_watched = self.is_single() || self.percent() >= 50 || self.is_throttled();
         self.measured.is_none()
             || self.is_urgent(now) && age >= ACTIVE_FOR / 10
             || self.measured_at < self.active_until && age >= ACTIVE_FOR / 2

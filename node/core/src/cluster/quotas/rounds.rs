@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition, ReplicationClass};
-use shoal_protocol::quota::{Subtree, UsageRequest};
+use shoal_protocol::quota::{Subtree, SubtreeBytes, UsageRequest};
 use shoal_protocol::time::Instant;
 
 use super::Quotas;
@@ -18,7 +18,7 @@ pub(crate) struct UsageRounds {
     pub(crate) number: u64,
     began: Instant,
     /// The sums of the last round. They are totals once it has ended.
-    sums: Vec<(Subtree, u64)>,
+    sums: Vec<(Subtree, SubtreeBytes)>,
     /// The nodes that have yet to respond.
     waiting: BTreeSet<NodeId>,
     is_partial: bool,
@@ -66,18 +66,18 @@ impl UsageRounds {
             }
         }
         if !self.waiting.is_empty() {
-            self.sums = request.subtrees.into_iter().map(|subtree| (subtree, 0)).collect();
+            self.sums = request.subtrees.into_iter().map(|subtree| (subtree, SubtreeBytes::default())).collect();
         }
         requests
     }
 
     /// Takes a node's bytes in the last round; `None` if it has failed.
-    pub(crate) fn on_response(&mut self, now: Instant, quotas: &Quotas, from: NodeId, bytes: Option<&[u64]>) {
+    pub(crate) fn on_response(&mut self, now: Instant, quotas: &Quotas, from: NodeId, bytes: Option<&[SubtreeBytes]>) {
         if !self.waiting.remove(&from) {
             return;
         }
         for ((_, sum), part) in self.sums.iter_mut().zip(bytes.unwrap_or_default()) {
-            *sum = sum.saturating_add(*part);
+            *sum = sum.plus(*part);
         }
         if bytes.is_none() {
             self.failed.insert(from, self.number);
@@ -92,7 +92,8 @@ impl UsageRounds {
         if self.is_partial {
             let mut sums = std::mem::take(&mut self.sums);
             for (subtree, sum) in &mut sums {
-                *sum = quotas.ledger().last_measured(subtree).unwrap_or(0).max(*sum);
+                let last = quotas.ledger().last_measured(subtree).unwrap_or_default();
+                *sum = SubtreeBytes { live: sum.live.max(last.live), deleted: sum.deleted.max(last.deleted) };
             }
             quotas.note_totals(now, &sums);
         } else {

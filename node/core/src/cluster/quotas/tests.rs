@@ -24,6 +24,10 @@ fn subtree(collection: &str) -> Subtree {
     Subtree { keyspace: APP, collection: collection.to_owned().into() }
 }
 
+const fn live(live: u64) -> SubtreeBytes {
+    SubtreeBytes { live, deleted: 0 }
+}
+
 fn place(collection: &str) -> Place {
     Place { keyspace: APP, collection: subtree(collection).collection, key: "k".into() }
 }
@@ -54,7 +58,7 @@ fn a_full_quota_admits_repetitions_and_deletes_and_bounds_the_rest() {
     let (quotas, absent) = (quotas(&[("app/c", 10_000)]), Object::default());
     let stored = write(1, 100, &absent);
     let admitted = |used| {
-        quotas.note_totals(NOW, &[(subtree("c"), used)]);
+        quotas.note_totals(NOW, &[(subtree("c"), live(used))]);
         let [larger, smaller, delete] = [200, 50, 0].map(|bytes| write(2, bytes, &stored));
         let cases =
             [(&stored, &larger), (&stored, &smaller), (&absent, &delete), (&stored, &delete), (&stored, &stored)];
@@ -73,7 +77,7 @@ fn far_above_a_quota_a_delete_cannot_leave_much_more_than_it_removes() {
         let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         merge(&seen, &bind(&Operation::Replace { value: Value::json("1".repeat(2)) }, &mint, &absent).unwrap())
     });
-    quotas.note_totals(NOW, &[(subtree("c"), 10_000 + FAR_BYTES_MIN)]);
+    quotas.note_totals(NOW, &[(subtree("c"), live(10_000 + FAR_BYTES_MIN))]);
     let admitted = [&stored, &invented].map(|seen| quotas.admit(NOW, &key(), &stored, &write(2, 0, seen)).is_ok());
     assert_eq!(admitted, [true, false]);
 }
@@ -86,7 +90,7 @@ fn new_rows_count_before_they_are_measured_and_nothing_counts_twice() {
         (0..count).filter(|_| quotas.admit(NOW, &key(), current, delta).is_ok()).count()
     };
     assert_eq!([admitted(100, &row, &write(2, 1_001, &row)), admitted(6, &absent, &row)], [100, 6]);
-    quotas.note_totals(NOW, &[(subtree("c"), 6_300)]);
+    quotas.note_totals(NOW, &[(subtree("c"), live(6_300))]);
     assert_eq!(admitted(100, &absent, &row), 4);
     quotas.note_merged(NOW, &key(), &write(2, 0, &row));
     assert_eq!(admitted(1, &absent, &row), 1);
@@ -95,7 +99,7 @@ fn new_rows_count_before_they_are_measured_and_nothing_counts_twice() {
 #[test]
 fn a_flood_of_collections_neither_displaces_a_full_one_nor_delays_a_growing_one() {
     let quotas = quotas(&[("app/*", 1 << 30)]);
-    quotas.note_totals(NOW, &[(subtree("full"), 1 << 30)]);
+    quotas.note_totals(NOW, &[(subtree("full"), live(1 << 30))]);
     quotas.admit_unread(NOW, &place("growing"), 1 << 27, true).unwrap();
     (0..2 * ledger::ENTRIES_MAX).for_each(|user| quotas.admit_unread(NOW, &place(&user.to_string()), 9, true).unwrap());
 
@@ -109,11 +113,48 @@ fn a_flood_of_collections_neither_displaces_a_full_one_nor_delays_a_growing_one(
 fn a_round_that_misses_a_node_lowers_no_use_and_the_next_one_asks_another() {
     let (quotas, mut rounds, alive) =
         (quotas(&[("app", 100)]), UsageRounds::default(), BTreeSet::from([NodeId(1), NodeId(2)]));
-    quotas.note_totals(NOW, &[(subtree(""), 100)]);
-    for (seconds, node, response, used) in [(5, NodeId(1), None, 100), (10, NodeId(2), Some(&[7][..]), 7)] {
+    quotas.note_totals(NOW, &[(subtree(""), live(100))]);
+    for (seconds, node, response, used) in [(5, NodeId(1), None, 100), (10, NodeId(2), Some(&[live(7)][..]), 7)] {
         let now = Instant(seconds * 1_000_000);
         assert!(rounds.begin(now, &quotas, &alive, |_| vec![NodeId(1), NodeId(2)]).into_keys().eq([node]));
         rounds.on_response(now, &quotas, node, response);
         assert_eq!(quotas.report()[0].used_bytes, Some(used));
     }
+}
+
+#[test]
+fn deleted_keys_count_neither_before_nor_after_their_measurement() {
+    let (quotas, absent) = (quotas(&[("app/c", 1_000)]), Object::default());
+    quotas.note_totals(NOW, &[(subtree("c"), SubtreeBytes { live: 0, deleted: throttle::ALLOWANCE_BYTES_MIN })]);
+    let row = write(1, 1, &absent);
+    let delete = write(2, 0, &row);
+    for _ in 0..2_000 {
+        for (current, delta) in [(&absent, &row), (&row, &delete), (&absent, &delete)] {
+            quotas.admit(NOW, &key(), current, delta).unwrap();
+        }
+    }
+    let info = quotas.report().remove(0);
+    assert_eq!((info.used_bytes, info.deleted_bytes), (Some(0), throttle::ALLOWANCE_BYTES_MIN));
+}
+
+#[test]
+fn beyond_their_allowance_deleted_keys_only_delay_new_ones() {
+    let (quotas, absent) = (quotas(&[("app/c", 10 << 20)]), Object::default());
+    quotas.note_totals(NOW, &[(subtree("c"), SubtreeBytes { live: 0, deleted: u64::MAX })]);
+    let row = write(1, 1_000, &absent);
+    let admitted_count = (0..5_000).take_while(|_| quotas.admit(NOW, &key(), &absent, &row).is_ok()).count();
+    assert!((500..5_000).contains(&admitted_count), "{admitted_count}");
+
+    let [larger, delete] = [2_000, 0].map(|bytes| write(2, bytes, &row));
+    let cases = [(&row, &row), (&row, &larger), (&row, &delete), (&absent, &delete)];
+    assert_eq!(
+        cases.map(|(current, delta)| quotas.admit(NOW, &key(), current, delta).is_ok()),
+        [true, true, true, false]
+    );
+    assert_eq!(["c", "d"].map(|name| quotas.throttle_new_row(NOW, &place(name), 0).is_ok()), [false, true]);
+
+    let error = quotas.admit(NOW, &key(), &absent, &row).unwrap_err();
+    let wait_ms = u64::from(error.retry_after_ms().unwrap());
+    assert!(error.is_retryable() && wait_ms < 1_000, "{error:?}");
+    quotas.admit(Instant(NOW.0 + 1_000 * wait_ms), &key(), &absent, &row).unwrap();
 }

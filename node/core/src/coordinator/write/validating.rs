@@ -37,13 +37,11 @@ impl Write {
             && self.fallbacks.left() > 0
             && !self.is_unfit
         {
+            let (quotas, now) = (cx.around.quotas, cx.around.now.instant);
             if !self.is_restore
-                && let Err(error) = cx.around.quotas.admit_unread(
-                    cx.around.now.instant,
-                    &self.place,
-                    delta.len(),
-                    brings_content(delta),
-                )
+                && let Err(error) = quotas
+                    .admit_unread(now, &self.place, delta.len(), brings_content(delta))
+                    .and_then(|()| quotas.throttle_new_row(now, &self.place, delta.len()))
             {
                 return self.respond(Err(if self.may_apply() { self.outcome_unknown() } else { error }));
             }

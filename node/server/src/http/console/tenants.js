@@ -60,9 +60,10 @@ function showQuotas({ quotas }) {
   return table(['Scope', 'Used', 'Limit', 'State'], quotas.map(quotaRow));
 }
 
-function quotaRow({ scope, limit_bytes: limit, used_bytes: used, fullest, exceeded }) {
+function quotaRow({ scope, limit_bytes: limit, used_bytes: used, deleted_bytes: deleted, fullest, exceeded }) {
   if (used === null) return [scope, faint('not measured yet'), bytes(limit), faint('–')];
   const bar = make('span', { class: 'bar' }, make('i', { style: `width: ${Math.min(100, (100 * used) / limit)}%` }));
   const state = exceeded > 0 ? badge(fullest ? `${number(exceeded)} full` : 'full', 'bad') : badge('within the limit', 'good');
-  return [scope, [bar, bytes(used), fullest && faint(` in ${fullest}, the fullest`)], bytes(limit), state];
+  const uncharged = deleted ? faint(` (${bytes(deleted)} of deleted keys do not count)`) : null;
+  return [scope, [bar, bytes(used), fullest && faint(` in ${fullest}, the fullest`), uncharged], bytes(limit), state];
 }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use shoal_protocol::client::row_end;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::quota;
 
 use crate::effect::StoreFailure;
 use crate::key::RowKey;
@@ -180,7 +181,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
             && let Ok(object) = Object::decode(&bytes)
         {
             return Ok(Self {
-                before: Totals::of_row(key, objects.digest_of(key, &row, &bytes), bytes.len(), row.partial),
+                before: Totals::of_row(key, objects.digest_of(key, &row, &bytes), row.size, row.partial),
                 facts: Some(RowFacts::of(key, row.size, Some(&object), row.ends_at)),
                 entries: indexes.entries(key, Some(&object).filter(|_| !row.partial)),
                 stored: Some(bytes),
@@ -229,8 +230,10 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let ttl_max_s = rules.lww.ttl_max_s(key.keyspace());
         // The unreadable part of a row may have a later value.
         let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
-        let (value, size) = objects.put(key, &NewRow { lsn, digest, object: bytes, partial, ends_at }, self.value)?;
-        let totals = [before, Totals::of_row(key, digest, bytes.len(), partial)];
+        let is_deleted = quota::is_deleted(&self.object, key.keyspace());
+        let new = NewRow { lsn, digest, object: bytes, partial, is_deleted, ends_at };
+        let (value, size) = objects.put(key, &new, self.value)?;
+        let totals = [before, Totals::of_row(key, digest, size, partial)];
         let facts = RowFacts::of(key, size, Some(&self.object), ends_at);
         let change = RowChange { key, lsn, facts_before, facts };
         let entries = self.indexes.entries(key, Some(&self.object).filter(|_| !partial));

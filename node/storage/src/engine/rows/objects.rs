@@ -54,6 +54,7 @@ pub(super) struct NewRow<'a> {
     /// Canonical bytes.
     pub(super) object: &'a [u8],
     pub(super) partial: bool,
+    pub(super) is_deleted: bool,
     pub(super) ends_at: Option<WallTime>,
 }
 
@@ -132,7 +133,7 @@ impl<'txn> Objects<Bytes<'txn>> {
         new: &NewRow<'_>,
         old: Option<&[u8]>,
     ) -> Result<(Vec<u8>, RowSize), StoreFailure> {
-        let NewRow { lsn, digest, object, partial, ends_at } = *new;
+        let NewRow { lsn, digest, object, partial, is_deleted, ends_at } = *new;
         let compressed = self.codec.compress(&self.dictionaries, key, object)?;
         let (key, bytes) = (key.as_bytes(), compressed.as_deref().unwrap_or(object));
         old.map_or(Ok(()), |old| self.remove(key, old))?;
@@ -144,7 +145,7 @@ impl<'txn> Objects<Bytes<'txn>> {
         let (pieces, tail) = bytes.split_at(pieces_bytes);
 
         let packed = Packed { is_compressed: compressed.is_some(), pieces_bytes, pieces_sum: xxh3_64(pieces), tail };
-        let size = RowSize { stored: 0, plain: object.len() };
+        let size = RowSize { stored: 0, plain: object.len(), is_deleted };
         let value = Row { lsn, partial, ends_at, size, digest: is_long.then_some(digest), packed }.encode(key);
         let stored = value.len() + pieces_bytes;
         Ok((value, RowSize { stored, ..size }))

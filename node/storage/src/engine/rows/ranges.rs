@@ -183,7 +183,7 @@ impl<'a> RangeRow<'a> {
     pub(super) fn read(objects: &Objects<impl ReadPairs>, key: RowKey, value: &'a [u8]) -> Result<Self, StoreFailure> {
         let content = objects.read(&key, value)?;
         let totals = content.as_ref().map_or(Totals::UNREADABLE, |(row, object)| {
-            Totals::of_row(&key, objects.digest_of(&key, row, object), object.len(), row.partial)
+            Totals::of_row(&key, objects.digest_of(&key, row, object), row.size, row.partial)
         });
         Ok(Self { key, value, content, totals })
     }

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition};
-use shoal_protocol::quota::{SEPARATORS, Subtree};
+use shoal_protocol::object::Digest;
+use shoal_protocol::quota::{SEPARATORS, Subtree, SubtreeBytes};
 
-use super::ranges::{Level, rows_within};
+use super::ranges::{Level, Totals, rows_within};
 use super::snapshot::Snapshot;
 use super::{FilesReader, row_counts};
 use crate::effect::StoreFailure;
@@ -27,7 +28,7 @@ impl FilesReader {
                     let Some((partition, index)) = left.pop() else { break };
                     let (subtree, sum) = &mut sums[index];
                     let bytes = self.read(partition, |file| file.subtree_bytes(partition, subtree, &mut work))?;
-                    *sum = sum.saturating_add(bytes);
+                    *sum = sum.plus(bytes);
                 }
                 UsageTask::Search(search) => {
                     let Some(&(partition, ..)) = search.left.last() else { break };
@@ -45,24 +46,27 @@ impl Snapshot {
         partition: Partition,
         subtree: &Subtree,
         work: &mut usize,
-    ) -> Result<u64, StoreFailure> {
-        let (Subtree { keyspace, collection }, mut bytes) = (subtree, 0);
+    ) -> Result<SubtreeBytes, StoreFailure> {
+        let (Subtree { keyspace, collection }, mut has_rows) = (subtree, false);
         *work += 1;
         let key = row_counts::row_counts_key(partition, *keyspace);
-        row_counts::read(&self.row_counts, &key, |_, _, counts| bytes = counts.plain_bytes)?;
-        if collection.is_empty() || bytes == 0 {
-            return Ok(bytes);
+        row_counts::read(&self.row_counts, &key, |_, _, _| has_rows = true)?;
+        if !has_rows {
+            return Ok(SubtreeBytes::default());
+        }
+        if collection.is_empty() {
+            return self.span_bytes(partition, &span_of(&keyspace.0.to_be_bytes()), work);
         }
 
         let own = collection_prefix(*keyspace, collection);
         let name = &own[..own.len() - 2];
         // Most partitions have nothing of a subtree.
-        if self.row_bytes(partition, &span_of(name), 0, work)? == Some(0) {
-            return Ok(0);
+        if self.row_bytes(partition, &span_of(name), 0, work)?.is_some() {
+            return Ok(SubtreeBytes::default());
         }
-        bytes = self.span_bytes(partition, &span_of(&own), work)?;
+        let mut bytes = self.span_bytes(partition, &span_of(&own), work)?;
         for separator in SEPARATORS {
-            bytes = bytes.saturating_add(self.span_bytes(partition, &span_of(&[name, &[separator]].concat()), work)?);
+            bytes = bytes.plus(self.span_bytes(partition, &span_of(&[name, &[separator]].concat()), work)?);
         }
         Ok(bytes)
     }
@@ -83,32 +87,38 @@ impl Snapshot {
         };
 
         let span = span_of(&collection_prefix(keyspace, &collection));
-        if self.span_bytes(partition, &span, work)? >= bytes_min {
+        if self.span_bytes(partition, &span, work)?.live >= bytes_min {
             search.found.push(Subtree { keyspace, collection });
         }
         search.from = span.to.unwrap_or_default();
         Ok(())
     }
 
-    fn span_bytes(&self, partition: Partition, span: &KeySpan, work: &mut usize) -> Result<u64, StoreFailure> {
+    fn span_bytes(&self, partition: Partition, span: &KeySpan, work: &mut usize) -> Result<SubtreeBytes, StoreFailure> {
         if let Some(bytes) = self.row_bytes(partition, span, FEW_ROWS, work)? {
             return Ok(bytes);
         }
         let before = self.bytes_before(partition, Some(span.from.clone()), work)?;
-        Ok(self.bytes_before(partition, span.to.clone(), work)?.saturating_sub(before))
+        let SubtreeBytes { live, deleted } = self.bytes_before(partition, span.to.clone(), work)?;
+        Ok(SubtreeBytes { live: live.saturating_sub(before.live), deleted: deleted.saturating_sub(before.deleted) })
     }
 
-    fn bytes_before(&self, partition: Partition, to: Option<Bytes>, work: &mut usize) -> Result<u64, StoreFailure> {
-        let (mut rest, mut bytes) = (KeySpan { from: Bytes::new(), to }, 0u64);
+    fn bytes_before(
+        &self,
+        partition: Partition,
+        to: Option<Bytes>,
+        work: &mut usize,
+    ) -> Result<SubtreeBytes, StoreFailure> {
+        let (mut rest, mut bytes) = (KeySpan { from: Bytes::new(), to }, SubtreeBytes::default());
         for number in (1..self.root(partition)?.level).rev() {
             let (mut ranges, _) = Level { partition, number }.within(&self.ranges, &rest)?;
             *work += SEEK_WORK + ranges.len();
             let Some((from, _)) = ranges.pop() else { break };
             rest.from = from;
-            bytes = ranges.iter().fold(bytes, |sum, (_, range)| sum.saturating_add(range.totals.bytes));
+            bytes = ranges.iter().fold(bytes, |sum, (_, range)| sum.plus(bytes_of(range.totals)));
         }
         // Only a damaged range has so many rows.
-        Ok(bytes.saturating_add(self.row_bytes(partition, &rest, STEP_WORK, work)?.unwrap_or(0)))
+        Ok(bytes.plus(self.row_bytes(partition, &rest, STEP_WORK, work)?.unwrap_or_default()))
     }
 
     /// Adds up the sizes in the headers of a span's rows; `None` if there are more than `rows_max`.
@@ -118,16 +128,21 @@ impl Snapshot {
         span: &KeySpan,
         rows_max: usize,
         work: &mut usize,
-    ) -> Result<Option<u64>, StoreFailure> {
-        let (mut count, mut bytes) = (0, 0);
+    ) -> Result<Option<SubtreeBytes>, StoreFailure> {
+        let (mut count, mut bytes) = (0, SubtreeBytes::default());
         rows_within(&self.rows, partition, span, |key, value| {
             count += 1;
-            bytes += key.as_bytes().len() + RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value).plain;
+            let size = RowSize::of(Row::decode(key.as_bytes(), value).as_ref(), value);
+            bytes = bytes.plus(bytes_of(Totals::of_row(&key, Digest(0), size, false)));
             Ok(count <= rows_max)
         })?;
         *work += SEEK_WORK + count;
-        Ok((count <= rows_max).then_some(bytes as u64))
+        Ok((count <= rows_max).then_some(bytes))
     }
+}
+
+const fn bytes_of(totals: Totals) -> SubtreeBytes {
+    SubtreeBytes { live: totals.bytes.saturating_sub(totals.deleted_bytes), deleted: totals.deleted_bytes }
 }
 
 /// Returns the prefix of the positions in a collection. Its last two bytes close the name.

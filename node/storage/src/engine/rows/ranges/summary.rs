@@ -7,7 +7,7 @@ use rs_merkle::{Hasher, PartialTree};
 use shoal_protocol::object::{Digest, DigestKey};
 
 use crate::key::RowKey;
-use crate::row::{SealedKind, seal, unseal};
+use crate::row::{RowSize, SealedKind, seal, unseal};
 use crate::tree::{Fanout, ROOT_LEVEL};
 
 /// The numbers that add up over rows. They wrap around, so those of a damaged table are wrong and cause no panic.
@@ -17,6 +17,8 @@ pub(crate) struct Totals {
     pub(crate) sum: u128,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
+    /// The part of `bytes` in rows of which reads show nothing.
+    pub(crate) deleted_bytes: u64,
     /// Rows that are unreadable, or replaced an unreadable one.
     pub(crate) damaged: u64,
 }
@@ -31,10 +33,12 @@ pub(crate) struct Summary {
 }
 
 impl Totals {
-    pub(crate) const UNREADABLE: Self = Self { sum: 0, rows: 1, bytes: 0, damaged: 1 };
+    pub(crate) const UNREADABLE: Self = Self { sum: 0, rows: 1, bytes: 0, deleted_bytes: 0, damaged: 1 };
 
-    pub(crate) fn of_row(key: &RowKey, digest: Digest, object_bytes: usize, is_partial: bool) -> Self {
-        Self { sum: digest.0, rows: 1, bytes: (key.as_bytes().len() + object_bytes) as u64, damaged: is_partial.into() }
+    pub(crate) fn of_row(key: &RowKey, digest: Digest, size: RowSize, is_partial: bool) -> Self {
+        let bytes = (key.as_bytes().len() + size.plain) as u64;
+        let deleted_bytes = if size.is_deleted { bytes } else { 0 };
+        Self { sum: digest.0, rows: 1, bytes, deleted_bytes, damaged: is_partial.into() }
     }
 
     pub(crate) const fn plus(self, other: Self) -> Self {
@@ -42,6 +46,7 @@ impl Totals {
             sum: self.sum.wrapping_add(other.sum),
             rows: self.rows.wrapping_add(other.rows),
             bytes: self.bytes.wrapping_add(other.bytes),
+            deleted_bytes: self.deleted_bytes.wrapping_add(other.deleted_bytes),
             damaged: self.damaged.wrapping_add(other.damaged),
         }
     }
@@ -51,6 +56,7 @@ impl Totals {
             sum: self.sum.wrapping_sub(other.sum),
             rows: self.rows.wrapping_sub(other.rows),
             bytes: self.bytes.wrapping_sub(other.bytes),
+            deleted_bytes: self.deleted_bytes.wrapping_sub(other.deleted_bytes),
             damaged: self.damaged.wrapping_sub(other.damaged),
         }
     }
@@ -87,8 +93,9 @@ impl Summary {
     }
 
     pub(super) fn encode(&self, key: &[u8]) -> Vec<u8> {
-        let Totals { sum, rows, bytes, damaged } = self.totals;
-        let (counts, root) = ([rows, bytes, damaged].map(u64::to_be_bytes), self.root.map(u128::to_be_bytes));
+        let Totals { sum, rows, bytes, deleted_bytes, damaged } = self.totals;
+        let (counts, root) =
+            ([rows, bytes, deleted_bytes, damaged].map(u64::to_be_bytes), self.root.map(u128::to_be_bytes));
         let body: [&[u8]; 4] =
             [&[self.rank], &sum.to_be_bytes(), counts.as_flattened(), root.as_slice().as_flattened()];
         seal(SealedKind::Range, key, &body)
@@ -97,10 +104,14 @@ impl Summary {
     pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
         let (&rank, body) = unseal(SealedKind::Range, key, sealed)?.split_first()?;
         let (sum, body) = body.split_first_chunk()?;
-        let (counts, root) = body.as_chunks::<8>().0.split_first_chunk::<3>()?;
-        let [rows, bytes, damaged] = counts.map(u64::from_be_bytes);
+        let (counts, root) = body.as_chunks::<8>().0.split_first_chunk::<4>()?;
+        let [rows, bytes, deleted_bytes, damaged] = counts.map(u64::from_be_bytes);
         let root = root.as_flattened().try_into().ok().map(u128::from_be_bytes);
-        Some(Self { totals: Totals { sum: u128::from_be_bytes(*sum), rows, bytes, damaged }, root, rank })
+        Some(Self {
+            totals: Totals { sum: u128::from_be_bytes(*sum), rows, bytes, deleted_bytes, damaged },
+            root,
+            rank,
+        })
     }
 }
 

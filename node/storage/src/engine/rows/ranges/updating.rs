@@ -365,7 +365,7 @@ impl RowsCheck<'_> {
         let totals = match Row::decode(key.as_bytes(), value).filter(|_| !self.is_thorough) {
             Some(row) => {
                 let digest = tables.objects.digest(key, &row)?;
-                digest.map_or(Totals::UNREADABLE, |digest| Totals::of_row(key, digest, row.size.plain, row.partial))
+                digest.map_or(Totals::UNREADABLE, |digest| Totals::of_row(key, digest, row.size, row.partial))
             }
             None => RangeRow::read(&tables.objects, key.clone(), value)?.totals,
         };
