@@ -17,8 +17,10 @@ pub(crate) mod fuzzing;
 mod input;
 mod ledger;
 mod lines;
+mod merged;
 mod plan;
 mod preview;
+mod refusal;
 mod survey;
 
 use std::cell::RefCell;
@@ -43,13 +45,13 @@ use crate::terminal::failure::{CONFIG, Failure, IMPORT};
 use crate::terminal::output::{Output, note, plural};
 use crate::terminal::progress;
 use apply::Applier;
-pub(crate) use apply::may_pass;
 use chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
 use formats::{FormatOptions, LineForm};
 use input::Input;
 use ledger::{ImportProgress, Ledger};
 use lines::Lines;
 use plan::{Counters, ValuesAs};
+pub(crate) use refusal::may_pass;
 use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
@@ -132,6 +134,7 @@ pub(crate) async fn run(mut args: Args, connect: &Connect, out: &mut Output) -> 
     import.collection = args.collection.clone().map(Bytes::from);
     import.applier.without_expiry = args.without_expiry;
     import.applier.counters = if args.documents { Counters::Set } else { Counters::Add };
+    import.applier.has_records = args.input.columns.keys.is_empty();
     import.is_strict = args.strict;
     import.applier.values = if args.documents {
         ValuesAs::Documents
@@ -247,19 +250,15 @@ impl<'a> Import<'a> {
         })
     }
 
-    /// Takes whatever a backup can hold: lines of any length, objects beyond the limits, and keys with several types.
+    /// Takes whatever a backup can hold: lines of any length, and all records that the cluster refuses from other clients.
     pub(crate) fn restore(&mut self, saved_at: WallTime, without_expiry: bool) {
         self.applier.saved_at = saved_at;
-        self.applier.restoring = Some(Default::default());
+        self.applier.is_restore = true;
         self.applier.without_expiry = without_expiry;
     }
 
-    const fn is_restore(&self) -> bool {
-        self.applier.restoring.is_some()
-    }
-
     fn lines<R: Read>(&self, bytes: R) -> Lines<R> {
-        if self.is_restore() { Lines::unlimited(bytes) } else { Lines::new(bytes) }
+        if self.applier.is_restore { Lines::unlimited(bytes) } else { Lines::new(bytes) }
     }
 
     /// Sets existing counters to the record's value instead of adding it.
@@ -337,24 +336,22 @@ impl<'a> Import<'a> {
         let mut bytes = 0;
 
         loop {
-            // A restore looks one line ahead, which may have another type of the last key.
+            // A full chunk looks one line ahead, which may have another type of the last key.
             let is_full = chunk.lines.len() + chunk.outcomes.len() >= CHUNK_LINES || bytes >= CHUNK_BYTES;
-            if is_full && !self.is_restore() {
-                break;
-            }
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
-            let record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
-            match (record, chunk.lines.last_mut().filter(|_| self.is_restore())) {
-                (Ok((Some(record), _)), Some(last))
-                    if (&record.collection, &record.key) == (&last.record.collection, &last.record.key) =>
-                {
+            let mut record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
+            if let Ok((Some(record), _)) = &mut record
+                && record.collection.is_none()
+            {
+                record.collection.clone_from(&self.collection);
+            }
+            match (record, chunk.lines.last_mut()) {
+                (Ok((Some(record), _)), Some(last)) if last.continues_in(line.number, &record) => {
                     last.add_type(line.number, record);
+                    last.counters = self.applier.counters_of(&last.record);
                 }
-                (Ok((Some(mut record), hash)), _) => {
-                    if record.collection.is_none() {
-                        record.collection.clone_from(&self.collection);
-                    }
+                (Ok((Some(record), hash)), _) => {
                     let key = (record.collection.clone().unwrap_or_default(), record.key.clone());
                     if is_full || !chunk.keys.insert(key) {
                         lines.put_back();
@@ -370,6 +367,9 @@ impl<'a> Import<'a> {
                 (Err(reason), _) => chunk.outcomes.push((line.number, Err(reason))),
             }
             chunk.end = lines.progress();
+            if chunk.outcomes.len() >= CHUNK_LINES {
+                break;
+            }
         }
         Ok(chunk)
     }

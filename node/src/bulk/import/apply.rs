@@ -3,9 +3,10 @@
 //!
 //! Lines that may succeed later are retried, starting with the read: writes that were applied in the meantime
 //! are then visible and not repeated. Counter operations are repeated byte for byte.
-//! A restore sends the records that the cluster refuses a second time, with a client that can exceed the limits.
+//! A client that can exceed the limits writes what only merges can make, and in a restore all that the cluster refuses.
 
 use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 use std::time::Duration;
 
@@ -15,16 +16,18 @@ use shoal_client::{Batch, BatchResponse, BoundOperation, Client, Error, Key, Key
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
-use shoal_protocol::error::{Quota, RequestError};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation, View};
-use shoal_protocol::time::{Instant, Now, WallTime};
+use shoal_protocol::time::{Hlc, Instant, Now, WallTime};
 use shoal_server::json::record::JsonRecord;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::sleep;
 
 use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine, rounds};
 use super::ledger::{CountId, Counted, ImportProgress, Ledger};
+use super::merged::{exceeds_alone, has_several_types};
 use super::plan::{Counters, ImportStep, ValuesAs, is_blind, steps};
+use super::refusal::{Tried, coded, is_forbidden, is_the_lines, may_pass, note_error};
 use super::{RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure};
@@ -41,8 +44,11 @@ pub(super) struct Applier<'a> {
     pub(super) without_expiry: bool,
     /// When the backup began. Values that had expired by then are from earlier backups, and may have been deleted.
     pub(super) saved_at: WallTime,
-    /// Only in a restore: the client that can exceed the limits, once a record has needed it.
-    pub(super) restoring: Option<OnceCell<Client>>,
+    pub(super) is_restore: bool,
+    /// Whether the input has the format of an export, and is not made of a user's rows.
+    pub(super) has_records: bool,
+    /// The client that can exceed the limits, once a record has needed it.
+    restoring: OnceCell<Client>,
     ledger: RefCell<Ledger>,
     /// The session for counter operations; nothing else uses it.
     counting: RefCell<Option<Session>>,
@@ -57,15 +63,18 @@ struct PendingLine {
     place: Place,
     /// Whether the key is written without reading it first.
     is_blind: bool,
+    /// Whether the record was refused as larger than one client can make a key.
+    is_beyond: bool,
+    /// Whether only the last of several types is written.
+    omits_hidden: bool,
 }
 
-/// The result of one attempt at a line.
-enum Tried {
-    Done(LineEffect),
-    /// The line itself is wrong; retrying would not help.
-    Bad(String),
-    /// A later attempt may succeed.
-    Again(Error),
+/// A counter operation of the line at position `at`, which gets a date later than `after`.
+struct CountStep<'a> {
+    at: usize,
+    id: CountId,
+    step: ImportStep<'a>,
+    after: Hlc,
 }
 
 impl<'a> Applier<'a> {
@@ -79,7 +88,9 @@ impl<'a> Applier<'a> {
             condition: Condition::Always,
             without_expiry: false,
             saved_at: WallTime(0),
-            restoring: None,
+            is_restore: false,
+            has_records: true,
+            restoring: OnceCell::new(),
             ledger: RefCell::new(ledger),
             counting: RefCell::new(None),
             renewing: Mutex::default(),
@@ -93,7 +104,7 @@ impl<'a> Applier<'a> {
 
     /// Returns the effect of a record on counters. An import that replaces values also sets the numbers of documents.
     pub(super) fn counters_of(&self, record: &JsonRecord) -> Counters {
-        let replaces = self.restoring.is_none() && self.values == ValuesAs::Replacements;
+        let replaces = !self.is_restore && self.values == ValuesAs::Replacements;
         if replaces && record.lifetime.is_some() { Counters::Set } else { self.counters }
     }
 
@@ -104,25 +115,50 @@ impl<'a> Applier<'a> {
     pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
         let mut outcomes = chunk.outcomes;
         let open = self.open(chunk.lines, &mut outcomes);
-        let mut refused = self.write(&self.client, open, &mut outcomes).await?;
+        let (mut unchecked, open): (Vec<_>, Vec<_>) =
+            open.into_iter().partition(|open| has_several_types(&open.line.record.view));
 
-        if let Some(restoring) = self.restoring.as_ref().filter(|_| !refused.is_empty()) {
-            let client = restoring.get_or_try_init(|| self.connect.open_restoring()).await?;
-            let mut open: Vec<_> =
-                refused.into_iter().map(|(open, _)| PendingLine { is_blind: false, offline: None, ..open }).collect();
-            // Stores rely on `ttl_max`, so no client can exceed it.
-            if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s {
-                let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));
-                open.iter_mut().for_each(|open| expiry::shorten(&mut open.line.record.view, end));
+        for (open, why) in self.write(&self.client, open, &mut outcomes).await? {
+            if self.is_restore || open.is_beyond {
+                unchecked.push(PendingLine { is_blind: false, ..open });
+            } else {
+                outcomes.extend(open.line.outcomes(Err(why)));
             }
-            refused = self.write(client, open, &mut outcomes).await?;
         }
-
-        for (open, why) in refused {
-            outcomes.extend(open.line.outcomes(Err(why)));
+        if !unchecked.is_empty() {
+            self.write_unchecked(unchecked, &mut outcomes).await?;
         }
         outcomes.sort_by_key(|(number, _)| *number);
         Ok((chunk.end, outcomes))
+    }
+
+    /// Writes lines without the checks of types and limits. A caller that may not do so gets what reads show, and an error.
+    async fn write_unchecked(
+        &self,
+        mut open: Vec<PendingLine>,
+        outcomes: &mut Vec<LineOutcome>,
+    ) -> Result<(), Failure> {
+        let client = self.restoring.get_or_try_init(|| self.connect.open_restoring()).await?;
+        // Stores rely on `ttl_max`, so no client can exceed it.
+        if let Some(ttl_max_s) = self.keyspace.info().spec.ttl_max_s {
+            let end = WallTime(client.time().0 + 1_000 * u64::from(ttl_max_s));
+            open.iter_mut().for_each(|open| expiry::shorten(&mut open.line.record.view, end));
+        }
+
+        let mut shown = Vec::new();
+        for (open, why) in self.write(client, open, outcomes).await? {
+            if is_forbidden(&why) && has_several_types(&open.line.record.view) {
+                shown.push(PendingLine { omits_hidden: true, ..open });
+            } else if is_forbidden(&why) && open.is_beyond {
+                outcomes.extend(open.line.outcomes(Err(BEYOND_LIMITS.to_owned())));
+            } else {
+                outcomes.extend(open.line.outcomes(Err(why)));
+            }
+        }
+        for (open, why) in self.write(&self.client, shown, outcomes).await? {
+            outcomes.extend(open.line.outcomes(Err(why)));
+        }
+        Ok(())
     }
 
     /// Tries lines until each has an outcome or is refused. Returns the refused ones, each with the reason.
@@ -145,6 +181,7 @@ impl<'a> Applier<'a> {
                 match tried {
                     Tried::Done(effect) => outcomes.extend(open.line.outcomes(Ok(effect))),
                     Tried::Bad(why) => refused.push((open, why)),
+                    Tried::Beyond(why) => refused.push((PendingLine { is_beyond: true, ..open }, why)),
                     Tried::Again(error) => {
                         reason = Some(error);
                         left.push(open);
@@ -203,7 +240,9 @@ impl<'a> Applier<'a> {
             }
             let is_blind = is_blind(&line.record.view, self.keyspace.info().spec.conflict);
             match self.key(&line.record) {
-                Ok((key, place)) => open.push(PendingLine { line, key, place, is_blind }),
+                Ok((key, place)) => {
+                    open.push(PendingLine { line, key, place, is_blind, is_beyond: false, omits_hidden: false })
+                }
                 Err(error) => refused.extend(line.outcomes(Err(coded(&error)))),
             }
         }
@@ -223,60 +262,90 @@ impl<'a> Applier<'a> {
     async fn attempt(&self, client: &Client, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         if conflict == Conflict::Refuse {
-            let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.restoring.is_some()));
+            let puts = lines.iter().map(|open| put_versioned(open, self.condition, self.is_restore));
             return join_all(puts).await.into_iter().collect();
         }
 
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
-        let snapshots = self.read(lines, &mut tried).await?;
+        let to_read = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
+        let snapshots = self.read(&self.client, lines, to_read, &mut tried).await?;
+        let there = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
 
-        let mut batched = Vec::new();
-        let mut counts = Vec::new();
+        let mut stages = BTreeMap::<u32, Vec<(usize, ImportStep<'_>)>>::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
-            let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
-            match self.values.record_steps(&open.line.record, there, conflict, open.line.counters) {
+            match self.values.record_steps(&open.line.record, there(at), conflict, open.line.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
-                    for step in steps {
-                        match step.count_index {
-                            None => batched.push((at, step)),
-                            Some(index) => counts.push((at, open.line.count_id(index), step)),
-                        }
+                    for step in steps.into_iter().filter(|step| !(step.is_hidden && open.omits_hidden)) {
+                        stages.entry(step.stage).or_default().push((at, step));
                     }
                 }
             }
         }
 
-        // The operations of a line can be far larger than the line, so only those of one request are built at a time.
-        for some in batched.chunks(BATCH_COUNT_MAX) {
-            let some: Vec<_> = some.iter().filter(|(at, _)| !matches!(tried[*at], Some(Tried::Bad(_)))).collect();
-            let mut batch = client.batch();
-            for (at, step) in &some {
-                add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
+        for (stage, mut steps) in stages {
+            // Counters have a session of their own. A read lets both sessions date their steps after the earlier stages.
+            let to_read = steps.iter().map(|(at, _)| *at).filter(|at| stage > 0 && tried[*at].is_none()).collect();
+            let latest = self.read(client, lines, to_read, &mut tried).await?;
+            let dates: Vec<Hlc> = (0..lines.len())
+                .map(|at| latest[at].as_ref().or(snapshots[at].as_ref()).map(Snapshot::hlc_max).unwrap_or_default())
+                .collect();
+
+            steps.retain(|(at, _)| tried[*at].is_none());
+            let (mut batched, mut counts) = (Vec::new(), Vec::new());
+            for (at, step) in steps {
+                match step.count_index {
+                    None => batched.push((at, step)),
+                    Some(index) => {
+                        counts.push(CountStep { at, id: lines[at].line.count_id(index), step, after: dates[at] })
+                    }
+                }
             }
-            for ((at, _), response) in some.iter().zip(send(batch).await?) {
-                note_error(&mut tried[*at], response.err(), self.restoring.is_some())?;
+
+            // The operations of a line can be far larger than the line, so only those of one request are built at a time.
+            for some in batched.chunks(BATCH_COUNT_MAX) {
+                let some: Vec<_> =
+                    some.iter().filter(|(at, _)| !tried[*at].as_ref().is_some_and(Tried::is_refused)).collect();
+                let mut batch = client.batch();
+                for (at, step) in &some {
+                    add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
+                }
+                for ((at, _), response) in some.iter().zip(send(batch).await?) {
+                    note_error(&mut tried[*at], response.err(), self.is_restore)?;
+                }
             }
+            self.count(client, lines, counts, &mut tried).await?;
         }
-        self.count(client, lines, counts, &mut tried).await?;
-        Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done(LineEffect::Imported))).collect())
+
+        let may_exceed = |at: usize| self.has_records && exceeds_alone(&lines[at].line.record.view, there(at));
+        let results = tried.into_iter().enumerate().map(|(at, tried)| match tried {
+            Some(Tried::Beyond(why)) if !may_exceed(at) => Tried::Bad(why),
+            Some(tried) => tried,
+            None if lines[at].omits_hidden => Tried::Bad(SEVERAL_TYPES.to_owned()),
+            None => Tried::Done(LineEffect::Imported),
+        });
+        Ok(results.collect())
     }
 
-    /// Reads the keys of lines that depend on the current data.
-    async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
+    /// Reads the keys of the lines at some positions.
+    async fn read(
+        &self,
+        client: &Client,
+        lines: &[PendingLine],
+        to_read: BTreeSet<usize>,
+        tried: &mut [Option<Tried>],
+    ) -> Result<Vec<Option<Snapshot>>, Failure> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
-        let to_read = lines.iter().enumerate().filter(|(_, open)| !open.is_blind);
-        let to_read: Vec<usize> = to_read.map(|(at, _)| at).collect();
-        let mut batch = self.client.batch();
+        let mut batch = client.batch();
         to_read.iter().for_each(|at| batch.read(&lines[*at].key));
         for (at, response) in to_read.into_iter().zip(send(batch).await?) {
             match response {
                 Ok(BatchResponse::Read(snapshot)) => snapshots[at] = Some(*snapshot),
                 Ok(BatchResponse::Written(_)) => {
                     let error = Error::Protocol { reason: "the response to a read describes a write".into() };
-                    note_error(&mut tried[at], Some(error), self.restoring.is_some())?;
+                    note_error(&mut tried[at], Some(error), self.is_restore)?;
                 }
-                Err(error) => note_error(&mut tried[at], Some(error), self.restoring.is_some())?,
+                Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
             }
         }
         Ok(snapshots)
@@ -287,19 +356,19 @@ impl<'a> Applier<'a> {
         &self,
         client: &Client,
         lines: &[PendingLine],
-        counts: Vec<(usize, CountId, ImportStep<'_>)>,
+        counts: Vec<CountStep<'_>>,
         tried: &mut [Option<Tried>],
     ) -> Result<(), Failure> {
-        for round in rounds(&counts, |(at, ..)| *at) {
-            let of_round = round.into_iter().filter(|(at, ..)| tried[*at].is_none());
+        for round in rounds(&counts, |count| count.at) {
+            let of_round = round.into_iter().filter(|count| tried[count.at].is_none());
             let mut sending = Vec::new();
             let mut fresh = Vec::new();
-            for (at, id, step) in of_round.collect::<Vec<_>>() {
+            for CountStep { at, id, step, after } in of_round.collect::<Vec<_>>() {
                 let known = self.ledger().counted(id).cloned();
                 match known {
                     Some(Counted::Done) => {}
                     Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
-                    None => match self.bind(&lines[*at].place, &step.operation()).await? {
+                    None => match self.bind(&lines[*at].place, &step.operation(), *after).await? {
                         Ok(bound) => {
                             fresh.push((*id, bound.clone()));
                             sending.push((*at, *id, bound));
@@ -326,10 +395,11 @@ impl<'a> Applier<'a> {
                         return Err(foreign_session());
                     }
                     // An earlier attempt may be stored, and later totals of the session include this addition.
-                    Err(error) if is_the_lines(&error, self.restoring.is_some()) => {
-                        tried[at] = Some(Tried::Bad(format!("{}; the addition counts at most once", coded(&error))))
+                    Err(error) if is_the_lines(&error, self.is_restore) => {
+                        tried[at] =
+                            Some(Tried::refused(&error, format!("{}; the addition counts at most once", coded(&error))))
                     }
-                    Err(error) => note_error(&mut tried[at], Some(error), self.restoring.is_some())?,
+                    Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
                 }
             }
             self.ledger().done(&done)?;
@@ -338,13 +408,19 @@ impl<'a> Applier<'a> {
     }
 
     /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
-    async fn bind(&self, place: &Place, operation: &Operation) -> Result<Result<BoundOperation, String>, Failure> {
+    async fn bind(
+        &self,
+        place: &Place,
+        operation: &Operation,
+        after: Hlc,
+    ) -> Result<Result<BoundOperation, String>, Failure> {
         let now = Now { instant: Instant::default(), wall: self.client.time() };
         let spec = &self.keyspace.info().spec;
         let observed = &Observed::default();
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {
+                session.date_after(now, place, after);
                 let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
                 match session.bind(now, &intent) {
                     Ok(bound) => {
@@ -424,75 +500,17 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
     }
 }
 
-/// Records an error for a line. Errors of the line itself are final, temporary ones are retried, and any
-/// other ends the import.
-fn note_error(tried: &mut Option<Tried>, error: Option<Error>, is_restore: bool) -> Result<(), Failure> {
-    let Some(error) = error else { return Ok(()) };
-    if is_the_lines(&error, is_restore) {
-        *tried = Some(Tried::Bad(coded(&error)));
-    } else if may_pass(&error) {
-        if !matches!(tried, Some(Tried::Bad(_))) {
-            *tried = Some(Tried::Again(error));
-        }
-    } else {
-        return Err(error.into());
-    }
-    Ok(())
-}
-
 /// Creates the error for increments of an earlier run that this one cannot repeat.
 fn foreign_session() -> Failure {
     Failure::new(CONFIG, "the cluster refuses the session in which the interrupted import has changed counters")
         .hint("continue with a token of the same name as before; a session lasts for two days")
 }
 
-fn coded(error: &Error) -> String {
-    format!("error[{}]: {error}", error.code())
-}
-
-/// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
-fn is_the_lines(error: &Error, is_restore: bool) -> bool {
-    if let Error::Request(RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope, .. }) = error {
-        // Only the scope of a collection has a slash.
-        return is_restore && scope.contains('/');
-    }
-    let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
-    let of_the_key = [
-        "context_lost",
-        "context_invalid",
-        "context_mismatch",
-        "forged_context",
-        "crowded",
-        "superseded",
-        "counter_changed",
-        "not_found",
-    ];
-    of_the_record.contains(&error.code()) || of_the_key.contains(&error.code())
-}
-
-/// Whether a later attempt may succeed.
-pub(crate) fn may_pass(error: &Error) -> bool {
-    error.retry_after().is_some()
-        || ["unavailable", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
-            .contains(&error.code())
-}
-
+const SEVERAL_TYPES: &str =
+    "error[forbidden]: only the last of several types was written; the others need the grant `admin:*`";
+const BEYOND_LIMITS: &str =
+    "error[limit]: the record exceeds the limits of a key; writing all of it needs the grant `admin:*`";
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_LONGEST: Duration = Duration::from_secs(5);
 /// Enough, even if a session ends between its creation and its first use.
 const SESSIONS_TRIED: u32 = 3;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restore_goes_on_beside_a_full_collection_but_not_in_a_full_keyspace() {
-        for (scope, is_restore, goes_on) in [("app/ada", true, true), ("app", true, false), ("app/ada", false, false)] {
-            let error = RequestError::QuotaExceeded { quota: Quota::StoredBytes, scope: scope.into(), limit: 1 };
-            let mut tried = None;
-            assert_eq!(note_error(&mut tried, Some(Error::Request(error)), is_restore).is_ok(), goes_on);
-            assert_eq!(matches!(tried, Some(Tried::Bad(_))), goes_on);
-        }
-    }
-}

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use shoal_client::nested::tag;
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
 use super::ledger::{CountId, ImportProgress};
+use super::merged::types_of;
 use super::plan::Counters;
 
 /// Lines that are applied together.
@@ -25,7 +27,7 @@ pub(super) struct LineChunk {
 /// A line with a valid record.
 #[derive(Clone, Debug)]
 pub(super) struct ValidLine {
-    /// Several numbers if a backup has several types for the key.
+    /// Several numbers if the input has several types for the key.
     pub(super) numbers: RangeInclusive<u64>,
     pub(super) hash: [u8; 16],
     pub(super) record: JsonRecord,
@@ -37,16 +39,22 @@ impl ValidLine {
         CountId { line: *self.numbers.start(), hash: self.hash, index, sets: self.counters == Counters::Set }
     }
 
+    /// Returns whether a line follows this one directly, and has another type of the same key.
+    pub(super) fn continues_in(&self, number: u64, record: &JsonRecord) -> bool {
+        number == self.numbers.end() + 1
+            && (&record.collection, &record.key) == (&self.record.collection, &self.record.key)
+            && types_of(&self.record.view).iter().all(|known| tag(known) != tag(&record.view))
+    }
+
     /// Takes in the next line, which has another type of the same key.
     pub(super) fn add_type(&mut self, number: u64, record: JsonRecord) {
         let JsonRecord { view, lifetime, .. } = record;
         self.record.lifetime = self.record.lifetime.or(lifetime);
         self.numbers = *self.numbers.start()..=number;
-        if let View::Conflict(views) = &mut self.record.view {
-            views.push(view);
-        } else {
-            self.record.view = View::Conflict(vec![self.record.view.clone(), view]);
-        }
+        let mut views = types_of(&self.record.view).to_vec();
+        views.push(view);
+        views.sort_by_key(tag);
+        self.record.view = View::Conflict(views);
     }
 
     pub(super) fn outcomes(&self, outcome: Result<LineEffect, String>) -> impl Iterator<Item = LineOutcome> {

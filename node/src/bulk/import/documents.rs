@@ -2,22 +2,18 @@
 //!
 //! Shape: as in a `put` of a document, every value but an object with members is one register.
 
-use shoal_protocol::object::{ContentType, DEPTH_MAX, PATCH_PARTS_MAX, Value, View};
+use shoal_protocol::object::{ContentType, DEPTH_MAX, Value, View};
 
 use super::formats::columns::ObjectMembers;
+use super::merged::types_of;
 
 /// Returns the content of a record as a document, or the reason why it is none.
 pub(super) fn of(record: &View) -> Result<View, String> {
     let document = split(record, 0);
-    if !matches!(document, View::Map(_)) {
+    if !matches!(types_of(&document).last(), Some(View::Map(_))) {
         return Err("a document is one JSON object; import other values without --documents".into());
     }
-    match plain_fields_count(&document) {
-        Some(count) if count > PATCH_PARTS_MAX => {
-            Err(format!("a document is written with at most {PATCH_PARTS_MAX} fields, not {count}; omit --documents"))
-        }
-        _ => Ok(document),
-    }
+    Ok(document)
 }
 
 /// Returns the number of values in a document; `None` if it has counters, sets, flags or siblings.
@@ -31,10 +27,10 @@ pub(super) fn plain_fields_count(view: &View) -> Option<usize> {
     }
 }
 
-/// Converts a view inside of `depth` maps.
+/// Converts a view inside of `depth` maps. A field with several types stays as it is, because it cannot have two maps.
 fn split(view: &View, depth: usize) -> View {
     if let View::Map(fields) = view {
-        let each = |views: &[View]| views.iter().map(|view| split(view, depth + 1)).collect();
+        let each = |views: &[View]| if let [one] = views { vec![split(one, depth + 1)] } else { views.to_vec() };
         return View::Map(fields.iter().map(|(name, views)| (name.clone(), each(views))).collect());
     }
     if let View::Register { values } = view
@@ -70,8 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn other_values_and_too_many_fields_are_refused() {
-        let members: Vec<_> = (0..=PATCH_PARTS_MAX).map(|n| format!("\"{n}\":1")).collect();
-        assert!(document("[1]").is_err() && document(&format!("{{{}}}", members.join(","))).is_err());
+    fn other_values_are_refused() {
+        assert!(document("[1]").is_err());
     }
 }

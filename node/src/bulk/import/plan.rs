@@ -3,6 +3,7 @@
 //! An import adds and replaces, but never removes what the record does not mention: existing elements and
 //! fields stay, as do concurrent values of other clients. A register that already has the record's values is
 //! not written. Only `--documents` replaces whole documents.
+//! Invariant: the types and siblings of a field are written in the record's order, because reads show the latest one.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,6 +16,7 @@ use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
 use super::documents::plain_fields_count;
+use super::merged::{has_several_types, has_siblings, types_of};
 
 /// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,9 +26,17 @@ pub(super) struct ImportStep<'a> {
     /// Set for an operation on a counter, which counts again if it is bound again. The number identifies it within the
     /// record, independently of the current data. Other operations can be repeated without harm.
     pub(super) count_index: Option<u32>,
+    /// The step is sent, and dated, after those of all lower stages have succeeded.
+    pub(super) stage: u32,
+    /// Whether the record has a later type at this place or above it.
+    pub(super) is_hidden: bool,
 }
 
-impl ImportStep<'_> {
+impl<'a> ImportStep<'a> {
+    const fn new(path: Rc<[&'a str]>, innermost: Operation) -> Self {
+        Self { path, innermost, count_index: None, stage: 0, is_hidden: false }
+    }
+
     pub(super) fn operation(&self) -> Operation {
         let path: Path = self.path.iter().map(|field| (*field).to_owned()).collect();
         nested::wrap(&path, self.innermost.clone())
@@ -37,10 +47,13 @@ impl ImportStep<'_> {
         let (Operation::Replace { value } | Operation::AddSibling { value }) = &self.innermost else {
             return Some(self);
         };
-        let register = self.path.iter().try_fold(there, |view, field| {
-            if let View::Map(fields) = view { fields.get(&(*field).to_owned())?.first() } else { None }
+        let views = self.path.iter().try_fold(types_of(there), |views, field| {
+            let found =
+                views.iter().find_map(|view| if let View::Map(fields) = view { fields.get(*field) } else { None });
+            found.map(Vec::as_slice)
         });
-        let is_there = matches!(register, Some(View::Register { values }) if values.contains(value));
+        let has_value = |view: &View| matches!(view, View::Register { values } if values.contains(value));
+        let is_there = views.unwrap_or_default().iter().any(has_value);
         let innermost = Operation::AddSibling { value: value.clone() };
         (!is_there).then_some(Self { innermost, ..self })
     }
@@ -78,7 +91,7 @@ impl ValuesAs {
         let mut steps = self.steps(&record.view, there, conflict, counters)?;
         let Some(lifetime) = record.lifetime else { return Ok(steps) };
 
-        let is_new = matches!((&record.view, there), (View::Map(_), View::Absent));
+        let is_new = *there == View::Absent;
         if is_new && !matches!(steps.first(), Some(ImportStep { innermost: Operation::Patch(_), .. })) {
             // A single field joins the marker, so that the document never shows as empty.
             let rest = steps.split_off(usize::from(steps.len() == 1));
@@ -103,12 +116,17 @@ impl ValuesAs {
         counters: Counters,
     ) -> Result<Vec<ImportStep<'a>>, String> {
         if self == Self::Documents && plain_fields_count(record).is_some() && record != there {
-            let steps = steps(record, &View::Absent, conflict, counters)?;
-            return as_one_patch(record, &steps, true).map_err(|error| error.to_string());
+            let mut fields = steps(record, &View::Absent, conflict, counters)?;
+            fields.retain(|step| !step.path.is_empty());
+            let rest = fields.split_off(fields.len().min(PATCH_PARTS_MAX));
+            let mut steps = as_one_patch(record, &fields, true).map_err(|error| error.to_string())?;
+            steps.extend(rest.into_iter().map(|step| ImportStep { stage: 1, ..step }));
+            return Ok(steps);
         }
 
         let steps = steps(record, there, conflict, counters)?;
         if let (View::Map(_), View::Absent, 2..=PATCH_PARTS_MAX) = (record, there, steps.len())
+            && !has_several_types(record)
             && steps.iter().map(|step| step.operation().bytes_count()).sum::<usize>() <= PATCH_BYTES_MAX
             && steps.iter().any(|step| step.count_index.is_none())
             && let Ok(steps) = as_one_patch(record, &steps, self == Self::Documents || conflict == Conflict::DeleteWins)
@@ -131,7 +149,7 @@ fn as_one_patch<'a>(map: &View, steps: &[ImportStep<'a>], is_whole: bool) -> Res
     let mut innermost = Operation::Patch(if is_whole { Patch::whole(parts) } else { Patch::new(parts) }?);
     innermost.expire_by_default(last_expiry(map).filter(|at| *at < NEVER));
 
-    let patch = ImportStep { path: Rc::default(), innermost, count_index: None };
+    let patch = ImportStep::new(Rc::default(), innermost);
     Ok([patch].into_iter().chain(steps.iter().filter(|step| step.count_index.is_some()).cloned()).collect())
 }
 
@@ -147,9 +165,16 @@ pub(super) fn steps<'a>(
     conflict: Conflict,
     counters: Counters,
 ) -> Result<Vec<ImportStep<'a>>, String> {
-    let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
+    let mut planner = Planner {
+        conflict,
+        counters,
+        is_mixed: has_several_types(record),
+        counts: 0,
+        turn: TypeTurn::default(),
+        steps: Vec::new(),
+    };
     let mut there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
-    let records = if let View::Conflict(views) = record { views } else { std::slice::from_ref(record) };
+    let records = types_of(record);
 
     // Such a map shows only with a marker. The whole write that sets it also removes the hidden fields of a deleted document.
     if let Some(map @ View::Map(fields)) = records.last()
@@ -169,17 +194,40 @@ pub(super) fn steps<'a>(
 struct Planner<'a> {
     conflict: Conflict,
     counters: Counters,
+    /// Whether the record has several types somewhere. No patch can write it then, because a patch removes other types.
+    is_mixed: bool,
     /// Number of counter operations so far.
     counts: u32,
+    turn: TypeTurn,
     steps: Vec<ImportStep<'a>>,
 }
 
+/// How the content that is being planned stands to the other types of its place, and of the places above it.
+#[derive(Clone, Copy, Default)]
+struct TypeTurn {
+    stage: u32,
+    is_hidden: bool,
+    /// Whether even equal content is written, to give it a later date.
+    is_rewritten: bool,
+}
+
 impl<'a> Planner<'a> {
-    /// Plans all types of a key or field. A register comes first.
+    /// Plans all types of a key or field. Those of a key begin with the register.
     fn place(&mut self, records: &'a [View], path: &Rc<[&'a str]>, mut there: &[View]) -> Result<(), String> {
         check_types(records, there)?;
-        for record in records {
+        let outer = self.turn;
+        for (at, record) in records.iter().enumerate() {
+            let (start, is_last) = (self.steps.len(), at + 1 == records.len());
+            self.turn.is_hidden = outer.is_hidden || !is_last;
+            self.turn.is_rewritten |=
+                is_last && !path.is_empty() && there.last().and_then(nested::tag) != nested::tag(record);
             self.plan(record, path, there.iter().find(|one| nested::tag(one) == nested::tag(record)))?;
+            if !path.is_empty()
+                && let Some(stage) = self.steps[start..].iter().map(|step| step.stage).max()
+            {
+                (self.turn.stage, self.turn.is_rewritten) = (stage + 1, true);
+            }
+
             // Outside of maps, `Replace` removes the other types, too.
             if self
                 .steps
@@ -189,6 +237,7 @@ impl<'a> Planner<'a> {
                 there = &[];
             }
         }
+        self.turn = outer;
         Ok(())
     }
 
@@ -202,14 +251,21 @@ impl<'a> Planner<'a> {
             {
                 return self.plan(record, path, Some(&base));
             }
-            if let Some((value, _)) = as_base_of(record, one).filter(|_| self.counters == Counters::Set) {
+            if let Some((value, _)) =
+                as_base_of(record, one).filter(|_| self.counters == Counters::Set && !self.is_mixed)
+            {
                 let path: Path = path.iter().map(|field| (*field).to_owned()).collect();
                 let patch = Patch::new(vec![(path, Operation::Put { value: value.clone() })]);
                 self.operate(&Rc::default(), Operation::Patch(patch.map_err(|error| error.to_string())?));
                 return Ok(());
             }
         }
-        if self.counters == Counters::Set && records.len() == 1 && check_types(records, there).is_err() {
+
+        // A counter that has its value already can get a later date only by starting again.
+        let is_counter = |view: &View| matches!(view, View::Counter(_));
+        let is_outdated = records.last().is_some_and(is_counter)
+            && there.iter().position(is_counter).is_some_and(|at| at + 1 < records.len());
+        if self.counters == Counters::Set && (is_outdated || check_types(records, there).is_err()) {
             return self.retype(records, path);
         }
         self.place(records, path, there)
@@ -217,11 +273,21 @@ impl<'a> Planner<'a> {
 
     /// Plans a field that now has another type. A value in a patch replaces that type; other content needs a removal first.
     fn retype(&mut self, records: &'a [View], path: &Rc<[&'a str]>) -> Result<(), String> {
+        if (self.is_mixed || records.iter().any(has_siblings))
+            && let Some((field, above)) = path.split_last()
+        {
+            self.operate(&Rc::from(above), Operation::MapRemove { field: (*field).to_owned() });
+            self.turn.stage += 1;
+            self.place(records, path, &[])?;
+            self.turn.stage -= 1;
+            return Ok(());
+        }
+
         let start = self.steps.len();
         self.place(records, path, &[])?;
         let (counts, steps): (Vec<_>, Vec<_>) = self.steps.drain(start..).partition(|step| step.count_index.is_some());
         let replaces = steps.iter().take(PATCH_PARTS_MAX).any(|step| step.innermost.value().is_some());
-        let removal = [ImportStep { path: Rc::clone(path), innermost: Operation::Delete, count_index: None }];
+        let removal = [ImportStep::new(Rc::clone(path), Operation::Delete)];
 
         let refused = |error: PatchError| format!("error[wrong_type]: a field now has another type, and {error}");
         for some in (!replaces).then_some(&removal[..]).into_iter().chain(steps.chunks(PATCH_PARTS_MAX)) {
@@ -239,7 +305,7 @@ impl<'a> Planner<'a> {
             (View::Flag(false), _) => self.operate(path, Operation::Disable),
             (View::Set(elements), one) => {
                 let known = if let Some(View::Set(known)) = one { &known[..] } else { &[] };
-                let known: BTreeSet<_> = known.iter().collect();
+                let known: BTreeSet<_> = known.iter().filter(|_| !self.turn.is_rewritten).collect();
                 for element in elements.iter().filter(|element| !known.contains(element)) {
                     self.operate(path, Operation::SetAdd { element: element.clone() });
                 }
@@ -258,25 +324,24 @@ impl<'a> Planner<'a> {
     }
 
     fn register(&mut self, values: &[Value], path: &Rc<[&'a str]>, there: Option<&View>) -> Result<(), String> {
-        let shown: BTreeSet<&Value> =
-            if let Some(View::Register { values }) = there { values.iter().collect() } else { BTreeSet::new() };
-        if values.iter().collect::<BTreeSet<_>>() == shown {
+        let shown = if let Some(View::Register { values }) = there { &values[..] } else { &[] };
+        let is_equal =
+            values == shown || (path.is_empty() && BTreeSet::from_iter(values) == BTreeSet::from_iter(shown));
+        if is_equal && !self.turn.is_rewritten {
             return Ok(());
         }
-        match (self.conflict, values) {
-            (Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse, [value]) => {
-                self.operate(path, Operation::Put { value: value.clone() })
-            }
-            (Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse, several) => {
-                return Err(format!("the record has {} values, but the keyspace keeps one", several.len()));
-            }
-            (Conflict::Siblings, values) => {
-                for (at, value) in values.iter().cloned().enumerate() {
-                    let operation =
-                        if at == 0 { Operation::Replace { value } } else { Operation::AddSibling { value } };
-                    self.operate(path, operation);
-                }
-            }
+        if self.conflict != Conflict::Siblings && values.len() != 1 {
+            return Err(format!("the record has {} values, but the keyspace keeps one", values.len()));
+        }
+
+        for (at, value) in values.iter().cloned().enumerate() {
+            let operation = match self.conflict {
+                // This removes none of the types that an earlier attempt has written.
+                _ if at > 0 || (self.is_mixed && shown.is_empty()) => Operation::AddSibling { value },
+                Conflict::Siblings => Operation::Replace { value },
+                Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse => Operation::Put { value },
+            };
+            self.operate(path, operation);
         }
         Ok(())
     }
@@ -294,15 +359,20 @@ impl<'a> Planner<'a> {
         };
         for by in by {
             if by != 0 {
-                let (path, innermost) = (Rc::clone(path), Operation::CounterAdd { by });
-                self.steps.push(ImportStep { path, innermost, count_index: Some(self.counts) });
+                let step = self.step(path, Operation::CounterAdd { by });
+                self.steps.push(ImportStep { count_index: Some(self.counts), ..step });
             }
             self.counts += 1;
         }
     }
 
     fn operate(&mut self, path: &Rc<[&'a str]>, operation: Operation) {
-        self.steps.push(ImportStep { path: Rc::clone(path), innermost: operation, count_index: None });
+        self.steps.push(self.step(path, operation));
+    }
+
+    fn step(&self, path: &Rc<[&'a str]>, operation: Operation) -> ImportStep<'a> {
+        let TypeTurn { stage, is_hidden, .. } = self.turn;
+        ImportStep { stage, is_hidden, ..ImportStep::new(Rc::clone(path), operation) }
     }
 }
 
@@ -491,8 +561,33 @@ mod tests {
         assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
         let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
         assert!(refused(&View::Counter(1), &several).contains("[type_conflict]"));
-        let record = View::Map(SortedMap::from([("f".to_owned(), vec![View::Flag(true), View::Counter(1)])]));
-        assert_eq!(siblings(&record, &View::Absent).len(), 2, "the cluster refuses the second operation");
+    }
+
+    #[test]
+    fn the_types_of_a_field_are_written_in_stages_and_the_shown_one_last() {
+        let map = |views: Vec<View>| View::Map([("f".to_owned(), views)].into());
+        let stages = |record: &View, there: &View| -> Vec<(u32, bool)> {
+            let steps = ValuesAs::Replacements.steps(record, there, Conflict::Lww, Counters::Set).unwrap();
+            steps.iter().map(|step| (step.stage, step.is_hidden)).collect()
+        };
+        let (value, counter) = (|| register(&["true"]), || View::Counter(3));
+
+        let nested = map(vec![map(vec![counter(), value()]), value()]);
+        assert_eq!(stages(&nested, &View::Absent), [(0, true), (1, true), (2, false)]);
+        assert_eq!(stages(&nested, &nested), []);
+
+        let (value_last, counter_last) = (map(vec![counter(), value()]), map(vec![value(), counter()]));
+        assert_eq!(stages(&value_last, &map(vec![value()])), [(0, true), (1, false)]);
+        assert_eq!(stages(&value_last, &counter_last), [(0, false)]);
+        assert_eq!(stages(&counter_last, &value_last), [(0, false), (1, true), (2, false)], "after a removal");
+    }
+
+    #[test]
+    fn the_siblings_of_a_field_replace_another_order_and_another_type() {
+        let map = |view: View| View::Map([("f".to_owned(), vec![view])].into());
+        let record = map(register(&["1", "2"]));
+        assert_eq!(planned(&record, &map(register(&["2", "1"])), Counters::Set).len(), 2);
+        assert_eq!(planned(&record, &map(View::Flag(true)), Counters::Set).len(), 3);
     }
 
     #[test]

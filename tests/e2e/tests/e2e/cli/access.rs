@@ -131,6 +131,19 @@ fn an_import_continues_after_lines_that_its_token_must_not_write() {
 }
 
 #[test]
+fn a_writer_imports_the_shown_type_of_a_field_and_is_told_of_the_others() {
+    let servers = Servers::start_first(1);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let token = servers.run(0, &["token", "create", "ada", "--grant", "read:app", "--grant", "write:app"]).ok();
+    let place = Place::new();
+    let line = r#"{"collection":"c","key":"k","type":"map","value":{"f":[{"value":{"json":"x"}},{"type":"counter","value":3}]}}"#;
+    let done = run_as(&servers, token.trim(), &["import", "app", &place.write("records", line)]);
+    done.fails("import", 1);
+    assert!(done.err.contains("`admin:*`"), "{done:?}");
+    assert_eq!(servers.run(0, &["get", "app/c/k"]).ok().trim(), r#"{"f":3}"#);
+}
+
+#[test]
 fn an_import_continues_after_a_refused_counter() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}

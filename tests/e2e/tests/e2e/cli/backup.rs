@@ -257,7 +257,7 @@ async fn many_changed_keys_are_listed_in_steps_that_miss_none() {
 }
 
 #[tokio::test]
-async fn a_restore_takes_objects_beyond_the_limits_and_keys_with_several_types() {
+async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_several_types() {
     let servers = Servers::start_with(1, &[("SHOAL_OBJECT_BYTES_MAX", "2000"), ("SHOAL_SIBLINGS_MAX", "2")]);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings"]).code != Some(0) {}
 
@@ -294,6 +294,13 @@ async fn a_restore_takes_objects_beyond_the_limits_and_keys_with_several_types()
         assert!(done.err.contains("restored 7 records"), "{done:?}");
         assert_eq!(run("export copy").ok(), run("export app").ok());
     }
+
+    run("export app --output dump").ok();
+    run("keyspace create imported --conflict siblings").ok();
+    run("import imported dump").ok();
+    assert_eq!(run("export imported").ok(), run("export app").ok());
+    place.write("more", r#"{"collection":"c","key":"large","type":"set","value":["a","b"]}"#);
+    run("import imported more").fails("import", 1);
 }
 
 #[test]

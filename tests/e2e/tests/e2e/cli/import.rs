@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::Stdio;
 
+use serde_json::{Value, json};
 use shoal_e2e::stepped::Stepped;
 
 use super::program::Dev;
@@ -50,6 +51,50 @@ fn an_imported_export_is_exported_unchanged() {
     let second = std::fs::read_to_string(second).unwrap();
     assert_eq!(sorted(&first), sorted(&second));
     assert!(!dev.place.path("second.ndjson.resume").exists());
+}
+
+/// Returns the records of documents that concurrent or many writes have made.
+fn merged_records(has_siblings: bool) -> Vec<Value> {
+    let map = |fields: Value| json!({ "type": "map", "value": fields });
+    let values = [json!({ "json": "z", "expires_at": 32_503_680_000_000_u64 }), json!({ "json": "a" })];
+    let text = json!({ "type": "register", "values": values[..=usize::from(has_siblings)] });
+    let counter = json!({ "type": "counter", "value": 3 });
+    let set = json!({ "type": "set", "value": { "json": [1] } });
+    let types = [map(json!({ "in": [counter, text] })), text.clone(), counter, set];
+
+    let mut documents: Vec<Value> = vec![(0..300).map(|n| (n.to_string(), text.clone())).collect()];
+    for first in &types {
+        documents.extend(types.iter().filter(|last| *last != first).map(|last| json!({ "f": [first, last] })));
+    }
+    let lifetime = json!({ "expires_at": 32_503_690_000_000_u64 });
+    let mut records = vec![json!({ "collection": "c", "key": "0", "type": "flag", "value": true })];
+    for (key, fields) in documents.iter().rev().enumerate() {
+        let key = key.to_string();
+        records.push(json!({ "collection": "c", "key": key, "type": "map", "value": fields, "document": lifetime }));
+    }
+    records
+}
+
+#[test]
+fn type_conflicts_siblings_and_wide_documents_are_imported_in_their_order() {
+    let dev = Dev::start_one();
+    for conflict in ["siblings", "lww", "delete_wins"] {
+        let records = merged_records(conflict == "siblings");
+        let lines: Vec<String> = records.iter().map(Value::to_string).collect();
+        let file = dev.place.write("records.ndjson", &lines.join("\n"));
+        for options in [&[][..], &["--documents"]] {
+            let name = format!("{}{}", &conflict[..3], options.len());
+            dev.run(&["keyspace", "create", &name, "--conflict", conflict]).ok();
+            for _ in 0..2 {
+                dev.run(&[&["import", name.as_str(), file.as_str()][..], options].concat()).ok();
+                let exported = dev.run(&["export", &name]).ok();
+                assert_eq!(exported.lines().count(), records.len(), "{name}");
+                for line in exported.lines() {
+                    assert!(records.contains(&serde_json::from_str::<Value>(line).unwrap()), "{name}: {line}");
+                }
+            }
+        }
+    }
 }
 
 #[test]
