@@ -74,4 +74,5 @@ const EXAMPLES: &[(&str, &str)] = &[
         r#"{"key":"k","type":"map","value":{"n":[{"type":"counter","value":-3}]},"document":{"expires_at":1800000000000}}"#,
     ),
     ("", r#"{"key":"k","type":"set","value":{"json":["a",1,{"base64":"AA=="}]}}"#),
+    ("--key _id", r#"{"_id":{"$oid":"ab"},"a":[{"$numberInt":"1"},{"$date":"2023-11-14T22:13:20.5+01:00"}]}"#),
 ];

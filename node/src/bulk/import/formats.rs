@@ -5,11 +5,13 @@
 //! A mistake after which the rows cannot be told apart, such as an open quote, is an error of the read.
 //! Invariant: the same input and options give the same bytes, because an import continues at an offset in them.
 
+mod blanks;
 pub(super) mod columns;
 mod couchdb;
 mod dynamodb;
 mod json_rows;
 mod literals;
+mod mongodb;
 mod table;
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
@@ -56,6 +58,8 @@ enum InputFormat {
     Dynamodb,
     /// CouchDB's documents: the output of `_all_docs?include_docs=true`, or of couchbackup.
     Couchdb,
+    /// MongoDB's Extended JSON, canonical or relaxed: the output of mongoexport.
+    Mongodb,
 }
 
 /// How to read and to name the lines of an import.
@@ -152,6 +156,8 @@ fn json_lines(
         rows = couchdb::documents(rows);
     }
 
+    // In the relaxed form, any row can be the first one with a typed value.
+    let is_extended = options.format.map_or(dump.is_none(), |format| format == InputFormat::Mongodb);
     let mut is_first = true;
     let records = Box::new(move || match rows()? {
         Some((number, Ok(Some(row)))) => {
@@ -162,6 +168,8 @@ fn json_lines(
                 compact(&row).map_err(|error| reason_of(&error))
             } else if format == InputFormat::Dynamodb {
                 dynamodb::plain(&row).and_then(|row| columns.record_of_object(&row))
+            } else if is_extended {
+                mongodb::plain(&row).and_then(|row| columns.record_of_object(&row))
             } else {
                 columns.record_of_object(&row)
             };

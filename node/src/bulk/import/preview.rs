@@ -1,6 +1,6 @@
 //! `shoal import --dry-run`: reads the whole input, prints its first records, and reports what is wrong with it.
 //!
-//! Invariant: nothing is written, neither to the cluster nor to this machine. So the preview cannot tell whether a key
+//! Invariant: nothing is stored, neither in the cluster nor on this machine. So the preview cannot tell whether a key
 //! already holds another type.
 
 use bytes::Bytes;

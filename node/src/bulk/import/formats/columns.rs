@@ -24,7 +24,7 @@ pub(crate) struct Columns {
     /// Without this option, the input consists of records as `shoal export` prints them.
     #[arg(long = "key", value_name = "COLUMN")]
     pub(crate) keys: Vec<String>,
-    /// The type of a column: text, number, bool or json; or counter, set or flag, which make each row a map. Can be
+    /// The type of a column: text, number, bool, json or array; or counter, set or flag, which make each row a map. Can be
     /// repeated [default: cells that look like numbers, true or false become those, and empty ones null].
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type, requires = "keys")]
     pub(crate) types: Vec<(String, ColumnType)>,
@@ -36,6 +36,7 @@ pub(crate) enum ColumnType {
     Number,
     Bool,
     Json,
+    Array,
     Counter,
     Set,
     Flag,
@@ -51,6 +52,11 @@ pub(super) enum RowCell<'a> {
 }
 
 impl Columns {
+    /// Returns the last `--type` for a column.
+    pub(super) fn type_of(&self, name: &str) -> Option<ColumnType> {
+        self.types.iter().rfind(|(typed, _)| typed == name).map(|(_, kind)| *kind)
+    }
+
     /// Returns the record for a JSON object.
     pub(super) fn record_of_object(&self, text: &str) -> Result<String, String> {
         let text = compact(text).map_err(|error| format!("this is not JSON: {}", said(&error)))?;
@@ -69,7 +75,7 @@ impl Columns {
 
         let mut members = Vec::new();
         for (name, cell) in cells {
-            let kind = self.types.iter().rfind(|(typed, _)| typed == name).map(|(_, kind)| *kind);
+            let kind = self.type_of(name);
             let content = match kind {
                 Some(kind) => kind.convert(*cell).map_err(|expected| {
                     let found = excerpt(&cell.text(), EXCERPT_CHARS);
@@ -119,6 +125,10 @@ impl ColumnType {
             Self::Number => return Err("a number such as -1.5"),
             Self::Bool => truth?.to_string(),
             Self::Json => literals::json(text).ok_or("JSON or a collection literal")?,
+            Self::Array if text == "{}" => "[]".to_owned(),
+            Self::Array => {
+                literals::json(text).filter(|json| json.starts_with('[')).ok_or("an array such as {a,b} or [1, 2]")?
+            }
             Self::Counter => field("counter", text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into()),
             Self::Flag => field("flag", truth?.into()),
             Self::Set if text.starts_with(['[', '{', '(']) => {
@@ -145,7 +155,6 @@ impl RowCell<'_> {
             is_number(text) && !text.contains(['e', 'E']) && (text.contains('.') || text.len() <= DIGITS_MAX)
         };
         match self {
-            Self::Text("") => "null".to_owned(),
             Self::Json(json) | Self::Text(json @ ("true" | "false")) => json.to_owned(),
             Self::Text(text) if is_amount(text) => text.to_owned(),
             Self::Text(text) => Value::from(text).to_string(),
@@ -162,6 +171,10 @@ fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String>
         rest.iter().try_fold(json, |json, step| member(json, step)).map(RowCell::Json)
     };
     let Some(cell) = column(name).or_else(nested) else {
+        // The user sees this path in a file of MongoDB, but the id is a text by now.
+        if let Some(id) = name.strip_suffix(".$oid") {
+            return key_part(id, cells);
+        }
         let has_rows = cells.iter().any(|(_, cell)| matches!(cell, RowCell::Json(json) if json.contains("[{")));
         let remedy = if has_rows { "; if the rows are inside one of them, name it with --rows" } else { "" };
         return Err(format!(
@@ -207,7 +220,7 @@ fn column_type(text: &str) -> Result<(String, ColumnType), String> {
     let typed = text
         .rsplit_once('=')
         .and_then(|(name, kind)| Some((name.to_owned(), clap::ValueEnum::from_str(kind, true).ok()?)));
-    typed.ok_or_else(|| "expected COLUMN=TYPE, with text, number, bool, json, counter, set or flag".to_owned())
+    typed.ok_or_else(|| "expected COLUMN=TYPE, with text, number, bool, json, array, counter, set or flag".to_owned())
 }
 
 /// The members of a JSON object, in their order.

@@ -5,7 +5,8 @@
 
 use std::io::{self, BufRead, Read};
 
-use super::columns::{Columns, RowCell, listed, path_steps};
+use super::blanks::{Blank, TableCell, TableRow, TableRows, TableShape};
+use super::columns::{Columns, listed, path_steps};
 use super::{FormatOptions, InputFormat, RowSource, needs_key};
 use crate::bulk::import::decoding::invalid;
 use crate::bulk::import::lines::LINE_BYTES_MAX;
@@ -23,6 +24,9 @@ pub(super) struct TableOptions {
     /// What a backslash in a table means [default: nothing, but a table that seems to have escapes is refused].
     #[arg(long, value_enum)]
     escape: Option<Escape>,
+    /// Which empty cells are null; the others are texts [default: the last of these kinds that the table has].
+    #[arg(long, value_enum)]
+    null: Option<Blank>,
     /// The table has no header; its columns are called 1, 2, 3 and so on.
     #[arg(long)]
     no_header: bool,
@@ -70,32 +74,44 @@ pub(super) fn records(text: impl BufRead + 'static, first: &str, options: &Forma
 
     let Some((line, cells)) = reader.next()? else { return Ok(Box::new(|| Ok(None))) };
     let cells = cells.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
-    let header: Vec<_> = cells.iter().map(|cell| cell.as_deref().unwrap_or_default().trim().to_owned()).collect();
+    let header: Vec<_> = cells.iter().map(|cell| cell.0.trim().to_owned()).collect();
     let given = match &table.names[..] {
         [] if has_header => header.clone(),
         [] => (1..=cells.len()).map(|number| number.to_string()).collect(),
         names => names.iter().map(|name| name.trim().to_owned()).collect(),
     };
-    let mut first = (table.no_header || given != header).then_some((line, Ok(cells)));
+    let first = (table.no_header || given != header).then_some((line, Ok(cells)));
     let name = |(name, number): (&String, usize)| if name.is_empty() { number.to_string() } else { name.clone() };
     let names: Vec<_> = given.iter().zip(1..).map(name).collect();
     check_names(&names, &columns)?;
 
+    let shape = TableShape {
+        columns: given.iter().zip(&names).map(|(given, name)| (!given.is_empty(), columns.type_of(name))).collect(),
+        null: table.null,
+        has_escapes: table.escape == Some(Escape::Backslash),
+    };
+    let rest = std::iter::from_fn(move || reader.next().transpose());
+    let mut rows = TableRows::new(first.into_iter().map(Ok).chain(rest), shape);
     Ok(Box::new(move || {
-        let record = |cells: Vec<Option<String>>| {
-            if cells.len() != names.len() {
-                let (found, wanted) = (plural(cells.len(), "column"), names.len());
-                let remedy = "check --delimiter, --quote, --escape and --columns, or put quotes around a cell";
-                return Err(format!("{found}, but the table has {wanted}; {remedy}"));
-            }
-            let used = (0..names.len()).filter(|at| !given[*at].is_empty() || cells[*at].as_deref() != Some(""));
-            let cell =
-                |at: usize| (names[at].as_str(), cells[at].as_deref().map_or(RowCell::Json("null"), RowCell::Text));
-            columns.record(&used.map(cell).collect::<Vec<_>>()).map(Some)
+        let Some((line, cells)) = rows.next()? else { return Ok(None) };
+        let cells = match cells.and_then(|cells| check_width(cells, names.len())) {
+            Ok(cells) => cells,
+            Err(reason) => return Ok(Some((line, Err(reason)))),
         };
-        let row = if first.is_some() { first.take() } else { reader.next()? };
-        Ok(row.map(|(line, cells)| (line, cells.and_then(record))))
+        let mut used = Vec::new();
+        for (at, cell) in cells.iter().enumerate().filter(|(at, cell)| !given[*at].is_empty() || !cell.0.is_empty()) {
+            used.push((names[at].as_str(), rows.content(at, cell)?));
+        }
+        Ok(Some((line, columns.record(&used).map(Some))))
     }))
+}
+
+fn check_width(cells: Vec<TableCell>, wanted: usize) -> Result<Vec<TableCell>, String> {
+    if cells.len() == wanted {
+        return Ok(cells);
+    }
+    let remedy = "check --delimiter, --quote, --escape and --columns, or put quotes around a cell";
+    Err(format!("{}, but the table has {wanted}; {remedy}", plural(cells.len(), "column")))
 }
 
 /// Chooses the delimiter by the first line. A wrong choice shows in the names of a header, but not in data such as `1;2,5`.
@@ -132,9 +148,6 @@ fn delimiter(text: &str) -> Result<String, &'static str> {
         _ => Ok(text.to_owned()),
     }
 }
-
-/// The line on which a row begins, and its cells. `None` is null.
-type TableRow = (u64, Result<Vec<Option<String>>, String>);
 
 struct TableReader<R> {
     text: R,
@@ -175,11 +188,13 @@ impl<R: BufRead> TableReader<R> {
                 self.at += self.delimiter.len();
             }
 
-            let text = |(cell, column): (Option<Vec<u8>>, usize)| {
+            let text = |((cell, blank), column): ((Vec<u8>, Blank), usize)| {
                 let remedy = "convert the file, for example with `iconv -f windows-1252 -t utf-8`";
-                cell.map(String::from_utf8).transpose().map_err(|_| format!("column {column} is not UTF-8; {remedy}"))
+                String::from_utf8(cell)
+                    .map(|text| TableCell(text, blank))
+                    .map_err(|_| format!("column {column} is not UTF-8; {remedy}"))
             };
-            if cells.iter().flatten().any(|cell| !cell.trim_ascii().is_empty()) {
+            if cells.iter().any(|(cell, _)| !cell.trim_ascii().is_empty()) {
                 return Ok(Some((line, cells.into_iter().zip(1..).map(text).collect())));
             }
         }
@@ -203,10 +218,10 @@ impl<R: BufRead> TableReader<R> {
     }
 
     /// Reads a cell, up to the delimiter or line end after it.
-    fn cell(&mut self) -> io::Result<Option<Vec<u8>>> {
+    fn cell(&mut self) -> io::Result<(Vec<u8>, Blank)> {
         if self.row[self.at..].starts_with(b"\\N") && self.is_cell_end(self.at + 2) && self.has_escapes()? {
             self.at += 2;
-            return Ok(None);
+            return Ok((Vec::new(), Blank::Escaped));
         }
         let quote = self.quote.filter(|quote| self.row[self.at] == *quote);
         if quote.is_some() && self.doubts_quotes {
@@ -221,7 +236,7 @@ impl<R: BufRead> TableReader<R> {
                 return Err(invalid(format!("{what}; {QUOTE_REMEDY}")));
             }
             let (byte, length) = match self.row[self.at..] {
-                _ if quote.is_none() && self.is_cell_end(self.at) => return Ok(Some(cell)),
+                _ if quote.is_none() && self.is_cell_end(self.at) => return Ok((cell, Blank::Unquoted)),
                 [b'\\', b'"', ..] if quote.is_none() && self.has_escapes()? => (b'"', 2),
                 [b'\\', next, ..] if self.escape == Some(Escape::Backslash) => {
                     self.unescaped(next).map_or((b'\\', 1), |byte| (byte, 2))
@@ -236,7 +251,7 @@ impl<R: BufRead> TableReader<R> {
 
         self.at += 1;
         if self.is_cell_end(self.at) {
-            Ok(Some(cell))
+            Ok((cell, Blank::Quoted))
         } else {
             Err(invalid(format!("text follows the quotes of a cell; {QUOTE_REMEDY}")))
         }

@@ -221,3 +221,73 @@ fn different_parts_give_different_keys() {
     let keys: Vec<String> = keys.map(|key| serde_json::from_str(key).unwrap()).collect();
     assert_eq!(keys, [r"a\:b:c", "a:b:c", r"a\\:b:c"]);
 }
+
+/// Returns the JSON of each cell in a column.
+fn column(cells: &[&str], options: &str) -> Vec<String> {
+    let lines = converted(&format!("id|a|\n1|{}|", cells.join("|\n1|")), options).unwrap();
+    let cell = |line: &String| ["value", "json", "a"].into_iter().try_fold(line.as_str(), member).map(str::to_owned);
+    lines.iter().filter_map(cell).collect()
+}
+
+#[test]
+fn an_empty_cell_is_read_by_the_other_rows_in_any_order() {
+    const TEXT: &str = "\"\"";
+    for (mut cells, options, mut expected) in [
+        ([TEXT, "1", ""], "", [TEXT, "1", "null"]),
+        ([TEXT, "1", TEXT], "", ["null", "1", "null"]),
+        ([TEXT, "1", TEXT], "--null unquoted", [TEXT, "1", TEXT]),
+        ([TEXT, "1", ""], "--null quoted", ["null", "1", "null"]),
+        ([TEXT, "1", ""], "--type a=number", ["null", "1", "null"]),
+        ([TEXT, "", ""], "--type a=text", [TEXT, "null", "null"]),
+        (["", "", ""], "--type a=text", [TEXT, TEXT, TEXT]),
+        ([TEXT, "", r"\N"], "--escape backslash", [TEXT, TEXT, "null"]),
+        ([TEXT, "", "1"], "--escape backslash", [TEXT, "null", "1"]),
+        (["{}", "", "{1,2}"], "--type a=json", ["[]", "null", "[1,2]"]),
+        (["{}", "[1]", "{a: 1}"], "--type a=json", ["{}", "[1]", r#"{"a":1}"#]),
+        (["{}", "", "{}"], "--type a=array", ["[]", "null", "[]"]),
+    ] {
+        for _ in 0..3 {
+            assert_eq!(column(&cells, options), expected, "{cells:?} {options}");
+            cells.rotate_left(1);
+            expected.rotate_left(1);
+        }
+    }
+}
+
+#[test]
+fn extended_json_of_mongodb_becomes_plain_in_any_row_and_at_any_depth() {
+    let date = r#""2023-11-14T22:13:20.500Z""#;
+    let rows = |value: &str| format!("{{\"id\":1}}\n{{\"id\":2,\"a\":[{{\"b\":{value}}}]}}");
+    let kept =
+        [r#"{"$numberDouble":"NaN"}"#, r#"{"$minKey":1}"#, r#"{"$date":9223372036854775807}"#, r#"{"$oid":"a","b":1}"#];
+    let changed = [
+        (r#"{ "$numberInt" : "-5" }"#, "-5"),
+        (r#"{"$numberLong":"9223372036854775807"}"#, "9223372036854775807"),
+        (r#"{"$numberDouble":"-0.0"}"#, "-0.0"),
+        (r#"{"$numberDecimal":"1.10E+6000"}"#, "1.10E+6000"),
+        (r#"{"$date":{"$numberLong":"1700000000500"}}"#, date),
+        (r#"{"$date":"2023-11-14T22:13:20.5Z"}"#, date),
+        (r#"{"$date":"2023-11-14T18:43:20.500-0330"}"#, date),
+        (r#"{"$date":"1970-01-01T01:00:00+01:00"}"#, r#""1970-01-01T00:00:00.000Z""#),
+        (r#"{"$date":-1}"#, r#""1969-12-31T23:59:59.999Z""#),
+        (r#"{"$binary":"AA==","$type":"00"}"#, r#""AA==""#),
+        (
+            r#"{"$binary":{"base64":"c//SZESzTGmQ6OfR38A11A==","subType":"04"}}"#,
+            r#""73ffd264-44b3-4c69-90e8-e7d1dfc035d4""#,
+        ),
+        (r#"{"$timestamp":{"t":1,"i":2}}"#, r#"{"t":1,"i":2}"#),
+        (r#"{"$ref":"c","$id":{"$oid":"ab"}}"#, r#"{"$ref":"c","$id":"ab"}"#),
+        (r#"{"$undefined":true}"#, "null"),
+    ];
+    for (typed, plain) in changed.into_iter().chain(kept.map(|json| (json, json))) {
+        for (options, value) in [("", plain), ("--format mongodb", plain), ("--format json", typed)] {
+            assert_eq!(values(&rows(typed), options), rows(value).replace(['\n', ' '], ""));
+        }
+    }
+    for invalid in [r#"{"$numberInt":"1,2"}"#, r#"{"$date":"2023-02-30T00:00:00Z"}"#, r#"{"$oid":1}"#] {
+        assert!(values(&rows(invalid), "").contains("--format json"), "{invalid}");
+    }
+    for options in ["--key _id", "--key _id.$oid"] {
+        assert_eq!(values(r#"[{"_id":7},{"_id":{"$oid":"ab"}}]"#, options), r#"{"_id":7}{"_id":"ab"}"#);
+    }
+}
