@@ -5,32 +5,34 @@
 //! are then visible and not repeated. Counter operations are repeated byte for byte.
 //! A client that can exceed the limits writes what only merges can make, and in a restore all that the cluster refuses.
 
+mod counting;
+
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
-use shoal_client::{Batch, BatchResponse, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
+use shoal_client::session::Session;
+use shoal_client::{Batch, BatchResponse, Client, Error, Key, Keyspace, Snapshot};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
+use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::conditional::{Condition, Unmet};
-use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation, View};
-use shoal_protocol::time::{Hlc, Instant, Now, WallTime};
+use shoal_protocol::time::{Hlc, WallTime};
 use shoal_server::json::record::JsonRecord;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::sleep;
 
-use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine, rounds};
-use super::ledger::{CountId, Counted, ImportProgress, Ledger};
+use super::chunk::{LineChunk, LineEffect, LineOutcome, ValidLine};
+use super::ledger::{ImportProgress, Ledger};
 use super::merged::{exceeds_alone, has_several_types};
 use super::plan::{Counters, ImportStep, ValuesAs, is_blind, steps};
-use super::refusal::{Tried, coded, is_forbidden, is_the_lines, may_pass, note_error};
+use super::refusal::{Tried, coded, is_forbidden, may_pass, note_error};
 use super::{RETRY_FOR, documents, expiry};
 use crate::connection::Connect;
-use crate::terminal::failure::{CONFIG, Failure};
+use crate::terminal::failure::Failure;
+use counting::CountStep;
 
 /// Applies chunks, several concurrently.
 pub(super) struct Applier<'a> {
@@ -67,14 +69,6 @@ struct PendingLine {
     is_beyond: bool,
     /// Whether only the last of several types is written.
     omits_hidden: bool,
-}
-
-/// A counter operation of the line at position `at`, which gets a date later than `after`.
-struct CountStep<'a> {
-    at: usize,
-    id: CountId,
-    step: ImportStep<'a>,
-    after: Hlc,
 }
 
 impl<'a> Applier<'a> {
@@ -350,109 +344,6 @@ impl<'a> Applier<'a> {
         }
         Ok(snapshots)
     }
-
-    /// Sends the counter operations, in rounds.
-    async fn count(
-        &self,
-        client: &Client,
-        lines: &[PendingLine],
-        counts: Vec<CountStep<'_>>,
-        tried: &mut [Option<Tried>],
-    ) -> Result<(), Failure> {
-        for round in rounds(&counts, |count| count.at) {
-            let of_round = round.into_iter().filter(|count| tried[count.at].is_none());
-            let mut sending = Vec::new();
-            let mut fresh = Vec::new();
-            for CountStep { at, id, step, after } in of_round.collect::<Vec<_>>() {
-                let known = self.ledger().counted(id).cloned();
-                match known {
-                    Some(Counted::Done) => {}
-                    Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
-                    None => match self.bind(&lines[*at].place, &step.operation(), *after).await? {
-                        Ok(bound) => {
-                            fresh.push((*id, bound.clone()));
-                            sending.push((*at, *id, bound));
-                        }
-                        Err(why) => tried[*at] = Some(Tried::Bad(why)),
-                    },
-                }
-            }
-            let fresh_ids: Vec<CountId> = fresh.iter().map(|(id, _)| *id).collect();
-            self.ledger().bind(fresh)?;
-
-            let responses = join_all(sending.iter().map(|(_, _, bound)| client.offer(bound))).await;
-            let mut done = Vec::new();
-            for ((at, id, bound), response) in sending.into_iter().zip(responses) {
-                match response {
-                    Ok(_) => done.push(id),
-                    // A session ends early when the calendar catches up after an outage. This first attempt has stored nothing.
-                    Err(error @ Error::Request(RequestError::SessionExpired)) if fresh_ids.contains(&id) => {
-                        self.ledger().refused(id)?;
-                        self.renew(Some(bound.grant)).await?;
-                        tried[at] = Some(Tried::Again(error));
-                    }
-                    Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
-                        return Err(foreign_session());
-                    }
-                    // An earlier attempt may be stored, and later totals of the session include this addition.
-                    Err(error) if is_the_lines(&error, self.is_restore) => {
-                        tried[at] =
-                            Some(Tried::refused(&error, format!("{}; the addition counts at most once", coded(&error))))
-                    }
-                    Err(error) => note_error(&mut tried[at], Some(error), self.is_restore)?,
-                }
-            }
-            self.ledger().done(&done)?;
-        }
-        Ok(())
-    }
-
-    /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
-    async fn bind(
-        &self,
-        place: &Place,
-        operation: &Operation,
-        after: Hlc,
-    ) -> Result<Result<BoundOperation, String>, Failure> {
-        let now = Now { instant: Instant::default(), wall: self.client.time() };
-        let spec = &self.keyspace.info().spec;
-        let observed = &Observed::default();
-        for _ in 0..SESSIONS_TRIED {
-            let mut over = None;
-            if let Some(session) = self.counting.borrow_mut().as_mut() {
-                session.date_after(now, place, after);
-                let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
-                match session.bind(now, &intent) {
-                    Ok(bound) => {
-                        // No operation in the ledger is taken out of the totals, so the next one need not wait for its outcome.
-                        session.verdict(bound.dot, Verdict::Unknown);
-                        return Ok(Ok(bound));
-                    }
-                    // The session is too old or has no capacity for another counter.
-                    Err(BindError::SessionOver) => over = Some(session.grant()),
-                    Err(error) => return Ok(Err(error.to_string())),
-                }
-            }
-            self.renew(over).await?;
-        }
-        Ok(Err("cannot open a session for counters".into()))
-    }
-
-    /// Opens a new session for counters unless another chunk has just done so.
-    async fn renew(&self, over: Option<SessionGrant>) -> Result<(), Failure> {
-        let _renewing = self.renewing.lock().await;
-        if self.counting.borrow().as_ref().map(Session::grant) != over {
-            return Ok(());
-        }
-        let stored = loop {
-            match self.connect.open().await {
-                Err(failure) if failure.is_rate_limit() => sleep(PAUSE_FIRST).await,
-                opened => break opened?.suspend(),
-            }
-        };
-        *self.counting.borrow_mut() = stored.map(StoredSession::resume);
-        Ok(())
-    }
 }
 
 /// Returns the value of a record, or the reason why a consistent keyspace does not take it.
@@ -500,17 +391,9 @@ async fn send(batch: Batch) -> Result<Vec<Result<BatchResponse, Error>>, Failure
     }
 }
 
-/// Creates the error for increments of an earlier run that this one cannot repeat.
-fn foreign_session() -> Failure {
-    Failure::new(CONFIG, "the cluster refuses the session in which the interrupted import has changed counters")
-        .hint("continue with a token of the same name as before; a session lasts for two days")
-}
-
 const SEVERAL_TYPES: &str =
     "error[forbidden]: only the last of several types was written; the others need the grant `admin:*`";
 const BEYOND_LIMITS: &str =
     "error[limit]: the record exceeds the limits of a key; writing all of it needs the grant `admin:*`";
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_LONGEST: Duration = Duration::from_secs(5);
-/// Enough, even if a session ends between its creation and its first use.
-const SESSIONS_TRIED: u32 = 3;
