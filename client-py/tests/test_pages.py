@@ -29,14 +29,13 @@ class Paging(unittest.TestCase):
         self.assertEqual(([row.key for row in found.rows], found.cursor, found.index, found.examined), (["a", "b", "c"], "3", "due", 30))
         self.assertEqual(self.asked, [("0", 3), ("1", 2), ("2", 2)])
 
-    def test_find_and_count_ask_again_for_an_incomplete_page(self) -> None:
-        pages = [page("", "1"), page("b", "2", complete=False), page("ab", "2"), page("c", None)]
-        self.assertEqual([row.key for row in self.connect(*pages).find("app")], ["a", "b", "c"])
-        self.assertEqual(self.connect(*pages).count("app"), 3)
-        self.assertEqual([cursor for cursor, _ in self.asked], [None, "1", "1", "2"])
+    def test_find_and_count_fail_at_an_incomplete_page(self) -> None:
+        pages = [page("", "1"), page("b", "2", complete=False)]
+        self.assertRaisesRegex(ShoalError, "limit", list, self.connect(*pages).find("app"))
+        self.assertRaisesRegex(ShoalError, "limit", self.connect(*pages).count, "app")
 
     def test_an_incomplete_response_to_a_scan_is_reported_also_if_it_is_empty(self) -> None:
         pages = [page("", "1", complete=False), page("a", None)]
         self.assertFalse(self.connect(*pages).scan_page("app").complete)
-        with self.assertRaisesRegex(ShoalError, "unavailable"):
+        with self.assertRaisesRegex(ShoalError, "limit"):
             self.connect(*pages).clear("app", dry_run=True)

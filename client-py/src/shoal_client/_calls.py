@@ -231,7 +231,7 @@ class Cluster:
         try:
             document = decode_json(response.content)
             if request.path.startswith("query/") and not document["complete"]:
-                return Failure(ShoalError("unavailable", "too few replicas responded, so rows may be missing"))
+                return Failure(ShoalError("limit", "a row is too large to be read"))
             context = response.headers.get("Shoal-Context")
             return read({**document, "context": context} if context else document)
         except MALFORMED:

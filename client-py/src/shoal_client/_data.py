@@ -257,7 +257,7 @@ class CollectionSize:
     keys_count: int
     #: Of the keys and their objects on one replica.
     bytes_count: int
-    #: Whether fewer replicas responded than the keyspace requires, so that keys may be missing.
+    #: Whether a row of the keyspace was too large to be read, and is not counted.
     weak: bool
 
     @staticmethod

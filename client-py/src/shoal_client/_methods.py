@@ -238,7 +238,7 @@ class Methods(Queries):
         while pages.has_more:
             page = yield from pages.next(CLEAR_KEYS_MAX)
             if not page.complete:
-                raise ShoalError("unavailable", "too few replicas responded, so keys may be missing")
+                raise ShoalError("limit", "a row is too large to be read")
             count += len(page.rows)
             keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in page.rows]
             yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys])

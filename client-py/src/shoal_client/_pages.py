@@ -27,7 +27,7 @@ class Page(Generic[T]):
     rows: list[T]
     #: Continues the same scan or query, in any client. It is safe in a URL. `None` after the last page, which can be empty.
     cursor: str | None
-    #: Whether enough replicas responded. If not, rows of a scan may be missing or outdated; a query raises `unavailable`.
+    #: False if a scan has left out a row that is too large to be read. A query raises `limit` then.
     complete: bool
     #: The name of the index that a query used, and the number of rows that it examined.
     index: str | None
@@ -64,7 +64,7 @@ class Pages(Generic[T]):
         return Page(rows, self.cursor, all(page.complete for page in pages), pages[0].index, sum(page.examined for page in pages))
 
     def _read(self, page: Json) -> Page[T]:
-        rows = each(page["rows"], lambda row: self.read_row({"weak": not page["complete"], **row}))
+        rows = each(page["rows"], self.read_row)
         return Page(rows, page.get("cursor"), page["complete"], page.get("index"), page.get("examined", 0))
 
 

@@ -78,7 +78,7 @@ class Queries:
         The operators are `eq`, `ne`, `lt`, `le`, `gt`, `ge`, `prefix`, `in` and `exists`. `order` is a path; rows without it are left
         out. Its default is the only path with a range condition, or else the key. The other arguments are those of `scan`.
 
-        Raises `bad_query`, `unavailable` if rows could be missing, and `needs_index` if there are too many rows to sort.
+        Raises `bad_query`, `unavailable` without a quorum, and `needs_index` if there are too many rows to sort.
         """
         request = querying(address, where=where, order=order, reverse=reverse, **key_range(prefix, from_, to))
         return Pages(self._cluster, request, Document.of, limit, cursor)

@@ -14,7 +14,7 @@ use crate::listing::{CollectionListing, CollectionSize, LISTING_PAGE_ROWS};
 pub struct CollectionList {
     /// The collections that have content, ordered by name.
     pub collections: Vec<CollectionSize>,
-    /// False if fewer than `r` replicas responded: keys and collections may be missing.
+    /// False if a row was left out because it is too large for a page.
     pub complete: bool,
 }
 

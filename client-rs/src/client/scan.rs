@@ -122,7 +122,7 @@ pub struct Page<R = Row> {
     pub rows: Vec<R>,
     /// Position for the next page; `None` at the end.
     pub cursor: Option<Cursor>,
-    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
+    /// False if a row was left out because it is too large for a page.
     pub complete: bool,
     /// Collection and key of a row that is too large for a page, if no other row is missing.
     pub left_out: Option<(Bytes, Bytes)>,
@@ -137,7 +137,7 @@ pub struct Page<R = Row> {
 pub struct Count {
     /// Number of rows with content.
     pub rows: u64,
-    /// False if fewer than `r` replicas responded: rows may be missing.
+    /// False if a row was left out because it is too large for a page.
     pub complete: bool,
 }
 
@@ -230,7 +230,7 @@ impl Scan {
     /// Continue with `cursor`.
     ///
     /// # Errors
-    /// `bad_query`; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
+    /// `bad_query`; `unavailable` without `r` replicas; `needs_index` if there are too many rows to sort. For others see docs/errors.md.
     pub async fn page(&self) -> Result<Page, Error> {
         let Page { rows, cursor, complete, left_out, index, examined } = self.encoded_page().await?;
         let rows = rows.into_iter().filter_map(|row| self.decode(row)).collect::<Result<_, _>>()?;

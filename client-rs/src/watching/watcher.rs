@@ -184,7 +184,7 @@ impl<S: WatchSender> Watcher<S> {
         let PartResponse { part, mut watching, result } = response;
         let was_preparing = self.preparing.remove(&part);
         self.idle.insert(part, Instant::now());
-        let reason = "a page of the content is incomplete: too few replicas have responded, or a row is too large";
+        let reason = "a page of the content is incomplete: a row is too large";
         let incomplete = || S::error_of(RequestError::NotServing { reason: reason.into() });
         let mut events = match result.and_then(|response| watching.on_response(response).ok_or_else(incomplete)) {
             Ok(events) if events.last() == Some(&WatchEvent::Restarted) => return Ok(self.restart()),

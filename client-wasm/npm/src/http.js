@@ -41,7 +41,7 @@ export async function count(ask, query, signal) {
   new Query(query);
   for (let sum = 0, cursor = query?.cursor; ; ) {
     const page = await ask({ ...query, cursor, limit: PAGE_ROWS_MAX, count: true }, signal);
-    if (!page.complete) throw new ShoalError('unavailable', 'too few replicas responded');
+    if (!page.complete) throw new ShoalError('limit', 'a row is too large');
     sum += page.count;
     cursor = page.cursor;
     if (!cursor) return sum;

@@ -131,7 +131,7 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
   /**
    * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
-   * token must allow that. `complete` is false if too few replicas responded.
+   * token must allow that. `complete` is false if a row is too large to be read.
    */
   collections(
     keyspace: string,
@@ -294,7 +294,7 @@ export interface Page<R> {
   readonly rows: readonly R[];
   /** URL-safe text that leads to the next page, which can be empty; `undefined` on the last one. */
   readonly cursor: string | undefined;
-  /** False if rows may be missing, because too few replicas responded. */
+  /** False if a row is too large to be read. Without a quorum, the query fails with `unavailable`. */
   readonly complete: boolean;
   /** The index that the nodes have used. */
   readonly index: string | null;

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if state.complete {
         Ok(())
     } else {
-        Err(Failure::new(INCOMPLETE, "too few replicas responded, or an object is too large; records may be missing"))
+        Err(Failure::new(INCOMPLETE, "an object is too large to be read; its records are missing"))
     }
 }
 

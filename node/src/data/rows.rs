@@ -191,7 +191,7 @@ pub(crate) fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Re
     if is_weak {
         note("note: --r is lower than the keyspace requires; the newest rows may be missing");
     }
-    let reason = "too few replicas responded, or an object is too large; rows may be missing";
+    let reason = "an object is too large to be read; its row is missing";
     if is_complete { Ok(()) } else { Err(Failure::new(INCOMPLETE, reason)) }
 }
 

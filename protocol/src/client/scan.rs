@@ -108,7 +108,7 @@ pub struct Page {
     pub rows: Vec<Row>,
     /// Cursor of the next page; `None` at the end. A short or empty page can have one.
     pub cursor: Option<Bytes>,
-    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
+    /// False if a row was left out because it is too large for a page.
     pub complete: bool,
     /// Collection and key of a row that is too large for a page, if no other row is missing.
     pub left_out: Option<(Bytes, Bytes)>,

@@ -7,8 +7,8 @@
 //! The *frontier* is the position up to which the walk has come and all reads have ended. If the walk has the order of
 //! the query, the page can end there at any time. Otherwise it must reach its end within the limits of one page.
 //! Source: docs/design/queries.md.
-//! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
-//! cursor skips a row only in a page that is not `complete`; a page's cursor lies beyond that of its request.
+//! Invariants: each row of a page is as fresh as a read of its key, but the page is not a snapshot; the
+//! cursor skips a row only if it is too large, and says so; a page's cursor lies beyond that of its request.
 
 mod copies;
 mod feeds;
@@ -120,12 +120,11 @@ impl ScanPages {
     }
 
     pub(crate) fn on_response(&mut self, cx: &mut OpContext<'_>, id: RequestId, response: PeerResponse) -> Step {
-        for (position, r) in self.walk.on_response(cx, &self.selection, id, response) {
+        for position in self.walk.on_response(cx, &self.selection, id, response) {
             if self.selection.selects(&position) && self.reads.is_new(&position) {
                 self.reads.push(Candidate {
                     position,
                     before: self.walk.passed().cloned(),
-                    r,
                     is_wild: true,
                     shown: None,
                 });
@@ -157,8 +156,11 @@ impl ScanPages {
         }
         let is_serial = is_busy || self.work.is_spent(bytes_max);
         let (number, candidate) = self.reads.begin(if is_serial { 1 } else { self.reads_max(bytes_max) })?;
-        let r =
-            if Rule::NamedKeysAreRead.is_broken() && !self.selection.is_consistent() { Some(1) } else { candidate.r };
+        let r = if Rule::NamedKeysAreRead.is_broken() && !self.selection.is_consistent() {
+            Some(1)
+        } else {
+            self.selection.scan.r
+        };
         Some((number, Get { place: self.selection.place(&candidate.position), r, min_ctx: None }))
     }
 
@@ -306,8 +308,8 @@ impl ScanPages {
         }
         match self.examiner(cx).copies(&copies) {
             Verdict::Read(shown) => {
-                let RowCopies { position, before, r, .. } = copies;
-                self.reads.push(Candidate { position, before, r, is_wild: false, shown });
+                let RowCopies { position, before, .. } = copies;
+                self.reads.push(Candidate { position, before, is_wild: false, shown });
             }
             verdict @ (Verdict::Match(..) | Verdict::TooLarge(_) | Verdict::Deleted | Verdict::Filtered) => {
                 self.record(cx, verdict)
@@ -350,10 +352,10 @@ impl ScanPages {
     fn finish(&mut self, cx: &OpContext<'_>, frontier: Option<Position>) -> Step {
         self.state = State::Responded;
         let page = std::mem::take(&mut self.results).into_page(cx.around, &self.selection, frontier);
-        let complete = self.walk.is_complete() && page.left_out.is_none();
+        let complete = page.left_out.is_none();
         Step::Respond(Ok(ClientResponse::Page(Page {
             complete,
-            left_out: page.left_out.filter(|_| self.walk.is_complete() && self.walk.plan.is_ordered),
+            left_out: page.left_out.filter(|_| self.walk.plan.is_ordered),
             horizon: if complete { cx.around.calendar.horizon } else { Day::NONE },
             examined: u32::try_from(self.work.earlier_rows_count + self.work.rows_count).unwrap_or(u32::MAX),
             index: self.walk.plan.index.as_ref().map(|access| access.index.name.clone()),

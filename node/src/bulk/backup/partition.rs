@@ -96,10 +96,9 @@ impl PartitionBackup<'_, '_> {
         let (mut compared_at, mut pages_count, mut rows_count) = (self.position.clone(), 0_u64, 0);
         loop {
             let page = match scan.page().await {
-                Ok(page) if page.complete || page.left_out.is_some() => page,
-                failed => {
-                    let too_few = Error::Request(RequestError::Unavailable { replied: 0, needed: 1 });
-                    self.recover(&mut retries, failed.err().unwrap_or(too_few)).await?;
+                Ok(page) => page,
+                Err(error) => {
+                    self.recover(&mut retries, error).await?;
                     scan = self.scan_from(cursor.clone());
                     continue;
                 }

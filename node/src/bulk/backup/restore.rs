@@ -225,10 +225,7 @@ impl Restore<'_> {
             return Err(Failure::new(NOT_EMPTY, format!("`{into}` is not empty")).hint(elsewhere));
         }
         if !count.complete {
-            return Err(Failure::new(
-                INCOMPLETE,
-                format!("too few replicas responded to check whether `{into}` is empty"),
-            ));
+            return Err(Failure::new(INCOMPLETE, format!("`{into}` has an object that is too large to be read")));
         }
 
         let here = info.spec;

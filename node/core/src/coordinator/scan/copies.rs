@@ -28,8 +28,6 @@ pub(super) struct RowCopies {
     pub(super) before: Option<Position>,
     /// `None` for a replica without the row.
     pub(super) shown: Vec<(NodeId, Option<Content>)>,
-    /// The `r` for a read of the row.
-    pub(super) r: Option<u8>,
 }
 
 /// What one replica shows of a row.

@@ -1,7 +1,7 @@
 //! The feeds of one list: what a read quorum of its replicas has sent, merged position by position.
 //!
 //! Shape: each replica that is read has a `Feed`. If a replica is slow, one more is read, and the list goes on with those
-//! that respond first. With too few replicas, it goes on with those that are left.
+//! that respond first.
 //! Invariant: a list has a head only when a quorum of feeds has shown its next row or its end. Otherwise a feed could
 //! still bring an earlier one.
 
@@ -128,12 +128,6 @@ impl Feeds {
         let take =
             |feed: &mut Feed| feed.rows.pop_front_if(|(position, _)| position == head).map(|(_, content)| content);
         self.feeds.iter_mut().map(|(node, feed)| (*node, take(feed))).collect()
-    }
-
-    /// Returns the `r` for the read of a key in this list: that of the request, or else the replicas that are left.
-    pub(super) fn replies(&self, selection: &Selection) -> Option<u8> {
-        let (count, needed) = self.reach(|_| true);
-        if count < needed && !selection.is_consistent() { Some(count.max(1)) } else { selection.scan.r }
     }
 
     /// Returns how many feeds count and how many are needed, in the layout that is furthest from its quorum.

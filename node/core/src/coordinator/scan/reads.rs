@@ -37,7 +37,6 @@ pub(super) struct Candidate {
     pub(super) position: Position,
     /// The frontier while this is the oldest read.
     pub(super) before: Option<Position>,
-    pub(super) r: Option<u8>,
     pub(super) is_wild: bool,
     /// See `Verdict::Read`.
     pub(super) shown: Option<Bytes>,

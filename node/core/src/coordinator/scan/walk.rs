@@ -64,7 +64,6 @@ struct Progress {
     /// The stored size of the rows or entries that were taken.
     taken_bytes: usize,
     unmerged_bytes: usize,
-    lacks_quorum: bool,
     lacks_wild_keys: bool,
     has_ended: bool,
 }
@@ -79,7 +78,7 @@ pub(super) enum Next {
     TooLong,
     /// A partition has no quorum of replicas that have built the index.
     NotIndexed,
-    /// No replica of any list is left.
+    /// A partition has no quorum.
     Unavailable,
 }
 
@@ -125,22 +124,17 @@ impl ListWalk {
                 self.agenda.heads.insert((head, at));
                 return Next::TooLong;
             }
-            return Next::Row(Box::new(self.take(selection, head, at)));
+            return Next::Row(Box::new(self.take(head, at)));
         }
         self.progress.has_ended = true;
         Next::End
     }
 
     fn find_heads(&mut self, around: ClusterView<'_>) -> Result<(), Next> {
-        let mut has_lost_list = false;
         while let Some(at) = self.agenda.changed.pop() {
             let list = &mut self.lists[at];
             if !list.recruit(around) {
-                if list.lacks_index {
-                    return Err(Next::NotIndexed);
-                }
-                self.progress.lacks_quorum = true;
-                has_lost_list |= list.feeds.is_empty();
+                return Err(if list.lacks_index { Next::NotIndexed } else { Next::Unavailable });
             }
             if list.settle() {
                 self.agenda.blocked.remove(&at);
@@ -150,17 +144,13 @@ impl ListWalk {
             }
             self.agenda.drained.insert(at);
         }
-        if has_lost_list && self.lists.iter().all(|list| list.feeds.is_empty()) {
-            Err(Next::Unavailable)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
-    fn take(&mut self, selection: &Selection, position: Position, at: usize) -> RowCopies {
+    fn take(&mut self, position: Position, at: usize) -> RowCopies {
         let (list, progress) = (&mut self.lists[at], &mut self.progress);
         let before = progress.passed.replace(position.clone());
-        let copies = RowCopies { shown: list.take(&position), position, before, r: list.replies(selection) };
+        let copies = RowCopies { shown: list.take(&position), position, before };
         let bytes = copies.stored_bytes();
         list.taken_count += 1;
         list.taken_bytes += bytes;
@@ -207,14 +197,14 @@ impl ListWalk {
         }
     }
 
-    /// Takes the response of a replica. Returns the wild keys that it names, each with the `r` of its read.
+    /// Takes the response of a replica. Returns the wild keys that it names.
     pub(super) fn on_response(
         &mut self,
         cx: &mut OpContext<'_>,
         selection: &Selection,
         id: RequestId,
         mut response: PeerResponse,
-    ) -> Vec<(Position, Option<u8>)> {
+    ) -> Vec<Position> {
         let Some((at, node)) = self.requests.remove(&id) else { return Vec::new() };
         let list = &mut self.lists[at];
         let Some(feed) = list.feeds.get_mut(&node).filter(|feed| feed.state == FeedState::Waiting(id)) else {
@@ -245,8 +235,7 @@ impl ListWalk {
         } else {
             list.feeds.remove(&node);
         }
-        let r = list.replies(selection);
-        wild.into_iter().map(|(collection, key)| (selection.position(Bytes::new(), collection, key), r)).collect()
+        wild.into_iter().map(|(collection, key)| selection.position(Bytes::new(), collection, key)).collect()
     }
 
     /// Gives up the feeds that wait for `node`.
@@ -296,11 +285,6 @@ impl ListWalk {
     /// Returns whether no row may be read yet, because the plan can still turn out to have too many.
     pub(super) const fn is_probing(&self) -> bool {
         self.plan.probe_max.is_some() && !self.progress.has_ended
-    }
-
-    /// Returns whether a quorum was read for every row.
-    pub(super) const fn is_complete(&self) -> bool {
-        !self.progress.lacks_quorum
     }
 
     /// Returns whether a replica has more wild keys than it can name.

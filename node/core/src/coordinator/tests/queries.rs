@@ -332,8 +332,6 @@ fn a_page_of_a_keyspace_moves_few_bytes_in_few_round_trips() {
 
     cluster.silent = Some(2);
     assert!(cluster.page(&across("{}")).is_ok_and(|page| page.complete && page.count == 20));
-    cluster.scene.alive.retain(|node| node.0 == 1);
-    assert!(cluster.page(&across("{}")).is_ok_and(|page| !page.complete && page.count == 20));
 }
 
 #[test]
@@ -439,4 +437,18 @@ fn a_query_that_yields_alternates_with_the_start_of_requests() {
     assert!(scene.response.is_none() && scene.coordinator.queued_count() < 100, "{}", scene.trace);
     scene.resume();
     assert!(scene.response.is_some() && scene.coordinator.queued_count() > 0, "{}", scene.trace);
+}
+
+#[test]
+fn a_query_without_a_quorum_is_unavailable_unless_it_asks_for_fewer_replies() {
+    let mut cluster = Cluster::with_orders(3);
+    cluster.index("date", true);
+    cluster.scene.alive.retain(|node| node.0 == 1);
+    for json in ["{}", r#"{"count":true}"#, r#"{"order":"date"}"#, r#"{"order":"customer"}"#] {
+        for mut query in [find(json), across(json)] {
+            assert!(matches!(cluster.page(&query), Err(RequestError::Unavailable { needed: 2, .. })), "{query:?}");
+            query.scan.r = Some(1);
+            assert_eq!(cluster.page(&query).unwrap().count, 3, "{query:?}");
+        }
+    }
 }

@@ -51,7 +51,7 @@ export function paged(results, { noun, none, fetchPage, render }) {
 
     const count = rows.length === 0 && !cursor ? none : `${counted(rows.length, noun)}${cursor ? ' so far' : ''}`;
     const again = button('Try again', () => paged(results, { noun, none, fetchPage, render }), { class: 'quiet' });
-    const doubt = !isComplete && [make('span', { class: 'warn' }, 'Too few replicas have responded, so some may be missing.'), again];
+    const doubt = !isComplete && [make('span', { class: 'warn' }, 'A row is too large to be read, and is missing.'), again];
     const used = [...indexes].map((name) => (name ? `with the index ${name}` : 'without an index')).join(' and ');
     update(foot, cursor && button('Show more', more), faint(count), doubt, used && make('span', { id: 'cost', class: 'faint' }, `${counted(examined, 'row')} examined ${used}`));
     if (hadFocus) found.querySelector('tbody')?.rows[before]?.querySelector('a').focus();
