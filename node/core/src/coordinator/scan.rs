@@ -125,6 +125,7 @@ impl ScanPages {
                 self.reads.push(Candidate {
                     position,
                     before: self.walk.passed().cloned(),
+                    stored_bytes: 0,
                     is_wild: true,
                     shown: None,
                 });
@@ -146,7 +147,12 @@ impl ScanPages {
 
     /// Responds at the deadline.
     pub(crate) fn expired(&mut self, cx: &mut OpContext<'_>) -> Step {
-        if self.is_finished() { Step::Pending } else { self.fail(cx, self.walk.unavailable()) }
+        if self.is_finished() {
+            return Step::Pending;
+        }
+        // Only a sort among deleted rows gets this far, and an index would not list them.
+        let is_long = self.walk.taken_count() > EXAMINED_ROWS_MAX;
+        self.fail(cx, if is_long { self.selection.needs_index(self.obstacle) } else { self.walk.unavailable() })
     }
 
     /// Returns the next key to read, with the number under which `on_read` takes its result.
@@ -178,8 +184,12 @@ impl ScanPages {
                 self.results.leave_out(candidate.position, self.walk.plan.is_ordered && !candidate.is_wild);
             }
             Ok(Some((candidate, Some(got)))) => {
+                let read_bytes = got.object.len();
                 let verdict = self.examiner(cx).read(&candidate.position, got);
-                self.record(cx, verdict);
+                if self.walk.plan.is_ordered || !matches!(verdict, Verdict::Deleted) {
+                    self.work.read_bytes += read_bytes;
+                }
+                self.record(cx, verdict, candidate.stored_bytes);
             }
             Ok(None) => {}
             Err(error) => return self.fail(cx, error),
@@ -306,18 +316,19 @@ impl ScanPages {
         {
             return;
         }
+        let stored_bytes = copies.stored_bytes();
         match self.examiner(cx).copies(&copies) {
             Verdict::Read(shown) => {
                 let RowCopies { position, before, .. } = copies;
-                self.reads.push(Candidate { position, before, is_wild: false, shown });
+                self.reads.push(Candidate { position, before, stored_bytes, is_wild: false, shown });
             }
             verdict @ (Verdict::Match(..) | Verdict::TooLarge(_) | Verdict::Deleted | Verdict::Filtered) => {
-                self.record(cx, verdict)
+                self.record(cx, verdict, stored_bytes)
             }
         }
     }
 
-    fn record(&mut self, cx: &mut OpContext<'_>, verdict: Verdict) {
+    fn record(&mut self, cx: &mut OpContext<'_>, verdict: Verdict, stored_bytes: usize) {
         self.work.rows_count += 1;
         match verdict {
             Verdict::Match(position, object) => {
@@ -325,7 +336,10 @@ impl ScanPages {
                 self.results.insert(position, object, self.selection.scan.limit as usize, cx.response_bytes_max);
             }
             Verdict::TooLarge(position) => self.results.leave_out(position, self.walk.plan.is_ordered),
-            Verdict::Deleted => cx.noted.deleted_rows += 1,
+            Verdict::Deleted => {
+                cx.noted.deleted_rows += 1;
+                self.walk.exempt(stored_bytes);
+            }
             Verdict::Filtered => cx.noted.filtered_rows += 1,
             Verdict::Read(_) => {}
         }
@@ -373,7 +387,7 @@ impl ScanPages {
     }
 }
 
-/// Rows or entries that one walk passes. Without this limit a page could spend all its time on deleted rows.
+/// Rows or entries that one walk passes. Deleted rows count only if the page can end among them.
 const EXAMINED_ROWS_MAX: usize = 20_000;
 /// Weight of the objects that are decoded in one loop iteration. A small row of nested maps can weigh a hundred times
 /// its bytes.

@@ -81,7 +81,8 @@ impl Examiner<'_, '_> {
     /// Examines a row as the replicas have shown it.
     pub(super) fn copies(&mut self, copies: &RowCopies) -> Verdict {
         if !self.selection.selects(&copies.position) {
-            return Verdict::Filtered;
+            let is_deleted = copies.contents().all(|content| self.is_deleted(content));
+            return if is_deleted { Verdict::Deleted } else { Verdict::Filtered };
         }
         if copies.contents().any(|content| *content == Content::TooLarge) {
             return Verdict::TooLarge(copies.position.clone());
@@ -116,7 +117,6 @@ impl Examiner<'_, '_> {
 
     /// Examines a row as a read has shown it.
     pub(super) fn read(&mut self, named_at: &Position, got: Got) -> Verdict {
-        self.work.read_bytes += got.object.len();
         // In a consistent keyspace, the proposer has decided what has expired.
         let wall = if self.selection.is_consistent() { WallTime(0) } else { self.cx.around.now.wall };
         self.object(named_at, &got.object, wall)
@@ -133,9 +133,18 @@ impl Examiner<'_, '_> {
         })
     }
 
+    fn is_deleted(&self, content: &Content) -> bool {
+        let (conflict, wall) = (self.selection.info.spec.conflict, self.cx.around.now.wall);
+        match content {
+            Content::Object(object) => Object::is_absent_in(object, conflict, wall).unwrap_or(true),
+            Content::Summary(summary) => !summary.may_be_live,
+            Content::Entry | Content::TooLarge => false,
+        }
+    }
+
     fn summaries(&self, copies: &RowCopies) -> Verdict {
         let selection = self.selection;
-        if copies.contents().all(|content| matches!(content, Content::Summary(summary) if !summary.may_be_live)) {
+        if copies.contents().all(|content| self.is_deleted(content)) {
             Verdict::Deleted
         } else if selection.scan.values || selection.reads_fields() || selection.is_consistent() {
             Verdict::Read(None)

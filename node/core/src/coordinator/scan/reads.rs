@@ -37,6 +37,8 @@ pub(super) struct Candidate {
     pub(super) position: Position,
     /// The frontier while this is the oldest read.
     pub(super) before: Option<Position>,
+    /// What the walk has counted for the row.
+    pub(super) stored_bytes: usize,
     pub(super) is_wild: bool,
     /// See `Verdict::Read`.
     pub(super) shown: Option<Bytes>,

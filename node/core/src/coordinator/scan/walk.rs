@@ -63,6 +63,9 @@ struct Progress {
     taken_count: usize,
     /// The stored size of the rows or entries that were taken.
     taken_bytes: usize,
+    /// The rows that do not count towards the limits, and their size.
+    exempt_count: usize,
+    exempt_bytes: usize,
     unmerged_bytes: usize,
     lacks_wild_keys: bool,
     has_ended: bool,
@@ -118,8 +121,9 @@ impl ListWalk {
             if self.lists[at].head() != Some(&head) {
                 continue;
             }
-            if self.progress.taken_count >= self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
-                || self.progress.taken_bytes >= EXAMINED_PAGES_MAX * cx.response_bytes_max
+            if self.progress.taken_count
+                >= self.progress.exempt_count + self.plan.probe_max.unwrap_or(EXAMINED_ROWS_MAX)
+                || self.progress.taken_bytes >= self.progress.exempt_bytes + EXAMINED_PAGES_MAX * cx.response_bytes_max
             {
                 self.agenda.heads.insert((head, at));
                 return Next::TooLong;
@@ -159,6 +163,14 @@ impl ListWalk {
         progress.unmerged_bytes -= copies.contents().map(Content::held_bytes).sum::<usize>();
         self.agenda.changed.push(at);
         copies
+    }
+
+    /// Exempts a deleted row from the limits, if reaching them would fail the plan instead of ending a page.
+    pub(super) const fn exempt(&mut self, stored_bytes: usize) {
+        if !self.plan.is_ordered {
+            self.progress.exempt_count += 1;
+            self.progress.exempt_bytes += stored_bytes;
+        }
     }
 
     /// Asks for more rows where a feed is empty or, among several lists, runs low.

@@ -452,3 +452,16 @@ fn a_query_without_a_quorum_is_unavailable_unless_it_asks_for_fewer_replies() {
         }
     }
 }
+
+#[test]
+fn deleted_rows_are_never_too_many_to_sort() {
+    let deleted = Object::of_context(put(1).context().clone()).encode();
+    // The first case exceeds the limit on rows, and the second one that on bytes.
+    for (budget, count, width) in [(256 << 20, 20_100, 5_usize), (4 << 20, 400, 500)] {
+        let mut cluster = Cluster::with_budget(budget);
+        (0..3).for_each(|n| cluster.put("c", n, format!(r#"{{"date":-{n}}}"#)));
+        let tombstone = |n: usize| ((Bytes::from("c"), Bytes::from(format!("x{n:0width$}"))), deleted.clone());
+        cluster.rows.values_mut().next().unwrap().extend((0..count).map(tombstone));
+        assert_eq!(keys(&cluster.pages(find(r#"{"order":"date"}"#))), [2, 1, 0]);
+    }
+}
