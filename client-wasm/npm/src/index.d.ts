@@ -252,7 +252,7 @@ export interface Query {
   reverse?: boolean;
   /** Most rows, from 1. Default: 100 for `find`, all for `live`. `count` ignores it. */
   limit?: number;
-  /** Continues after an earlier page of this query, which any client or node may have returned. */
+  /** Continues after an earlier page of this query, which any client or node may have returned. With the opposite `reverse`, goes back. */
   cursor?: string | null;
   /** The least key, inclusive, also with `reverse`. */
   from?: string;

@@ -8,7 +8,6 @@
 import { Observable, nextTask } from './observable.js';
 import { bisect } from './pages.js';
 import { PAGE_ROWS } from './query.js';
-import { cursorOf } from './terms.js';
 import { rowOf } from './views.js';
 
 const SLICE_MS = 8;
@@ -177,7 +176,7 @@ export class Live extends Observable {
     }
 
     // Keep the same array as long as it has the same rows, so that React does not render again.
-    const cursor = shown.length > this.#limit ? (shown.pop(), cursorOf(shown.at(-1).position)) : undefined;
+    const cursor = shown.length > this.#limit ? (shown.pop(), this.#query.cursor(shown.at(-1))) : undefined;
     const [before, complete, rows] = [this.#value, this.#isComplete(), shown.map(({ row }) => row)];
     const isSame = cursor === before.cursor && complete === before.complete && rows.length === before.length && rows.every((row, at) => row === before[at]);
     if (!isSame) this.#value = Object.defineProperties(rows, { cursor: { value: cursor }, complete: { value: complete } });

@@ -5,7 +5,7 @@
 
 import { ShoalError } from './errors.js';
 import { isObject, isText, utf8 } from './json.js';
-import { compare, positionOf, sortKey, termOf, valuesAt } from './terms.js';
+import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from './terms.js';
 
 export const PAGE_ROWS = 100;
 const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
@@ -33,6 +33,8 @@ export class Query {
   #order;
   #keys;
   #after;
+  // A dot if the first page descended. Rows then stand at their greatest term, also on the way back.
+  #mark;
 
   // Throws `bad_query`, or `bad_request` for a cursor that does not fit the query and its `collection`.
   constructor(query = {}, collection) {
@@ -51,7 +53,8 @@ export class Query {
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
     this.#after = cursor && positionOf(cursor, this.#order ? 4 : 2);
-    const fits = this.#after && (this.#order ? this.#after[3] === this.#order.text : !collection || this.#after[0] === utf8(collection));
+    this.#mark = (this.#after ? this.#after[3]?.[0] === '.' : reverse) ? '.' : '';
+    const fits = this.#after && (this.#order ? this.#after[3] === this.#mark + this.#order.text : !collection || this.#after[0] === utf8(collection));
     if (cursor != null && !fits) throw new ShoalError('bad_request', 'the cursor is damaged, or belongs to another query');
     this.limit = limit;
     // The top-level fields that `match` reads.
@@ -76,13 +79,17 @@ export class Query {
         const term = termOf(value);
         if (!term) continue;
         if (term === ne) return;
-        if (comparisons.every((admits) => admits(term)) && (!first || (this.reverse ? term > first : term < first))) first = term;
+        if (comparisons.every((admits) => admits(term)) && (!first || (this.#mark ? term > first : term < first))) first = term;
       }
       if (!first && (comparisons.length > 0 || field === this.#order)) return;
-      if (field === this.#order) position.push(sortKey(first), field.text);
+      if (field === this.#order) position.push(sortKey(first), this.#mark + field.text);
     }
-    const match = { position, key };
-    if (!this.#after || this.compare(match, { position: this.#after }) > 0) return match;
+    if (!this.#after || compare(position, this.#after) >= 0 === !this.reverse) return { position, key };
+  }
+
+  // Returns the cursor between a match and the next one.
+  cursor({ position: [collection, key, ...rest] }) {
+    return cursorOf([collection, this.reverse ? key : `${key}\0`, ...rest]);
   }
 
   // Returns whether a key from `low` up to `high` may match, and come before the match `bound`.

@@ -10,7 +10,6 @@ import { PAGE_ROWS, Query } from './query.js';
 import init, { Sandbox } from './sandbox.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore } from './store.js';
-import { cursorOf } from './terms.js';
 import { Reading, rowOf } from './views.js';
 
 // How long a client waits for a change before the node responds that there was none.
@@ -94,7 +93,7 @@ class Node {
     });
     const limit = query.limit ?? PAGE_ROWS;
     const rows = matches.sort(query.compare).slice(0, limit).map(({ row }) => row);
-    const cursor = matches[limit] && cursorOf(matches[limit - 1].position);
+    const cursor = matches[limit] && query.cursor(matches[limit - 1]);
     const found = count ? { count: rows.length } : { rows };
     return { ...found, cursor, complete: true, index: null, examined: all.length };
   }

@@ -40,6 +40,8 @@ test('the shared cases give the same rows here and at a node, and each continues
       const page = await list.find({ ...query, cursor, limit: 1 }, { fromNodes });
       assert.ok(paged.push(...keysOf(page)) <= keys.length, name);
       cursor = page.cursor;
+      const back = cursor && (await list.find({ ...query, cursor, reverse: !query.reverse }, { fromNodes: !fromNodes }));
+      if (back) assert.deepEqual(keysOf(back).reverse(), paged, name);
     }
     assert.deepEqual(paged, keys, name);
   }

@@ -83,7 +83,7 @@ impl WholeScan {
     /// Makes a page the last one, if the rest of the partition is newer than the scan.
     async fn end_partition(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         if let Some(end) = &self.partition_end {
-            page.cursor.take_if(|cursor| passed_key(cursor).is_some_and(|passed| *end <= passed));
+            page.cursor.take_if(|cursor| bound_of(cursor).is_some_and(|bound| *end < bound));
         } else if self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
             self.partition_end = last_key(&self.backward).await?;
         }
@@ -93,14 +93,14 @@ impl WholeScan {
     /// Moves the cursor of a page to the next collection, if the rest of its own is newer than the scan.
     async fn end_collection(&mut self, page: &mut Page<EncodedRow>) -> Result<(), Error> {
         // A cursor cannot name the successor of the longest name.
-        let passed = page.cursor.as_ref().and_then(passed_key).filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
-        let Some((collection, key)) = passed else { return Ok(()) };
+        let bound = page.cursor.as_ref().and_then(bound_of).filter(|(name, _)| name.len() < COLLECTION_BYTES_MAX);
+        let Some((collection, key)) = bound else { return Ok(()) };
         let next_collection = Cursor(client::Scan::cursor_before(&[&collection[..], &[0]].concat().into()));
         self.collection_end.take_if(|(of, _)| *of != collection);
 
         if self.collection_end.is_none() && self.pages_count.is_multiple_of(UNLISTED_PAGES_MAX) {
             self.collection_end = last_key(&self.backward.clone().cursor(next_collection)).await?;
-        } else if self.collection_end.take_if(|(_, end)| *end <= key).is_some() {
+        } else if self.collection_end.take_if(|(_, end)| *end < key).is_some() {
             page.cursor = Some(next_collection);
         }
         Ok(())
@@ -111,11 +111,11 @@ impl WholeScan {
 async fn last_key(backward: &Scan) -> Result<Option<(Bytes, Bytes)>, Error> {
     let last = backward.encoded_page().await?;
     let row = last.rows.into_iter().next().map(|row| (row.collection, row.key));
-    Ok(row.or_else(|| passed_key(&last.cursor?)).filter(|_| last.complete))
+    Ok(row.or_else(|| bound_of(&last.cursor?)).filter(|_| last.complete))
 }
 
-/// Returns the collection and the key after which a cursor continues.
-fn passed_key(cursor: &Cursor) -> Option<(Bytes, Bytes)> {
+/// Returns the collection and the key at which an ascending scan continues.
+fn bound_of(cursor: &Cursor) -> Option<(Bytes, Bytes)> {
     codec::decode(&cursor.0).ok()
 }
 

@@ -1,7 +1,8 @@
 //! Scans and queries: their requests, their pages, and the text form of a cursor.
 //!
-//! Shape: a cursor is the MessagePack array `[collection, key]` of the last row that a page has passed. In the order of
-//! a field, the row's term and the field's path follow. Source: docs/design/queries.md.
+//! Shape: a cursor is a bound between rows, as the MessagePack array `[collection, key]`. An ascending page begins at it,
+//! and a descending one below it. In the order of a field, a term and the field's path follow. A dot precedes the path
+//! if the first page descended. Source: docs/design/queries.md.
 
 use std::fmt;
 use std::str::FromStr;

@@ -24,13 +24,14 @@ use crate::coordinator::{ClusterView, Tally, backup, validate};
 pub(super) struct Selection {
     pub(super) info: KeyspaceInfo,
     pub(super) scan: Scan,
+    /// Its `reverse` is that of the first page, so that a row with several terms keeps its position on the way back.
     pub(super) query: Query,
     pub(super) is_count: bool,
     /// The indexes of the partitions in the scope.
     pub(super) partitions: Range<u16>,
     /// The only collection in the scope. It is the empty one under layout `key`.
     pub(super) collection: Option<Bytes>,
-    /// The position of the cursor.
+    /// The last position before the cursor.
     pub(super) after: Option<Position>,
     /// The replicas that the scan of a backup must read.
     pub(super) pinned: Option<Tally>,
@@ -99,11 +100,11 @@ impl Selection {
         let pinned = pinned.map(|pinned| backup::all_of(around, first, &pinned)).transpose()?;
 
         let mut selection = Self { info, scan, query, is_count, partitions, collection, after: None, pinned };
-        selection.after = selection.scan.cursor.as_ref().map(|cursor| selection.read_cursor(cursor)).transpose()?;
+        selection.after = selection.scan.cursor.clone().map(|cursor| selection.read_cursor(&cursor)).transpose()?;
         Ok(selection)
     }
 
-    fn read_cursor(&self, cursor: &[u8]) -> Result<Position, RequestError> {
+    fn read_cursor(&mut self, cursor: &[u8]) -> Result<Position, RequestError> {
         if cursor.len() > CURSOR_BYTES_MAX {
             return Err(bad("the cursor is too long"));
         }
@@ -111,7 +112,11 @@ impl Selection {
         let [Some(collection), Some(key), term, order, None] = [(); 5].map(|()| parts.next()) else {
             return Err(bad("the cursor is damaged"));
         };
-        validate::names(&collection, &key).map_err(|_| bad("the cursor is damaged"))?;
+        validate::names(&collection, key.strip_suffix(b"\0").unwrap_or(&key[..]))
+            .map_err(|_| bad("the cursor is damaged"))?;
+        if let Some(order) = &order {
+            self.query.reverse = order.starts_with(b".");
+        }
 
         let term = term.unwrap_or_default();
         let own = self.order_text();
@@ -123,12 +128,13 @@ impl Selection {
         if term.is_empty() && self.collection.as_ref().is_some_and(|own| *own != collection) {
             return Err(bad("the cursor belongs to another collection"));
         }
-        Ok(self.position(term, collection, key))
+        Ok(self.position(term, collection, if self.scan.reverse { key } else { predecessor(&key) }))
     }
 
     /// Returns the path of the order field, as a cursor names it.
     fn order_text(&self) -> Option<Bytes> {
-        self.query.order_path().map(|path| path.to_string().into())
+        let mark = if self.query.reverse { "." } else { "" };
+        self.query.order_path().map(|path| format!("{mark}{path}").into())
     }
 
     pub(super) const fn position(&self, term: Bytes, collection: Bytes, key: Bytes) -> Position {
@@ -178,7 +184,8 @@ impl Selection {
 impl Position {
     /// Returns the cursor of the page that begins after this position.
     pub(super) fn into_cursor(self, selection: &Selection) -> Bytes {
-        let IndexEntry { term, collection, mut key } = self.entry;
+        let IndexEntry { term, collection, mut key } =
+            if self.is_reverse { self.entry } else { self.entry.successor() };
         if term.is_empty() {
             return codec::encode(&(collection, key)).freeze();
         }
@@ -204,8 +211,19 @@ impl PartialOrd for Position {
 /// Reads the cursor of a scan, and writes it again. For tests/fuzz.
 pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Option<Bytes> {
     let (scan, partitions) = (Scan::new(info.id, ScanScope::Keyspace, 1), 0..PARTITIONS_COUNT);
-    let all = Selection { info, scan, query, is_count: false, partitions, collection: None, after: None, pinned: None };
+    let mut all =
+        Selection { info, scan, query, is_count: false, partitions, collection: None, after: None, pinned: None };
     Some(all.read_cursor(bytes).ok()?.into_cursor(&all))
+}
+
+/// Returns the greatest possible key below `key`, or else the empty one, which no row has.
+fn predecessor(key: &[u8]) -> Bytes {
+    let mut below = key.to_vec();
+    if let Some(last @ 1..) = below.pop() {
+        below.push(last - 1);
+        below.resize(KEY_BYTES_MAX, u8::MAX);
+    }
+    below.into()
 }
 
 fn bad(reason: &str) -> RequestError {

@@ -465,3 +465,25 @@ fn deleted_rows_are_never_too_many_to_sort() {
         assert_eq!(keys(&cluster.pages(find(r#"{"order":"date"}"#))), [2, 1, 0]);
     }
 }
+
+#[test]
+fn each_cursor_leads_back_through_all_earlier_rows() {
+    let mut cluster = Cluster::small();
+    (0..12).for_each(|n| cluster.put("c", n, format!(r#"{{"a":[{},{}]}}"#, n % 7, n % 3)));
+    for path in ["other", "a"] {
+        cluster.index(path, false);
+        for members in [r#""order":null"#, r#""order":"a""#, r#""where":{"a":{"in":[1,2]}}"#] {
+            for reverse in [false, true] {
+                let query = |reverse: bool| find(&format!(r#"{{{members},"limit":3,"reverse":{reverse}}}"#));
+                let pages = cluster.pages(query(reverse));
+                for count in 1..pages.len() {
+                    let mut back = query(!reverse);
+                    back.scan.cursor.clone_from(&pages[count - 1].cursor);
+                    let mut found = keys(&cluster.pages(back));
+                    found.reverse();
+                    assert_eq!(found, keys(&pages[..count]), "{members}, {reverse}, index of {path}");
+                }
+            }
+        }
+    }
+}
