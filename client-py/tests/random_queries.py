@@ -67,7 +67,7 @@ def sql_of(query: Json) -> str:
     if order := query.get("order", ranged[0] if len(ranged) == 1 else None):
         first = f"{terms(order, where.get(order, {}))} ORDER BY kind {direction}, term {direction} LIMIT 1"
         conditions.append(f"EXISTS (SELECT 1 {first})")
-        columns[:0] = [f"(SELECT kind {first})", f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 128), term) {first})"]
+        columns[:0] = [f"(SELECT kind {first})", f"(SELECT iif(kind = 4, substr(CAST(term AS BLOB), 1, 1024), term) {first})"]
     ordering = ", ".join(f"{column} {direction}" for column in columns)
     return f"SELECT collection, key FROM documents WHERE {' AND '.join(conditions)} ORDER BY {ordering}"
 
@@ -175,7 +175,7 @@ def datasets(seed: int) -> list[Dataset]:
         Dataset("movies", read("movies"), "Title", ["Title", "IMDB Rating", "Major Genre"], seed),
         # Nested objects, and arrays of numbers with either sign.
         Dataset("quakes", read("earthquakes")["features"], "id", ["geometry.coordinates", "properties.mag", "properties.felt"], seed),
-        # Arrays of texts, empty arrays, and texts of more than 128 bytes.
+        # Arrays of texts, empty arrays, and long texts.
         Dataset("gallery", read("gallery-examples"), "example_name", ["datasets", "description", "spec_url"], seed),
         # Missing fields, booleans, and arrays of objects and of arrays.
         Dataset("mixed", mixed, "id", ["id", "matches.home_team", "matches.home_score"], seed),

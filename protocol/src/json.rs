@@ -2,6 +2,7 @@
 //!
 //! Invariant: parts are slices of the text, so numbers keep their digits.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{Deserializer as _, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -33,6 +34,22 @@ pub fn compact(text: &str) -> serde_json::Result<String> {
     compact.push_str(text.get(run_start..).unwrap_or_default());
     compact.shrink_to_fit();
     Ok(compact)
+}
+
+/// Replaces each lone surrogate of a JSON text by U+FFFD, as browsers do when they encode a string in UTF-8.
+pub(crate) fn well_formed(text: &str) -> Cow<'_, str> {
+    let unit = |at: usize| u16::from_str_radix(text.get(at..at + 6)?.strip_prefix(r"\u")?, 16).ok();
+    let (mut formed, mut at) = (Cow::Borrowed(text), 0);
+    while let Some(offset) = text.get(at..).and_then(|rest| rest.find('\\')) {
+        at += offset;
+        match unit(at) {
+            Some(0xd800..=0xdbff) if matches!(unit(at + 6), Some(0xdc00..=0xdfff)) => at += 6,
+            Some(0xd800..=0xdfff) => formed.to_mut().replace_range(at..at + 6, r"\ufffd"),
+            _ => {}
+        }
+        at += 2;
+    }
+    formed
 }
 
 /// Returns the members of an object in the order of the text, with duplicates. Fails beyond `count_max` of them.

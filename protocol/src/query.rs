@@ -8,6 +8,7 @@
 
 mod field;
 mod form;
+mod number;
 mod path;
 mod range;
 mod term;
@@ -18,9 +19,10 @@ use serde::{Deserialize, Serialize};
 
 pub use field::{INDEX_TERMS_MAX, IndexTerms};
 pub use form::{QUERY_BYTES_MAX, QueryForm};
+pub use number::Number;
 pub use path::{FIELD_PATH_BYTES_MAX, FieldPath};
 pub use range::TermRange;
-pub use term::{Number, TERM_KEY_BYTES_MAX, Term, TermKey};
+pub use term::{TERM_KEY_BYTES_MAX, Term, TermKey};
 
 use crate::error::RequestError;
 use crate::object::{Conflict, Object};
@@ -188,10 +190,10 @@ impl Test {
 
     fn check(&self) -> Result<(), String> {
         let checked_bytes = |term: &Term| {
-            if matches!(term, Term::Number(number) if !number.is_valid()) {
-                return Err("invalid number; use a double or an integer of 64 bits");
+            if matches!(term, Term::Number(number) if number.0.len() <= OPERAND_BYTES_MAX && !number.is_valid()) {
+                return Err("invalid number; use one that JSON can have");
             }
-            Ok(term.text_bytes())
+            Ok(term.bytes_count())
         };
         let bytes = match self {
             Self::Eq(term) | Self::Ne(term) | Self::Lt(term) | Self::Le(term) | Self::Gt(term) | Self::Ge(term) => {

@@ -1,7 +1,7 @@
 // Reads and writes JSON in which integers beyond 2^53 are `bigint`s, and converts bytes to strings that sort like them.
 
 // Begins a string that stands for a number while `JSON` handles it. It is random, so no value can imitate it.
-const MARK = `n${Math.random().toString(36).slice(2)}:`;
+export const MARK = `n${Math.random().toString(36).slice(2)}:`;
 const MARKED = new RegExp(`"${MARK}(.+?)"`, 'g');
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
@@ -11,6 +11,12 @@ export function parse(text) {
   const marked = text.replace(TOKEN, (token) => (/^-?\d{16,300}$/.test(token) ? `"${MARK}${token}"` : token));
   return JSON.parse(marked, (_, value) => (isText(value) && value.startsWith(MARK) ? number(value.slice(MARK.length)) : value));
 }
+
+// Matches each text that has a number which a double may not keep.
+export const LONG_NUMBER = /(^|[-,:[\s])([\d.]{16}|[\d.]+e[+-]?\d{3})/i;
+
+// Reads a valid text for queries. Each number stays a marked string.
+export const parseExact = (text) => JSON.parse(text.replace(TOKEN, (token) => (token[0] === '"' ? token : `"${MARK}${token}"`)));
 
 // A large `number` gets an exponent, so that it is read as a `number` again.
 export function stringify(value) {

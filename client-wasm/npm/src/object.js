@@ -4,8 +4,8 @@
 // concurrent writes of different types.
 // Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs` compares them.
 
-import { compareBytes, isText, number, parse, textOf } from './json.js';
-import { inOrder } from './terms.js';
+import { LONG_NUMBER, compareBytes, isText, number, parse, parseExact, textOf } from './json.js';
+import { exactValues, inOrder } from './terms.js';
 
 // The numbers of `Conflict`.
 const LWW = 1;
@@ -82,7 +82,7 @@ const VALUES = {
       entries.push(one);
       ends = Math.min(ends, one.expiry);
     }
-    if (entries.length > 0) return isMarker ? entries : entries.map(valueOf);
+    if (entries.length > 0) return isMarker ? entries : valuesOf(entries);
   },
 
   flag: () => (skip(1), true),
@@ -151,9 +151,16 @@ const isSame = (a, b) =>
   a.type === b.type && a.expiry === b.expiry && a.end - a.start === b.end - b.start &&
   bytes.subarray(a.start, a.end).every((byte, offset) => byte === bytes[b.start + offset]);
 
-function valueOf({ type, start, end }) {
+function valuesOf(entries) {
+  let isLong;
+  const values = entries.map((one) => valueOf(one, (text) => ((isLong ||= LONG_NUMBER.test(text)), parse(text))));
+  if (isLong) exactValues.set(values, entries.map((one) => valueOf(one, (text) => (JSON.parse(text), parseExact(text)))));
+  return values;
+}
+
+function valueOf({ type, start, end }, read) {
   try {
-    if (type === CONTENT_TYPES[0]) return parse(textOf(bytes, start, end));
+    if (type === CONTENT_TYPES[0]) return read(textOf(bytes, start, end));
   } catch {}
   const value = bytes.slice(start, end);
   contentTypes.set(value, type);

@@ -1,33 +1,37 @@
 // The terms of a field, their order, and cursors.
 //
 // Shape: a term is a binary string that sorts like its value, and begins with the tag of its type.
-// Source: `protocol/src/query/{field,term}.rs`. Cursors have the same bytes as those of nodes.
+// Source: `protocol/src/query/{field,number,term}.rs`. Cursors have the same bytes as those of nodes.
 
-import { binary, isObject, isText, utf8 } from './json.js';
+import { MARK, binary, isObject, isText, utf8 } from './json.js';
 
-const SORTED_BYTES_MAX = 128;
-const bytes = new Uint8Array(10);
-const digits = new DataView(bytes.buffer);
+const SORTED_BYTES_MAX = 1024;
+const EXPONENT_MAX = 10_000;
+
+// For the values of a register with long numbers: the same values from `parseExact`, at the same indexes.
+export const exactValues = new WeakMap();
 
 // Returns the term of a value; `undefined` for arrays, objects and bytes.
 export function termOf(value) {
   if (value === null) return '\x01';
   if (typeof value === 'boolean') return value ? '\x02\x01' : '\x02\x00';
-  if (isText(value)) return `\x04${utf8(value)}`;
-  if (typeof value !== 'number' && typeof value !== 'bigint') return undefined;
-
-  // The nearest double, and the difference to it. The addition turns -0 into 0.
-  const nearest = Number(value) + 0;
-  const isInteger = typeof value === 'bigint' && value >= -(2 ** 63) && value < 2 ** 64;
-  digits.setFloat64(0, nearest);
-  if (nearest < 0) digits.setBigInt64(0, ~digits.getBigInt64(0));
-  else bytes[0] |= 0x80;
-  digits.setUint16(8, 0x8000 + (isInteger ? Number(value - BigInt(nearest)) : 0));
-  return `\x03${String.fromCharCode.apply(null, bytes)}`;
+  if (isText(value)) return value.startsWith(MARK) ? numberTerm(value.slice(MARK.length)) : `\x04${utf8(value)}`;
+  if (typeof value === 'number' || typeof value === 'bigint') return numberTerm(value);
 }
 
-// Returns the part of a term by which it sorts rows.
-export const sortKey = (term) => term.slice(0, 1 + SORTED_BYTES_MAX);
+function numberTerm(text) {
+  const [, sign, whole, fraction, power] = /(-?)(\d*)\.?(\d*)e?(.*)/i.exec(text);
+  const digits = /[1-9](.*[1-9])?/.exec(whole + fraction);
+  if (!digits) return '\x03\x80\0\0';
+  const exponent = +power + whole.length - digits.index;
+  const fits = Math.abs(exponent) < EXPONENT_MAX;
+  const head = 0xc000 + (fits ? exponent : Math.sign(exponent) * EXPONENT_MAX);
+  const bytes = `${String.fromCharCode(head >> 8, head & 255)}${fits ? digits[0] : 1}\0`;
+  return `\x03${sign ? bytes.replace(/./gs, (byte) => String.fromCharCode(byte.charCodeAt(0) ^ 255)) : bytes}`;
+}
+
+// Returns the part of a term by which it sorts rows. A number keeps its last byte.
+export const sortKey = (term) => term.slice(0, 1 + SORTED_BYTES_MAX) + (term[0] === '\x03' ? term.slice(1 + SORTED_BYTES_MAX).slice(-1) : '');
 
 // Returns a set in the order of nodes: texts, integers, bytes.
 export function inOrder(elements) {
@@ -39,7 +43,7 @@ export function inOrder(elements) {
 export function valuesAt(view, path, depth = 0, found = []) {
   const isEnd = depth === path.length;
   for (const { type, value } of view) {
-    if (type === 'register') for (const one of isEnd ? value : path.slice(depth).reduce(members, value)) found.push(one);
+    if (type === 'register') for (const one of path.slice(depth).reduce(members, exactValues.get(value) ?? value)) found.push(one);
     else if (isEnd) found.push(type === 'set' ? [...value] : value);
     else if (type === 'map' && Object.hasOwn(value, path[depth])) valuesAt(value[path[depth]], path, depth + 1, found);
   }

@@ -47,6 +47,18 @@ test('the shared cases give the same rows here and at a node, and each continues
   }
 });
 
+test('fractions that a double cannot keep sort and compare exactly', async () => {
+  const long = `0.1${'0'.repeat(36)}`;
+  for (const [key, n] of ['2e400', '1e400', `${long}2`, `[${long}1]`, '0.10', '1e-400', '0'].entries()) {
+    await fetch(`${nodes}/v1/data/docs/exact/${key}?as=document`, { method: 'PUT', headers: { 'content-type': 'application/json' }, body: `{"n":${n}}` });
+  }
+  const list = await shoal.collection('docs/exact').loaded();
+  for (const fromNodes of [false, true]) {
+    const found = async (query) => keysOf(await list.find(query, { fromNodes })).join('');
+    assert.deepEqual([await found({ order: 'n' }), await found({ where: { n: 0.1 } })], ['6543210', '4'], `from nodes: ${fromNodes}`);
+  }
+});
+
 test('an invalid query gives the error of a node', async () => {
   for (const { query, place } of CASES.invalid) {
     const { code, detail } = await post('query/docs/plain', query);

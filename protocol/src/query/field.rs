@@ -94,8 +94,8 @@ fn each_term(content: FieldContent<'_>, visit: &mut dyn FnMut(Term)) -> bool {
 
 /// Does the same for a JSON text. An invalid text has no fields.
 fn each_json_term(json: &[u8], path: &[String], visit: &mut dyn FnMut(Term)) -> bool {
-    let Ok(json) = str::from_utf8(json) else { return false };
-    let (mut reader, mut found) = (serde_json::Deserializer::from_str(json), Vec::new());
+    let Ok(json) = str::from_utf8(json).map(json::well_formed) else { return false };
+    let (mut reader, mut found) = (serde_json::Deserializer::from_str(&json), Vec::new());
     let search = FieldSearch { path, is_element: false, found: &mut found };
     if search.deserialize(&mut reader).and_then(|()| reader.end()).is_err() {
         return false;

@@ -126,7 +126,7 @@ impl Test {
             "le" => Self::Le(term()?),
             "gt" => Self::Gt(term()?),
             "ge" => Self::Ge(term()?),
-            "prefix" => Self::Prefix(serde_json::from_str(operand).map_err(|_| "use a string")?),
+            "prefix" => Self::Prefix(serde_json::from_str(&json::well_formed(operand)).map_err(|_| "use a string")?),
             "exists" => Self::Exists(serde_json::from_str(operand).map_err(|_| "use true or false")?),
             "in" => {
                 let mut choices = BTreeSet::new();

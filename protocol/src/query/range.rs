@@ -1,7 +1,7 @@
 //! The parts of an index that a query must read.
 //!
 //! Invariant: the ranges of a path hold the key of each term that meets its comparisons. They hold other terms only
-//! where long texts share a key.
+//! where long terms share a key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

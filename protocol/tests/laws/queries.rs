@@ -98,12 +98,17 @@ fn hostile_values_take_little_memory_and_invalid_ones_have_no_fields() {
     }
 }
 
+fn number(json: &str) -> Term {
+    Term::from_json(json).expect("the number is valid")
+}
+
 fn term() -> impl Strategy<Value = Term> {
     let near = |base: i64| (-3..3_i64).prop_map(move |by| Term::from(base + by));
-    let text = (select(vec![0, 126]), vec(select(vec!["\0", "a", "é", "\u{10ffff}"]), 0..4));
+    let text = (select(vec![0, 1_022]), vec(select(vec!["\0", "a", "é", "\u{10ffff}"]), 0..4));
     prop_oneof![
         1 => select(vec![Term::Null, false.into(), true.into(), u64::MAX.into(), f64::INFINITY.into()]),
         2 => prop_oneof![near(0), near(1 << 60), near(-(1 << 60)), any::<f64>().prop_map(Term::from)],
+        1 => "-?1(0{1019})?[019]{0,4}(e-?(1|99999))?".prop_map(|json| number(&json)),
         3 => text.prop_map(|(count, end)| Term::from("x".repeat(count) + &end.concat())),
     ]
 }
@@ -138,7 +143,7 @@ proptest! {
 
     #[test]
     fn keys_sort_like_their_terms_and_end_by_themselves(a in term(), b in term()) {
-        let is_tie = matches!((&a, &b), (Term::Text(a), Term::Text(b)) if a.bytes().take(128).eq(b.bytes().take(128)));
+        let is_tie = a.key() == b.key() && a.key().0.len() == 1_026;
         prop_assert_eq!(a.key().cmp(&b.key()), if is_tie { std::cmp::Ordering::Equal } else { a.cmp(&b) });
 
         let (a, b) = (a.key().0, b.key().0);
@@ -147,10 +152,11 @@ proptest! {
     }
 
     #[test]
-    fn numbers_compare_by_their_values(a: i64, by in -2_000..2_000_i64, x: f64, y: f64) {
+    fn numbers_compare_by_their_values(a: i128, by in -2_000..2_000_i128, power in -500..500_i32, x: f64, y: f64) {
         let b = a.saturating_add(by);
         prop_assert_eq!(Term::from(a).cmp(&b.into()), a.cmp(&b));
-        prop_assert_eq!(Term::from(a).cmp(&(b as f64).into()), i128::from(a).cmp(&(b as f64 as i128)));
+        let (left, right) = (number(&format!("{a}e{power}")), number(&format!("{b}.00E{power:+}")));
+        prop_assert_eq!(left.key().cmp(&right.key()), a.cmp(&b));
         prop_assert_eq!(Term::from(x).partial_cmp(&y.into()), x.partial_cmp(&y));
     }
 
@@ -167,7 +173,7 @@ proptest! {
             let matches = query.matches_json(format!(r#"{{"a":{term}}}"#).as_bytes());
             for suffix in [&[][..], &[255; 4]] {
                 let is_held = ranges.iter().any(|range| range.contains(&[term.key().as_ref(), suffix].concat()));
-                prop_assert!(is_held == matches || is_held && term.key().0.len() == 130, "{}", term);
+                prop_assert!(is_held == matches || is_held && term.key().0.len() == 1_026, "{}", term);
             }
         }
     }

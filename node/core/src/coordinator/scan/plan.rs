@@ -218,7 +218,7 @@ fn scan_request(selection: &Selection, partition: Partition, after: Option<Index
 const SELECTIVE_COUNT_MAX: usize = 1_000;
 /// Lists that one walk merges. Further ranges of terms are walked as one, with the terms between them.
 const LISTS_COUNT_MAX: usize = 4 * PARTITIONS_COUNT as usize;
-/// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about four times as many.
+/// Bytes of a portion that count for one entry. Most entries have far fewer, and the longest about eight times as many.
 const ENTRY_BYTES: u32 = 256;
 /// Bytes of rows that several nodes send whole. Guess: their digests would cost more.
 const SECOND_COPY_BYTES_MAX: u32 = 64 << 10;

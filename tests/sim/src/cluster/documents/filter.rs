@@ -144,4 +144,4 @@ pub(super) fn draw_scalar(dice: &mut Dice) -> Value {
 /// The paths of conditions, orders and indexes. `a` is drawn most often, because it has all types.
 pub(super) const PATHS: [&str; 4] = ["a", "a", "b", "m.c"];
 /// Texts are sorted by so many of their first bytes.
-const ORDERED_BYTES: usize = 128;
+const ORDERED_BYTES: usize = 1_024;

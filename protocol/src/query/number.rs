@@ -1,0 +1,85 @@
+//! Numbers as exact decimals, in bytes that sort like their values.
+//!
+//! Shape: 0.DIGITS × 10^e is two bytes of `BIAS + e`, the digits in ASCII without zeros at either end, and a zero byte.
+//! A negative number has all these bits inverted. Source: docs/decisions/0094-queries-are-exact.md.
+//! Invariant: equal values have equal bytes.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A number of JSON with all its digits. `Display` writes JSON.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Number(pub(super) Bytes);
+
+impl Number {
+    /// Reads a text that is known to be a number of JSON.
+    pub(super) fn from_valid_json(json: &str) -> Self {
+        let (mantissa, power) = json.split_once(['e', 'E']).unwrap_or((json, "0"));
+        let power = power.parse::<i32>().unwrap_or(if power.starts_with('-') { i32::MIN } else { i32::MAX });
+        let fraction_count = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + mantissa.len() + 1);
+        bytes.extend([0; HEAD_BYTES]);
+        bytes.extend(mantissa.bytes().filter(u8::is_ascii_digit).skip_while(|digit| *digit == b'0'));
+        if bytes.len() == HEAD_BYTES {
+            return Self(Bytes::from_static(&[ZERO, 0, 0]));
+        }
+        let exponent = i64::from(power) + (bytes.len() - HEAD_BYTES) as i64 - fraction_count as i64;
+        while bytes.pop_if(|digit| *digit == b'0').is_some() {}
+        if exponent.abs() >= EXPONENT_MAX {
+            bytes = vec![0, 0, b'1'];
+        }
+
+        let head = (BIAS + exponent.clamp(-EXPONENT_MAX, EXPONENT_MAX)) as u16;
+        bytes[..HEAD_BYTES].copy_from_slice(&head.to_be_bytes());
+        bytes.push(0);
+        if json.starts_with('-') {
+            bytes.iter_mut().for_each(|byte| *byte = !*byte);
+        }
+        Self(bytes.into())
+    }
+
+    /// Takes a double as JSON writes it: with the fewest digits that identify it.
+    pub(super) fn of_double(double: f64) -> Self {
+        let json =
+            if double.is_finite() { format!("{double:e}") } else { format!("{}e{EXPONENT_MAX}", double.signum()) };
+        Self::from_valid_json(&json)
+    }
+
+    /// Returns whether a JSON text can have this number. A message can bring any bytes.
+    pub(super) fn is_valid(&self) -> bool {
+        *self == Self::from_valid_json(&self.to_string())
+    }
+
+    /// Returns the length of the number with which `bytes` begin.
+    pub(super) fn length_in(bytes: &[u8]) -> Option<usize> {
+        let end = if *bytes.first()? < ZERO { u8::MAX } else { 0 };
+        Some(HEAD_BYTES + 1 + bytes.iter().skip(HEAD_BYTES).position(|byte| *byte == end)?)
+    }
+}
+
+impl fmt::Display for Number {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [high, low, first, rest @ .., mask] = &self.0[..] else { return f.write_str("0") };
+        let sign = if *mask == 0 { "" } else { "-" };
+        let power = i64::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - BIAS - 1;
+        let first = char::from(first ^ mask);
+        let rest: String = rest.iter().map(|digit| char::from(digit ^ mask)).collect();
+        match usize::try_from(power) {
+            Ok(width) if (rest.len()..PLAIN_DIGITS_MAX).contains(&width) => write!(f, "{sign}{first}{rest:0<width$}"),
+            _ => write!(f, "{sign}{first}.{rest:0<1}e{power}"),
+        }
+    }
+}
+
+const HEAD_BYTES: usize = 2;
+/// The first byte of 0. Those of negative numbers are less.
+const ZERO: u8 = 0x80;
+const BIAS: i64 = 0xc000;
+/// The exponent at which magnitudes saturate, in either direction. It is beyond that of IEEE 754's decimal128.
+const EXPONENT_MAX: i64 = 10_000;
+/// Most digits of an integer that is written without an exponent: those of 64 bits.
+const PLAIN_DIGITS_MAX: usize = 20;
