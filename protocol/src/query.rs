@@ -101,7 +101,13 @@ impl Query {
     #[must_use]
     pub fn order_path(&self) -> Option<&FieldPath> {
         let mut ranged = self.conditions.iter().filter(|each| each.test.is_range()).map(|each| &each.path);
-        self.order.as_ref().or_else(|| ranged.next().filter(|first| ranged.all(|path| path == *first)))
+        let order = self.order.as_ref().or_else(|| ranged.next().filter(|first| ranged.all(|path| path == *first)));
+        order.filter(|path| !path.is_key())
+    }
+
+    /// Removes the conditions on the key, which no object can decide, and returns them.
+    pub fn take_key_tests(&mut self) -> Vec<Test> {
+        self.conditions.extract_if(.., |each| each.path.is_key()).map(|each| each.test).collect()
     }
 
     /// Returns where an object stands in the results, for a reader at the time `wall`; `TermKey::NONE` in the order of
@@ -166,6 +172,13 @@ impl Query {
 }
 
 impl Test {
+    /// Returns whether a key meets this test, as a text.
+    #[must_use]
+    pub fn admits_key(&self, key: &[u8]) -> bool {
+        let term = Term::Text(String::from_utf8_lossy(key).into_owned());
+        self.admits(&term) && *self != Self::Exists(false) && *self != Self::Ne(term)
+    }
+
     /// Returns whether a term meets this test, if it is a comparison. The others admit every term.
     fn admits(&self, term: &Term) -> bool {
         match self {

@@ -10,6 +10,7 @@ import { checkKey, partsOf } from './handles.js';
 import { isObject, isText, randomHex } from './json.js';
 import { Derived, Variable } from './observable.js';
 import { preview } from './preview.js';
+import { KEY } from './query.js';
 import { rowOf } from './views.js';
 
 export class Documents extends Source {
@@ -53,8 +54,16 @@ export class Documents extends Source {
     return this.#shown(id, reading);
   }
 
+  find(query, options) {
+    return super.find(byKey(query), options);
+  }
+
+  count(query, options) {
+    return super.count(byKey(query), options);
+  }
+
   live(query) {
-    return isText(query) ? new Derived(this.source, () => this.#shown(query, this.#access.reading(query))) : super.live(query);
+    return isText(query) ? new Derived(this.source, () => this.#shown(query, this.#access.reading(query))) : super.live(byKey(query));
   }
 
   pending(id) {
@@ -116,4 +125,12 @@ export class Documents extends Source {
       if (issues?.length) throw new ShoalError('invalid', [...names(issues[0]), issues[0].message].join(': '), { issues });
     });
   }
+}
+
+// Returns a query in which `id` names the key.
+function byKey(query) {
+  if (query?.order === 'id') query = { ...query, order: KEY };
+  if (!Object.hasOwn(query?.where ?? {}, 'id')) return query;
+  const { id, ...where } = query.where;
+  return { ...query, where: { ...where, [KEY]: id } };
 }

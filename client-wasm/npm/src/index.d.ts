@@ -399,7 +399,7 @@ export interface Source<R, V> extends Observable<CollectionState> {
 
 /**
  * JSON objects that merge by field. The `id` of a document is its key: it is not stored as a field, and hides a field of that name.
- * Queries select it by `from`, `to` and `prefix`. Results are the output of the schema, and must not be changed; conditions apply
+ * It works in `where` and `order`. Results are the output of the schema, and must not be changed; other conditions apply
  * to the stored fields.
  *
  * Each write has up to 256 fields, and shows whole or not at all, here and for all other readers. It replaces what this tab shows.

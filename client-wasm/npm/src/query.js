@@ -8,6 +8,7 @@ import { isObject, isText, utf8 } from './json.js';
 import { compare, cursorOf, positionOf, sortKey, termOf, valuesAt } from './terms.js';
 
 export const PAGE_ROWS = 100;
+export const KEY = '__key__';
 const OPERATORS = 'eq, ne, lt, le, gt, ge, prefix, in or exists';
 
 const isScalar = (value) => termOf(value) && (typeof value !== 'number' || Number.isFinite(value));
@@ -48,7 +49,7 @@ export class Query {
     const count = Object.entries(where ?? {}).reduce((sum, [path, tests]) => sum + this.#add(path, tests), 0);
     check(count <= 16, 'where', 'too many conditions; use at most 16');
     const ranged = [...this.#fields.values()].filter(({ isRanged }) => isRanged);
-    this.#order = order != null ? this.#field(order, 'order') : ranged.length === 1 && ranged[0];
+    this.#order = order != null ? order !== KEY && this.#field(order, 'order') : ranged.length === 1 && ranged[0];
     this.reverse = reverse;
     // No text has the byte 255.
     this.#keys = [utf8(from ?? ''), to == null ? '\xff' : utf8(to), utf8(prefix ?? '')];
@@ -72,7 +73,7 @@ export class Query {
     const position = [utf8(collection), bytes];
     for (const field of this.#fields.values()) {
       const { path, comparisons, ne, exists } = field;
-      const values = valuesAt(reading.view, path);
+      const values = field.text === KEY ? [key] : valuesAt(reading.view, path);
       if (exists === (values.length === 0)) return;
       let first;
       for (const value of values.some(Array.isArray) ? values.flat() : values) {
@@ -120,7 +121,7 @@ export class Query {
       if (name === 'exists') field.exists = operand;
       else if (name === 'ne') field.ne = bound;
       else field.comparisons.push((term) => (range ? term[0] === bound[0] && range(term, bound) : terms.has(term)));
-      field.isRanged ||= Boolean(range);
+      field.isRanged ||= range && path !== KEY;
     }
     return tests.length;
   }

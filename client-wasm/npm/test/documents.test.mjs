@@ -206,3 +206,23 @@ test('a document that was never read is deleted', async () => {
   await remote(ada, 'docs/unread').delete(id).acked;
   assert.equal(await theirs.get(id), null);
 });
+
+test('`id` works in conditions and as the order, and each cursor leads back', async () => {
+  const [list] = await both('ids');
+  for (const [id, n] of Object.entries({ a: 3, b: 2, c: [1, 4] })) await list.insert({ id, n }).acked;
+  const ids = (rows) => rows.map(({ id }) => id).join('');
+  for (const [query, expected] of [
+    [{ where: { id: { in: ['c', 'a'] } } }, 'ac'],
+    [{ where: { id: { ne: 'b' } }, order: 'id', reverse: true }, 'ca'],
+    [{ where: { id: { gt: 'a' }, n: { gt: 0 } } }, 'cb'],
+    [{ where: { n: { gt: 0 } }, order: 'id' }, 'abc'],
+    [{ order: 'n', reverse: true }, 'cab'],
+  ]) {
+    assert.equal(ids(list.live(query).value), expected);
+    for (const options of [{}, { fromNodes: true }]) {
+      const { cursor } = await list.find({ ...query, limit: 1 }, options);
+      const from = async (reverse) => ids((await list.find({ ...query, cursor, reverse }, options)).rows);
+      assert.deepEqual([(await from(!query.reverse)) + (await from(query.reverse)), await list.count(query, options)], [expected, expected.length]);
+    }
+  }
+});

@@ -30,7 +30,8 @@ test('the shared cases give the same rows here and at a node, and each continues
   await Promise.all(Object.entries(CASES.documents).flatMap(write));
 
   const range = { name: 'a range of keys', query: { from: 'twice', to: '😀', reverse: true }, keys: ['～', 'twice'] };
-  for (const { name, query, keys } of [...CASES.queries, range]) {
+  const named = { name: 'named keys', query: { where: { __key__: { in: ['k', 'a', 'g'] }, due: { lt: 20 } }, order: '__key__' }, keys: ['a', 'k'] };
+  for (const { name, query, keys } of [...CASES.queries, range, named]) {
     const [here, there] = [await list.find(query), await list.find(query, { fromNodes: true })];
     assert.deepEqual([keysOf(here), keysOf(await plain.find(query)), here.rows], [keys, keys, there.rows], name);
     assert.equal(await list.count(query, { fromNodes: true }), keys.length, name);

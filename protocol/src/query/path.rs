@@ -54,6 +54,12 @@ impl FieldPath {
         &self.0
     }
 
+    /// Returns whether this is `__key__`, which stands for the key of a row in a query.
+    #[must_use]
+    pub fn is_key(&self) -> bool {
+        self.0 == ["__key__"]
+    }
+
     /// Returns the text of any fields, whatever the limits.
     pub(crate) fn text_of(fields: &[impl AsRef<str>]) -> String {
         let escaped = fields.iter().map(|field| field.as_ref().replace('\\', r"\\").replace('.', r"\."));

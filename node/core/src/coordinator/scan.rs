@@ -12,6 +12,7 @@
 
 mod copies;
 mod feeds;
+mod keys;
 mod plan;
 mod reads;
 mod results;
@@ -94,7 +95,10 @@ impl ScanPages {
     pub(crate) fn of_find(around: ClusterView<'_>, rights: &Rights, find: Find) -> Result<Self, RequestError> {
         let selection = Selection::new(around, find, None)?;
         let indexes = around.indexes.get(&selection.scan.keyspace).map_or(&[][..], Vec::as_slice);
-        let plans = QueryPlan::by_indexes(&selection, rights, indexes);
+        let mut plans = QueryPlan::by_indexes(&selection, rights, indexes);
+        if selection.named_keys().is_some() && !plans.is_empty() {
+            plans.push_front(QueryPlan::by_rows(&selection));
+        }
         Ok(Self::new(around, selection, plans))
     }
 

@@ -122,6 +122,9 @@ impl IndexCommand {
                     "an index with `across` or under layout `key` covers its whole keyspace; name no collection".into(),
                 ));
             }
+            if spec.path.is_key() {
+                return Err(bad("`__key__` needs no index, because rows are stored in its order".into()));
+            }
             within("collection", spec.collection.len(), COLLECTION_BYTES_MAX)?;
             table.admit(name, spec)?;
             if !table.has(name, spec) {

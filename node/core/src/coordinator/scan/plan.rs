@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use shoal_protocol::access::{Right, Rights};
-use shoal_protocol::address::KEY_BYTES_MAX;
+use shoal_protocol::address::{KEY_BYTES_MAX, Place};
 use shoal_protocol::id::{PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::{Index, IndexEntry, PeerLookup};
 use shoal_protocol::peer::{PeerScan, ReplicaRequest, Summarize};
@@ -16,6 +16,7 @@ use shoal_protocol::query::{TermKey, TermRange};
 use shoal_protocol::time::WallTime;
 
 use super::EXAMINED_ROWS_MAX;
+use super::keys::successor;
 use super::selection::{Position, Selection};
 
 /// One way to find the rows of a page.
@@ -38,7 +39,7 @@ pub(super) struct IndexAccess {
     pub(super) ranges: Vec<TermRange>,
 }
 
-/// A sorted list that each replica of a partition has: its rows, or its entries in one range of terms.
+/// A sorted list that each replica of a partition has: its rows, one named row, or its entries in one range of terms.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct List {
     pub(super) partition: Partition,
@@ -110,6 +111,13 @@ impl QueryPlan {
 
     /// Returns the lists that the walk merges.
     pub(super) fn lists(&self, selection: &Selection) -> Vec<List> {
+        if let (None, Some((collection, keys))) = (&self.index, selection.named_keys()) {
+            let lists = keys.iter().enumerate().map(|(range_index, key)| {
+                let place = Place { keyspace: selection.info.id, collection: collection.clone(), key: key.clone() };
+                List { partition: place.partition(selection.info.spec.class), range_index }
+            });
+            return lists.filter(|list| selection.partitions.contains(&list.partition.index)).collect();
+        }
         let ranges_count = self.index.as_ref().map_or(1, |access| access.ranges.len());
         let partitions =
             selection.partitions.clone().map(|index| Partition { class: selection.info.spec.class, index });
@@ -128,7 +136,7 @@ impl QueryPlan {
     ) -> ReplicaRequest {
         let mut after = after.or(selection.after.as_ref().filter(|_| self.is_ordered)).map(|after| after.entry.clone());
         let Some(IndexAccess { index, ranges }) = &self.index else {
-            return ReplicaRequest::Scan(Box::new(scan_request(selection, list.partition, after, portion)));
+            return ReplicaRequest::Scan(Box::new(scan_request(selection, list, after, portion)));
         };
 
         let range = &ranges[list.range_index];
@@ -180,8 +188,9 @@ fn bounds(selection: &Selection, range: &TermRange) -> (IndexEntry, IndexEntry) 
     (entry(scan.from.iter().fold(&scan.prefix, Ord::max)), entry(scan.to.iter().fold(&end, Ord::min)))
 }
 
-fn scan_request(selection: &Selection, partition: Partition, after: Option<IndexEntry>, portion: Portion) -> PeerScan {
+fn scan_request(selection: &Selection, list: List, after: Option<IndexEntry>, portion: Portion) -> PeerScan {
     let (scan, partitions_count) = (&selection.scan, selection.partitions.len());
+    let named = selection.named_keys().map(|(_, keys)| &keys[list.range_index]);
     // Most partitions have no row in a short page, so reading its rows afterwards moves fewer bytes.
     let is_short = (scan.limit as usize) < partitions_count / 2;
     let above_bytes = if !selection.reads_fields() && selection.pinned.is_none() && (!scan.values || is_short) {
@@ -189,8 +198,8 @@ fn scan_request(selection: &Selection, partition: Partition, after: Option<Index
     } else if portion.is_second_copy && selection.pinned.is_none() {
         Some(SECOND_COPY_BYTES_MAX.min(portion.bytes_max / 2 * 3))
     } else {
-        // A response has at least one row, and there is no memory for a large one from each partition.
-        (partitions_count > 1).then_some(portion.bytes_max / 2 * 3)
+        // A response has at least one row, and there is no memory for a large one from each list.
+        (partitions_count > 1 || named.is_some()).then_some(portion.bytes_max / 2 * 3)
     };
     let conflict = selection.info.spec.conflict;
 
@@ -198,8 +207,9 @@ fn scan_request(selection: &Selection, partition: Partition, after: Option<Index
     // one response. So the coordinator applies that filter.
     let range = selection.collection.as_ref().map(|_| (scan.prefix.clone(), scan.from.clone(), scan.to.clone()));
     let (prefix, from, to) = range.unwrap_or_default();
+    let (from, to) = named.map_or((from, to), |key| (Some(key.clone()), Some(successor(key))));
     PeerScan {
-        partition,
+        partition: list.partition,
         keyspace: scan.keyspace,
         collection: selection.collection.clone(),
         prefix,

@@ -13,9 +13,10 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::index::IndexEntry;
-use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, Query, TERM_KEY_BYTES_MAX};
+use shoal_protocol::query::{FIELD_PATH_BYTES_MAX, FieldPath, Query, TERM_KEY_BYTES_MAX};
 use shoal_storage::rules::Rule;
 
+use super::keys::KeyFilter;
 use crate::coordinator::confirming::CONFIRMED_ROWS_MAX;
 use crate::coordinator::{ClusterView, Tally, backup, validate};
 
@@ -26,6 +27,7 @@ pub(super) struct Selection {
     pub(super) scan: Scan,
     /// Its `reverse` is that of the first page, so that a row with several terms keeps its position on the way back.
     pub(super) query: Query,
+    keys: KeyFilter,
     pub(super) is_count: bool,
     /// The indexes of the partitions in the scope.
     pub(super) partitions: Range<u16>,
@@ -99,7 +101,13 @@ impl Selection {
         validate::quorum(around.rings, first, scan.r, |numbers| numbers.r)?;
         let pinned = pinned.map(|pinned| backup::all_of(around, first, &pinned)).transpose()?;
 
-        let mut selection = Self { info, scan, query, is_count, partitions, collection, after: None, pinned };
+        if collection.is_none() && query.order.as_ref().is_some_and(FieldPath::is_key) {
+            let reason = "keys are sorted only within a collection; name one, or leave the order out";
+            return Err(RequestError::BadQuery { place: "order".into(), reason: reason.into() });
+        }
+        let keys = KeyFilter::new(query.take_key_tests(), &mut scan);
+
+        let mut selection = Self { info, scan, query, keys, is_count, partitions, collection, after: None, pinned };
         selection.after = selection.scan.cursor.clone().map(|cursor| selection.read_cursor(&cursor)).transpose()?;
         Ok(selection)
     }
@@ -149,7 +157,12 @@ impl Selection {
     /// Returns whether a row is in the scope and in the range of keys.
     pub(super) fn selects(&self, position: &Position) -> bool {
         let IndexEntry { collection, key, .. } = &position.entry;
-        self.collection.as_ref().is_none_or(|own| own == collection) && self.scan.selects(key)
+        self.collection.as_ref().is_none_or(|own| own == collection) && self.scan.selects(key) && self.keys.admits(key)
+    }
+
+    /// Returns the collection and the keys of the only rows that can match, if the query names them.
+    pub(super) fn named_keys(&self) -> Option<(&Bytes, &[Bytes])> {
+        self.collection.as_ref().zip(self.keys.named.as_deref())
     }
 
     /// Returns whether the fields of a row decide on its place in the result.
@@ -211,8 +224,17 @@ impl PartialOrd for Position {
 /// Reads the cursor of a scan, and writes it again. For tests/fuzz.
 pub fn rewrite_scan_cursor(bytes: &[u8], info: KeyspaceInfo, query: Query) -> Option<Bytes> {
     let (scan, partitions) = (Scan::new(info.id, ScanScope::Keyspace, 1), 0..PARTITIONS_COUNT);
-    let mut all =
-        Selection { info, scan, query, is_count: false, partitions, collection: None, after: None, pinned: None };
+    let mut all = Selection {
+        info,
+        scan,
+        query,
+        keys: KeyFilter::default(),
+        is_count: false,
+        partitions,
+        collection: None,
+        after: None,
+        pinned: None,
+    };
     Some(all.read_cursor(bytes).ok()?.into_cursor(&all))
 }
 

@@ -157,6 +157,7 @@ impl Cluster {
         all.retain(|(at, _)| {
             scan.after.as_ref().is_none_or(|after| if scan.reverse { *at < after } else { *at > after })
         });
+        all.retain(|(at, _)| scan.from.iter().all(|from| *from <= at.1) && scan.to.iter().all(|to| at.1 < *to));
         if scan.reverse {
             all.reverse();
         }
@@ -486,4 +487,23 @@ fn each_cursor_leads_back_through_all_earlier_rows() {
             }
         }
     }
+}
+
+#[test]
+fn conditions_on_the_key_read_only_their_rows() {
+    let mut cluster = Cluster::with_orders(300);
+    for (json, expected) in [
+        (r#"{"where":{"__key__":"00007"}}"#, vec![7_usize]),
+        (r#"{"where":{"__key__":7}}"#, vec![]),
+        (r#"{"where":{"__key__":{"in":["00299","00001","none"]}},"limit":1}"#, vec![1, 299]),
+        (r#"{"where":{"__key__":{"in":["00299","00001"]}},"order":"date"}"#, vec![299, 1]),
+        (r#"{"where":{"__key__":{"gt":"00004","le":"00007","ne":"00006"}},"reverse":true}"#, vec![7, 5]),
+        (r#"{"where":{"__key__":{"lt":"00002"},"date":{"gt":0}}}"#, vec![1, 0]),
+        (r#"{"where":{"__key__":{"lt":"00002"},"date":{"gt":0}},"order":"__key__"}"#, vec![0, 1]),
+    ] {
+        let pages = cluster.pages(find(json));
+        assert_eq!(keys(&pages), expected, "{json}");
+        assert!(pages.iter().all(|page| page.examined <= 4), "{json}");
+    }
+    assert!(matches!(cluster.page(&across(r#"{"order":"__key__"}"#)), Err(RequestError::BadQuery { .. })));
 }
