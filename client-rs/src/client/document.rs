@@ -29,7 +29,7 @@ pub struct Document {
 
 /// Changes of several fields of a document.
 ///
-/// In a path, a dot separates fields, and a backslash escapes a dot or a backslash. Only changes of a set can share a
+/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. Only changes of a set can share a
 /// path, and no path can lie inside another one. An invalid patch fails when it is used, and nothing is sent.
 #[derive(Clone, Debug, Default)]
 pub struct Patch {

@@ -9,7 +9,7 @@ use crate::error::Error;
 
 /// Up to 16 conditions that must all hold: the `where` of a query.
 ///
-/// In a path, a dot separates fields, and a backslash escapes a dot or a backslash. An array or set meets a comparison if
+/// In a path, a dot separates fields, and a backslash escapes a dot, a comma or a backslash. An array or set meets a comparison if
 /// one of its elements does. The request that uses an invalid filter fails with `bad_query`.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {

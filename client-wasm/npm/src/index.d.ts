@@ -264,7 +264,7 @@ export interface Query {
 
 /**
  * Up to 16 conditions that must all hold: `{ done: false, due: { ge: 1, lt: 20 }, 'customer.city': { in: ['Oslo'] } }`.
- * In a path a dot separates fields, and a backslash escapes a dot or a backslash.
+ * In a path a dot separates fields, and a backslash escapes a dot, a comma or a backslash.
  */
 export type Where = { readonly [path: string]: Scalar | Conditions };
 

@@ -128,7 +128,8 @@ export class Query {
 
   #field(text, place) {
     check(utf8(text).length <= 256, place, 'the path is too long; use at most 256 bytes');
-    check(/^([^\\]|\\[.\\])*$/.test(text), place, 'unknown escape; write `\\\\` for a backslash and `\\.` for a dot');
+    check(/^([^\\]|\\[.,\\])*$/.test(text), place, 'unknown escape; write `\\\\` for a backslash and `\\.` for a dot');
+    check(/^([^\\,]|\\.)*$/.test(text), place, 'name one field; write a comma within a name as `\\,`');
     const names = text.match(/([^.\\]|\\.)+/g);
     check(names?.join('.') === text, place, 'a field has no name; write a path as `customer.city`, and a dot within a name as `\\.`');
     check(names.length <= 16, place, 'the path is too deep; use at most 16 fields');

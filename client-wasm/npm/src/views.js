@@ -55,7 +55,7 @@ export function rowOf(key, reading) {
 // Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
 function plain(view, path, conflicts) {
   const encoded = (one, more) => (one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one);
-  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.\\]/g, '\\$&')], conflicts)];
+  const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts)];
   const values = view.flatMap(({ type, value }) => {
     if (type === 'register') return value.map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));
     if (type === 'set') return [[...value].map((one) => encoded(one))];

@@ -1,6 +1,6 @@
 //! The path of a field, as queries and indexes name it.
 //!
-//! Shape: fields with dots between them, as in `customer.city`. A backslash escapes a dot or a backslash.
+//! Shape: fields with dots between them, as in `customer.city`. A backslash escapes a dot, a comma or a backslash.
 //! Invariant: a path has one text only.
 
 use std::fmt;
@@ -19,7 +19,7 @@ impl FieldPath {
     /// Reads the text of a path.
     ///
     /// # Errors
-    /// A field is empty, an escape is unknown, or the path is too long. The error's place is the text.
+    /// A field is empty, an escape is unknown, a comma has none, or the path is too long. The error's place is the text.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         let bad = |reason: &str| Err(QueryError::new(text, reason));
         if text.len() > FIELD_PATH_BYTES_MAX {
@@ -31,9 +31,10 @@ impl FieldPath {
             match character {
                 '.' => fields.push(std::mem::take(&mut field)),
                 '\\' => match characters.next() {
-                    Some(escaped @ ('.' | '\\')) => field.push(escaped),
+                    Some(escaped @ ('.' | ',' | '\\')) => field.push(escaped),
                     Some(_) | None => return bad(r"unknown escape; write `\\` for a backslash and `\.` for a dot"),
                 },
+                ',' => return bad(r"name one field; write a comma within a name as `\,`"),
                 _ => field.push(character),
             }
         }
@@ -62,7 +63,8 @@ impl FieldPath {
 
     /// Returns the text of any fields, whatever the limits.
     pub(crate) fn text_of(fields: &[impl AsRef<str>]) -> String {
-        let escaped = fields.iter().map(|field| field.as_ref().replace('\\', r"\\").replace('.', r"\."));
+        let escaped =
+            fields.iter().map(|field| field.as_ref().replace('\\', r"\\").replace('.', r"\.").replace(',', r"\,"));
         escaped.collect::<Vec<_>>().join(".")
     }
 }

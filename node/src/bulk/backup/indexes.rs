@@ -12,7 +12,8 @@ pub(super) struct SavedIndex {
     name: String,
     /// Percent-encoded; empty for all collections.
     collection: String,
-    path: FieldPath,
+    /// Older backups do not escape commas.
+    path: String,
     across: bool,
 }
 
@@ -20,7 +21,7 @@ pub(super) struct SavedIndex {
 pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec<SavedIndex>, Failure> {
     let saved = |info: IndexInfo| {
         let IndexSpec { collection, path, across } = info.index.spec;
-        SavedIndex { name: info.index.name, collection: encode_part(&collection), path, across }
+        SavedIndex { name: info.index.name, collection: encode_part(&collection), path: path.to_string(), across }
     };
     match async { client.keyspace(keyspace.as_str()).await?.indexes().await }.await {
         Err(error) if error.code() == "unknown_keyspace" => Ok(Vec::new()),
@@ -31,7 +32,11 @@ pub(super) async fn read(client: &Client, keyspace: &KeyspaceName) -> Result<Vec
 /// Creates indexes. Those that the keyspace has already take precedence.
 pub(super) async fn restore(indexes: &[SavedIndex], keyspace: &Keyspace) -> Result<(), Failure> {
     for SavedIndex { name, collection, path, across } in indexes {
-        let spec = IndexSpec { collection: decode_part(collection).into(), path: path.clone(), across: *across };
+        let Ok(parsed) = FieldPath::parse(path).or_else(|_| FieldPath::parse(&path.replace(',', r"\,"))) else {
+            note(format_args!("warning: the index {name} was not restored: `{path}` is not a valid path"));
+            continue;
+        };
+        let spec = IndexSpec { collection: decode_part(collection).into(), path: parsed, across: *across };
         match keyspace.create_index(name, spec).await {
             Err(error) if matches!(error.code(), "bad_request" | "limit") => {
                 note(format_args!("warning: the index {name} of `{path}` was not restored: {error}"));

@@ -79,7 +79,7 @@ function rowOf(keyspace, row) {
   const fields = new Map();
   const collect = (value, names) => {
     const isNested = value.members?.size > 0 && !isBytes(value) && !value.members.has('') && names.length < COLUMN_LEVELS_MAX;
-    if (isNested) value.members.forEach((inner, name) => collect(inner, [...names, name.replace(/[.\\]/g, '\\$&')]));
+    if (isNested) value.members.forEach((inner, name) => collect(inner, [...names, name.replace(/[.,\\]/g, '\\$&')]));
     else fields.set(names.join('.'), value);
   };
   collect(row.members.get('value'), []);
