@@ -13,9 +13,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
-use shoal_client::{
-    BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, RequestError, Row, View,
-};
+use shoal_client::{BackupPosition, Cursor, Error, Keyspace, PartitionChanges, PartitionReader, Row, View};
 use shoal_protocol::id::NodeId;
 use shoal_server::json::record;
 use tokio::sync::Mutex;

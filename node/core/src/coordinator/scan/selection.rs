@@ -127,6 +127,9 @@ impl Selection {
         }
 
         let term = term.unwrap_or_default();
+        if term.len() > TERM_KEY_BYTES_MAX {
+            return Err(bad("the cursor is damaged"));
+        }
         let own = self.order_text();
         let fits = if term.is_empty() { own.is_none() || self.is_count } else { own.is_some() && order == own };
         if !fits {
