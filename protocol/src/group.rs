@@ -59,7 +59,7 @@ pub enum GroupChange {
         /// The lifetime in seconds, 1 to `INVITATION_S_MAX`.
         expires_in_s: u32,
     },
-    /// Join by an invitation, which is then used up. For a member this changes nothing.
+    /// Join by an invitation, which is then used up, as are all others for its address. For a member this changes nothing.
     Accept(InvitationSecret),
     /// End an invitation.
     Withdraw(InvitationId),
@@ -70,7 +70,8 @@ pub enum GroupChange {
         /// The new role.
         role: String,
     },
-    /// Remove a member. This ends the invitations that demand no address, unless the caller removes itself.
+    /// Remove a member. No earlier invitation admits that user, and those that demand no address end. A caller that
+    /// removes itself only leaves.
     Remove(UserId),
     /// Remove the caller.
     Leave,

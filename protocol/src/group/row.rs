@@ -58,6 +58,9 @@ pub struct Group {
     pub is_public: bool,
     /// Whether the group was deleted. The row stays, so that its id is never used again.
     pub is_deleted: bool,
+    /// The users that were removed since the oldest open invitation was made, the latest first.
+    #[serde(default)]
+    pub removed: Vec<UserId>,
 }
 
 /// A member of a group.
@@ -80,6 +83,9 @@ pub struct Invitation {
     pub email: Option<String>,
     /// The time from which it is invalid.
     pub expires_at: WallTime,
+    /// The number of removals since it was made. It admits none of so many first users of `Group::removed`.
+    #[serde(default)]
+    pub removals_count: u16,
 }
 
 /// The row of a user. It gives no rights: it only names the groups to ask.

@@ -26,7 +26,11 @@ pub(crate) fn apply(value: Option<&Value>, change: &RowChange, wall: WallTime) -
             group.invitations.retain(|_, open| wall < open.expires_at || Rule::InvitationsExpire.is_broken());
             permit(&group, *by, change)?;
             GroupEdit { group: &mut group, by: *by, email: email.as_deref(), wall }.apply(change)?;
-            check_admins(&mut group).map(|()| group.encode())
+            check_admins(&mut group)?;
+
+            let needed_count = group.invitations.values().map(|open| open.removals_count).max();
+            group.removed.truncate(needed_count.map_or(0, usize::from));
+            Ok(group.encode())
         }
         RowChange::Note { group, creation } => note(user_row(), *group, creation.as_ref(), wall),
         RowChange::Prune(denied) => {
@@ -71,7 +75,7 @@ struct GroupEdit<'a> {
 
 impl GroupEdit<'_> {
     fn apply(self, change: &GroupChange) -> Result<(), GroupRefusal> {
-        let Group { members, invitations, is_public, is_deleted, .. } = self.group;
+        let Group { members, invitations, is_public, is_deleted, removed, .. } = self.group;
         match change {
             GroupChange::Accept(secret) => return self.accept(secret.id()),
             GroupChange::Invite { invitation, role, email, expires_in_s } => {
@@ -80,16 +84,26 @@ impl GroupEdit<'_> {
                     inviter: self.by,
                     email: email.as_deref().map(str::to_ascii_lowercase),
                     expires_at: WallTime(self.wall.0.saturating_add(u64::from(*expires_in_s) * 1_000)),
+                    removals_count: 0,
                 });
             }
             GroupChange::Withdraw(invitation) => _ = invitations.remove(invitation),
             GroupChange::SetRole { user, role } => {
                 members.get_mut(user).ok_or(GroupRefusal::UnknownMember)?.role.clone_from(role);
             }
+            GroupChange::Remove(user) if self.by == Some(*user) || Rule::RemovalsEndLinks.is_broken() => {
+                members.remove(user);
+            }
             GroupChange::Remove(user) => {
                 // The member may have seen any link, and could use it with another account.
-                if members.remove(user).is_some() && self.by != Some(*user) && !Rule::RemovalsEndLinks.is_broken() {
+                if members.remove(user).is_some() {
                     invitations.retain(|_, open| open.email.is_some());
+                }
+                // This also holds for a user who has just left, to forestall the removal.
+                if invitations.values().any(|open| admits(open, removed, *user)) {
+                    removed.insert(0, *user);
+                    invitations.retain(|_, open| open.removals_count < REMOVALS_COUNT_MAX);
+                    invitations.values_mut().for_each(|open| open.removals_count += 1);
                 }
             }
             GroupChange::Leave => _ = members.remove(&self.by.ok_or(GroupRefusal::UnknownMember)?),
@@ -109,20 +123,25 @@ impl GroupEdit<'_> {
             return Ok(());
         }
 
-        let Invitation { role, inviter, email, .. } =
-            group.invitations.get(&id).cloned().ok_or(GroupRefusal::InvitationInvalid)?;
-        if email.is_some_and(|email| self.email != Some(&email)) && !Rule::InvitationsCheckAddresses.is_broken() {
+        let open = group.invitations.get(&id).filter(|open| admits(open, &group.removed, user));
+        let Invitation { role, inviter, email, .. } = open.cloned().ok_or(GroupRefusal::InvitationInvalid)?;
+        if email.is_some() && self.email != email.as_deref() && !Rule::InvitationsCheckAddresses.is_broken() {
             return Err(GroupRefusal::EmailRequired);
         }
         if group.members.len() >= MEMBERS_COUNT_MAX {
             return Err(GroupRefusal::TooManyMembers);
         }
         if !Rule::InvitationsAreUsedUp.is_broken() {
-            group.invitations.remove(&id);
+            group.invitations.retain(|other, open| *other != id && (email.is_none() || open.email != email));
         }
         group.members.insert(user, GroupMember { role, inviter });
         Ok(())
     }
+}
+
+/// Returns whether a user was not removed since the invitation was made.
+fn admits(invitation: &Invitation, removed: &[UserId], user: UserId) -> bool {
+    removed.iter().take(usize::from(invitation.removals_count)).all(|other| *other != user)
 }
 
 /// Checks that an admin is left, and ends the invitations of former ones.
@@ -157,6 +176,9 @@ fn note(
     row.groups.insert(group, wall);
     if row.groups.len() > GROUPS_COUNT_MAX { Err(GroupRefusal::TooManyGroups) } else { Ok(row.encode()) }
 }
+
+/// Most removals that an invitation outlasts. With the other limits, the row fits into one consistent value.
+const REMOVALS_COUNT_MAX: u16 = 256;
 
 #[cfg(test)]
 mod tests {
@@ -193,6 +215,7 @@ mod tests {
             by(1, GroupChange::Withdraw(InvitationSecret(id(3)).id())),
             by(0, GroupChange::SetRole { user: UserId(id(0)), role: "viewer".into() }),
             by(0, GroupChange::Leave),
+            by(1, invite(4, "viewer")),
             by(1, GroupChange::Remove(UserId(id(2)))),
             by(1, GroupChange::Publish(true)),
             by(1, GroupChange::Delete),
@@ -201,6 +224,31 @@ mod tests {
             assert_eq!(apply(Some(&once), &change, NOW).as_ref(), Ok(&once), "{change:?}");
             assert_ne!(value.replace(once), value, "{change:?}");
         }
+    }
+
+    #[test]
+    fn no_invitation_from_before_a_removal_admits_the_removed_user() {
+        let invited = |secret| by(0, invite(secret, "viewer"));
+        let accept = |user, secret| by(user, GroupChange::Accept(InvitationSecret(id(secret))));
+        let remove = |user| by(0, GroupChange::Remove(UserId(id(user))));
+        let after = |value: &Value, changes: &[RowChange]| {
+            changes.iter().try_fold(value.clone(), |value, change| apply(Some(&value), change, NOW))
+        };
+        let created = create(None, "project", UserId(id(0))).unwrap();
+        let joined = after(&created, &[invited(1), invited(2), accept(1, 1), invited(3)]).unwrap();
+        let left = after(&joined, &[by(1, GroupChange::Leave)]).unwrap();
+        assert!(after(&left, &[accept(1, 3)]).is_ok());
+
+        for before in [&joined, &left] {
+            let removed = after(before, &[remove(1), invited(4), remove(9)]).unwrap();
+            for (user, expected) in [(1, [false, false, false, true]), (2, [false, false, true, true])] {
+                assert_eq!([1, 2, 3, 4].map(|secret| after(&removed, &[accept(user, secret)]).is_ok()), expected);
+            }
+        }
+
+        let many: Vec<_> = (1..=usize::from(REMOVALS_COUNT_MAX) + 1).map(remove).collect();
+        let group = Group::decode(&after(&joined, &many).unwrap()).unwrap();
+        assert!(group.invitations.is_empty() && group.removed.is_empty());
     }
 
     #[test]
@@ -213,6 +261,8 @@ mod tests {
         let mut group = Group::decode(&value).unwrap();
         let member = GroupMember { role: name, inviter: Some(UserId(id(0))) };
         group.members.extend((1..MEMBERS_COUNT_MAX).map(|user| (UserId(id(user)), member.clone())));
+        group.removed = vec![UserId(id(1_000)); usize::from(REMOVALS_COUNT_MAX)];
+        group.invitations.values_mut().for_each(|open| open.removals_count = REMOVALS_COUNT_MAX);
 
         assert!(group.encode().bytes.len() <= VERSIONED_BYTES_MAX);
         let refusal = |change| apply(Some(&group.encode()), &change, NOW).unwrap_err();

@@ -158,6 +158,7 @@ impl GroupTask {
 
         let is_admin = group.is_administered_by(self.by);
         group.invitations.retain(|_, invitation| is_admin && wall < invitation.expires_at);
+        group.removed.clear();
         self.entries_count = group.members.len() + 2 * group.invitations.len();
         let role = self.by.and_then(|by| group.role_of(by)).map(String::from);
         self.write(VecDeque::new(), GroupResponse::Shown { group, role });
