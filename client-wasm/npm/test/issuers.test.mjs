@@ -57,6 +57,10 @@ const fakes = {
   untrusted: { warning: 'certificate' },
   private: {},
   rotating: {},
+  quiet: {},
+  replaced: {},
+  retyped: {},
+  repaired: { keys: [{ ...foreign.jwk, kid: 'rsa', use: 'enc' }, ec.jwk] },
   flooded: {},
   outage: {},
 };
@@ -141,18 +145,19 @@ test('attack 1: other algorithms, own or weak keys and logout tokens are refused
   const secret = Buffer.from(rsa.publicKey.export({ type: 'spki', format: 'pem' }));
   // `jose` itself refuses short keys.
   const message = (await forge('main', rsa, {}, { kid: 'short' })).replace(/\.[^.]*$/, '');
-  fakes.main.fetches = fetchesOf('main');
+  await userOf(forge('quiet'));
+  fakes.quiet.fetches = fetchesOf('quiet');
 
-  await refused(new UnsecuredJWT(claimsOf('main')).encode(), 'not signed with');
-  await refused(forge('main', { alg: 'HS256', kid: 'rsa', privateKey: secret }), 'not signed with');
-  await refused(forge('main', ed, {}, { jku: `${origin}/attacker/jwks` }), 'own key');
-  await refused(forge('main', ed, {}, { jwk: ed.jwk }), 'own key');
+  await refused(new UnsecuredJWT(claimsOf('quiet')).encode(), 'not signed with');
+  await refused(forge('quiet', { alg: 'HS256', kid: 'rsa', privateKey: secret }), 'not signed with');
+  await refused(forge('quiet', ed, {}, { jku: `${origin}/attacker/jwks` }), 'own key');
+  await refused(forge('quiet', ed, {}, { jwk: ed.jwk }), 'own key');
   await refused(forge('main', ec, {}, { kid: 'rsa' }), 'not that of its key');
   await refused(`${message}.${sign('sha256', Buffer.from(message), short.privateKey).toString('base64url')}`, '2,048');
   await refused(forge('main', rsa, {}, { kid: 'enc' }), 'not for signatures');
-  await refused(forge('main', rsa, {}, { typ: 'logout+jwt' }), 'neither');
-  await refused(forge('main', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }), 'neither');
-  await refused(forge('main', ed, { exp: now() - 60 }), 'expired');
+  await refused(forge('quiet', rsa, {}, { typ: 'logout+jwt' }), 'neither');
+  await refused(forge('quiet', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }), 'neither');
+  await refused(forge('quiet', ed, { exp: now() - 60 }), 'expired');
   await refused(forge('main', ed, { iss: `${origin}/attacker/` }), '`iss`');
 });
 
@@ -194,10 +199,11 @@ test('attack 4: a faulty provider causes a warning, and its users are not sent t
   await eventually(() => db.status.state === 'online');
 });
 
-test('attack 4: a flood of key ids causes one fetch in 10 s, and known keys work', async () => {
+test('attack 4: a flood of key ids and signatures causes one fetch in 10 s, and known keys work', async () => {
   await userOf(forge('flooded'));
   const [before, began] = [fetchesOf('flooded'), performance.now()];
   for (let kid = 0; kid < 100; kid++) await refused(forge('flooded', ec, {}, { kid: String(kid) }), 'not among');
+  for (let sub = 0; sub < 100; sub++) await refused(forge('flooded', foreign, { sub: String(sub) }), 'signature is wrong');
   assert.equal((await me(forge('flooded', ec, { sub: 'new' }))).status, 200);
   await eventually(() => fetchesOf('flooded') > before);
   assert.ok(fetchesOf('flooded') - before <= 2 + (performance.now() - began) / 10_000);
@@ -215,10 +221,24 @@ test('attack 5: a new key needs no new login, and a withdrawn one ends cached to
   await eventually(() => db.status.auth === 'needs-login');
 });
 
+test('attack 5: a new key needs no new login under the same `kid`, or without one', async () => {
+  const rotations = [
+    ['replaced', [foreign.jwk], foreign],
+    ['retyped', [{ ...ed.jwk, kid: 'ec' }], { ...ed, kid: 'ec' }],
+    ['repaired', [rsa.jwk], rsa],
+    ['private', [ec.jwk, foreign.jwk, { ...ed.jwk, kid: undefined }], { ...foreign, kid: undefined }, foreign, ec, ed],
+  ];
+  await Promise.all(rotations.map(async ([name, keys, ...signers]) => {
+    const user = await userOf(forge(name));
+    fakes[name].keys = keys;
+    for (const signer of signers) assert.equal(await userOf(forge(name, signer, { iat: now() })), user, name);
+  }));
+});
+
 // This comes late, because the tests above have waited for longer than the pause between two fetches.
-test('attack 1: the refused tokens have caused no fetch', () => {
+test('attack 1: tokens that no key could make valid have caused no fetch', () => {
   const planned = Math.floor(process.uptime() / 600);
-  assert.ok(fetchesOf('main') - (fakes.main.fetches ?? Infinity) <= planned);
+  assert.ok(fetchesOf('quiet') - (fakes.quiet.fetches ?? Infinity) <= planned);
   assert.deepEqual(fetched.filter((path) => path.includes('attacker')), []);
 });
 

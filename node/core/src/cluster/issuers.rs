@@ -64,7 +64,7 @@ pub enum PublicKey {
     P256(Bytes),
     /// For EdDSA.
     Ed25519(Bytes),
-    /// A key that verifies nothing. It is kept, so that its tokens cause no fetch.
+    /// A key that verifies nothing. It is kept, so that the refusal of its tokens can give the reason.
     Unusable { reason: String },
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use shoal_core::cluster::issuers::{IssuerKey, IssuerKeys, PublicKey};
 use shoal_core::node::Principal;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::policy::{Issuer, Policy};
+use shoal_protocol::policy::{Claims, Issuer, Policy};
 use shoal_protocol::time::WallTime;
 
 use super::jwt::Jwt;
@@ -48,24 +48,37 @@ impl<'a> IssuerLookup<'a> {
         if !token.claims.is_for(audience) {
             return Err(refused(format!("its `aud` does not name `{audience}`, the audience of the issuer `{name}`")));
         }
-        let Some(key) = key_of(token, self.keys.of(url, now)) else {
-            self.to_fetch = self.keys.can_fetch_sooner(url).then(|| url.clone());
-            return Err(self.keys.missing_key(url, token.claims.issued_at(), now));
-        };
 
-        let user = token.verify(key).and_then(|claims| Principal::of_claims(self.policy, name, &claims));
-        Ok(Principal {
-            credential: Some(key.id(url)),
-            expires_at: Some(token.claims.expires_at()),
-            ..user.map_err(refused)?
-        })
+        let mut failure = None;
+        for key in keys_of(token, self.keys.of(url, now)) {
+            match token.verify::<Claims>(key) {
+                Ok(claims) => {
+                    let user = Principal::of_claims(self.policy, name, &claims).map_err(refused)?;
+                    let (credential, expires_at) = (Some(key.id(url)), Some(token.claims.expires_at()));
+                    return Ok(Principal { credential, expires_at, ..user });
+                }
+                Err(reason) => failure = Some(reason),
+            }
+        }
+
+        // The issuer may have a new key, also under the `kid` of an old one.
+        self.to_fetch = self.keys.can_fetch_sooner(url).then(|| url.clone());
+        let missing = self.keys.missing_key(url, token.claims.issued_at(), now);
+        let Some(failure) = failure else { return Err(missing) };
+        let RequestError::NotServing { reason } = missing else { return Err(refused(failure)) };
+        Err(RequestError::NotServing { reason: format!("{reason}, or {failure}") })
     }
 }
 
-/// Chooses one key, so that a token costs one verification. Keys of different types can share a `kid` (RFC 7517 §4.5),
-/// and an issuer with a single key needs none.
-fn key_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Option<&'a PublicKey> {
+/// Returns the keys that can have signed a token. A `kid` is only a hint: keys can share one, or have none (RFC 7517 §4.5).
+/// If no named key has the token's algorithm, returns one that explains the refusal.
+fn keys_of<'a>(token: &Jwt<'_>, keys: &'a [IssuerKey]) -> Vec<&'a PublicKey> {
     let kid = &token.header.kid;
-    let mut named = keys.iter().filter(|one| kid.is_none() || one.kid == *kid).map(|one| &one.key);
-    named.clone().find(|key| token.fits(key)).or_else(|| named.next())
+    let others = keys.iter().filter(|one| one.kid.is_none() != kid.is_none());
+    let named = keys.iter().filter(|one| one.kid == *kid).chain(others).map(|one| &one.key);
+    let fitting: Vec<_> = named.clone().filter(|key| token.fits(key)).take(TRIED_KEYS_MAX).collect();
+    if fitting.is_empty() { named.take(1).collect() } else { fitting }
 }
+
+/// Most verifications that one token costs. Providers publish two or three keys during a rotation.
+const TRIED_KEYS_MAX: usize = 8;
