@@ -29,7 +29,7 @@ use crate::time::WallTime;
 pub enum Right {
     /// Read data.
     Read,
-    /// Delete data, and add none.
+    /// Delete whole keys.
     Delete,
     /// Write data.
     Write,

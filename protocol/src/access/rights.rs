@@ -73,6 +73,15 @@ pub struct GroupStanding<'a> {
     pub is_public: bool,
 }
 
+impl<'a> Action<'a> {
+    /// Returns the read or the write that a request is, given the name of its keyspace.
+    #[must_use]
+    pub fn of(request: &'a DataRequest, keyspace: &'a KeyspaceName) -> Self {
+        let Subject { right, collection, key, .. } = request.subject();
+        Self { right, keyspace, collection, key }
+    }
+}
+
 impl Rights {
     /// All rights: access control is off, or an operator asks.
     pub const ALL: Self = Self(None);
@@ -130,16 +139,13 @@ impl Rights {
         CallerInfo { user: self.user().cloned(), grants }
     }
 
-    /// Returns the action for a request, given the name of its keyspace. To recognize a delete, a node must decode it. So that
-    /// counts as a write, unless the caller can have the right `delete`.
+    /// Returns the action that remains for a refused write, if that can be a delete and the caller can have the right
+    /// `delete`. This decodes the write. The coordinator must then check that it leaves no part of its key.
     #[must_use]
-    pub fn action<'a>(&self, request: &'a DataRequest, keyspace: &'a KeyspaceName) -> Action<'a> {
-        let Subject { right, collection, key, .. } = request.subject();
-        let has_role = |policy: &Policy| policy.group_templates(true).any(|one| one.right == Right::Delete);
-        let is_delete = right == Right::Write
-            && (self.any(|grant| grant.right == Right::Delete) || self.policy().is_some_and(has_role))
-            && request.is_delete();
-        Action { right: if is_delete { Right::Delete } else { right }, keyspace, collection, key }
+    pub fn as_delete<'a>(&self, request: &DataRequest, refused: Action<'a>) -> Option<Action<'a>> {
+        let delete = Action { right: Right::Delete, ..refused };
+        let is_possible = refused.right == Right::Write && self.decide(delete) != Verdict::Forbidden;
+        (is_possible && request.is_delete()).then_some(delete)
     }
 
     /// Decides an action as far as that is possible without a group.

@@ -9,7 +9,7 @@ use crate::causality::{Context, EncodedContext};
 use crate::conditional::Change;
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
-use crate::object::{Object, Operation};
+use crate::object::{DecodeError, Object, Operation};
 
 /// The part of the data that a request concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,10 +95,12 @@ impl DataRequest {
         }
     }
 
-    /// Returns whether the request deletes a key. A delta can also remove only a part of it.
+    /// Returns whether the request can be the delete of a key. Only the stored object tells whether it removes all.
     pub(crate) fn is_delete(&self) -> bool {
         match self {
-            Self::Write(write) => !brings_content(&write.delta),
+            // The delete of many counters is large. With too many parts it is refused later, so that its client falls back.
+            Self::Write(write) => Object::decode_delta(&write.delta)
+                .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal()),
             Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
             // A fencing token would stay, and refuse the owner's writes.

@@ -113,14 +113,19 @@ impl<T: Copy> Coordinator<T> {
         // Checking a request takes time, also if it is refused.
         self.quantum.spend(account.tenant(), start_bytes(&request));
         let gated = if let Origin::Gate(number) = reply.origin { Some(number) } else { None };
-        let op = validate::permit(around, &rights, &request, gated.is_some()).and_then(|()| {
+        let granted = gated.and_then(|number| self.groups.gate.right_of(number));
+        let op = validate::permit(around, &rights, &request, granted).and_then(|refusal_of_parts| {
             if let DataRequest::Watch(watch) = &request {
                 account.check_watches(WatchDemand::of(watch).count)?;
                 self.watches.check(&account, WatchDemand::of(watch))?;
             }
             let subject = request.subject();
             self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
-            Op::new(around, session, &rights, request)
+            let mut op = Op::new(around, session, &rights, request)?;
+            if let (Op::Write(write), Some(refusal)) = (&mut op, refusal_of_parts) {
+                write.demand_whole_key(around, session, refusal);
+            }
+            Ok(op)
         });
 
         match op {

@@ -74,7 +74,8 @@ impl Op {
     /// Returns the read that this operation waits for, if it needs one, or why that read cannot start.
     pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Result<Self, RequestError>> {
         let Self::Write(write) = self else { return None };
-        let read = Read::partial(around, write.read_before(around)?, write.footprint());
+        let read =
+            Read::partial(around, write.read_of_whole_key().or_else(|| write.read_before(around))?, write.footprint());
         Some(read.map(|read| Self::Read(Box::new(read))))
     }
 

@@ -6,7 +6,7 @@
 //! replica, for `ReplicaRequest::Validate`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
-use shoal_protocol::access::{Right, Rights};
+use shoal_protocol::access::{Action, Right, Rights};
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
 use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
@@ -26,18 +26,19 @@ pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'
     around.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
 }
 
-/// Checks that `rights` allow access to the data that the request names, unless a group has allowed that.
+/// Checks that `rights` allow access to the data that the request names, unless the gate has `granted` a right.
+/// If the caller may only delete the key, returns the refusal for a removal of a part of it.
 pub(crate) fn permit(
     around: ClusterView<'_>,
     rights: &Rights,
     request: &DataRequest,
-    is_allowed_by_group: bool,
-) -> Result<(), RequestError> {
+    granted: Option<Right>,
+) -> Result<Option<RequestError>, RequestError> {
     let subject = request.subject();
     // The name of the collection goes into refusals, logs and metrics.
     names(subject.collection.unwrap_or_default(), &[])?;
     if *rights == Rights::ALL {
-        return Ok(());
+        return Ok(None);
     }
     // The limits protect all keyspaces of a node, so the administrator of one cannot lift them.
     if matches!(request, DataRequest::Write(write) if write.is_restore) {
@@ -49,10 +50,14 @@ pub(crate) fn permit(
     {
         rights.check_everywhere(Right::Admin)?;
     }
-    if is_allowed_by_group {
-        return Ok(());
+
+    let action = Action::of(request, &keyspace(around, subject.keyspace)?.name);
+    if let Some(right) = granted {
+        return Ok((right == Right::Delete).then(|| rights.refusal(action)));
     }
-    rights.permit(rights.action(request, &keyspace(around, subject.keyspace)?.name))
+    let Err(refusal) = rights.permit(action) else { return Ok(None) };
+    let may_delete = rights.as_delete(request, action).is_some_and(|delete| rights.permit(delete).is_ok());
+    if may_delete { Ok(Some(refusal)) } else { Err(refusal) }
 }
 
 /// Checks the lengths of a collection's name and of a key or key prefix.

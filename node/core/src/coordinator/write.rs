@@ -16,6 +16,7 @@ mod settling;
 pub(crate) mod sloppy_quorum;
 mod validating;
 pub(crate) mod validators;
+mod whole_key;
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,7 @@ use self::acks::WriteAcks;
 use self::payload::{Payload, WriteRole};
 use self::sloppy_quorum::Fallbacks;
 use self::validators::Validators;
+use self::whole_key::WholeKeyCheck;
 use super::quorum::{QuorumVerdict, Tally};
 use super::{ClusterView, OpContext, Step, validate};
 
@@ -51,6 +53,8 @@ pub(crate) struct Write {
     returns_delta: bool,
     /// Whether even the first replica applies the delta without a check.
     is_restore: bool,
+    /// Set until the write has shown that it deletes all of its key, if its caller may do nothing else.
+    whole_key: Option<Box<WholeKeyCheck>>,
     /// The replicas that can validate the write.
     validators: Validators,
     /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
@@ -148,6 +152,7 @@ impl Write {
             weak,
             returns_delta: false,
             is_restore: false,
+            whole_key: None,
             validators,
             binders: SortedSet::new(),
             waiting: SortedSet::new(),

@@ -100,7 +100,7 @@ pub(super) struct ReadPayer {
 pub(super) type GateVerdict = Result<Validity, RequestError>;
 
 impl GroupNeed {
-    fn action(&self) -> Action<'_> {
+    pub(super) fn action(&self) -> Action<'_> {
         let (collection, key) = (self.collection.as_deref(), self.key.as_deref());
         Action { right: self.right, keyspace: &self.keyspace, collection, key }
     }
@@ -133,6 +133,11 @@ impl<T: Copy> GroupGate<T> {
     pub(crate) fn origin_behind(&self, origin: Origin<T>) -> Origin<T> {
         let Origin::Gate(number) = origin else { return origin };
         self.requests.get(&number).map_or(origin, |request| request.origin)
+    }
+
+    /// Returns the right with which a request has passed.
+    pub(crate) fn right_of(&self, number: u64) -> Option<Right> {
+        self.requests.get(&number).map(|request| request.need.right)
     }
 
     /// Notes that a request has become a watch.

@@ -3,7 +3,8 @@
 //! Shape: each item of a batch passes the gate by itself, so an unavailable group fails only its own items.
 //! Invariant: an operation with `Origin::Gate` was allowed by its group, and its response returns to the gate.
 
-use shoal_protocol::access::{Right, Verdict};
+use shoal_protocol::access::{Action, Right, Verdict};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::group::{AccessRow, Group};
 use shoal_protocol::policy::GroupId;
 use shoal_storage::rules::Rule;
@@ -113,6 +114,19 @@ impl<T: Copy> Coordinator<T> {
                 let reply = ReplySlot { origin: Origin::Gate(number), caller: request.caller, reservation };
                 return self.start_or_queue(around, reply, *call, out);
             }
+            // The lesser right comes second, so that an outdated row never limits a writer to whole keys.
+            (GateStage::Arrived(call, mut reservation), Err(RequestError::Forbidden { .. }))
+                if call.rights.as_delete(&call.request, request.need.action()).is_some() =>
+            {
+                request.need.right = Right::Delete;
+                if call.rights.permit(request.need.action()).is_err() {
+                    request.stage = GateStage::Arrived(call, reservation);
+                    return self.check_gated(around, number, out);
+                }
+                reservation.set(0);
+                let reply = ReplySlot { origin: Origin::Gate(number), caller: request.caller, reservation };
+                return self.start_or_queue(around, reply, *call, out);
+            }
             (GateStage::Watching(op), Ok(validity)) => {
                 request.stage = GateStage::Watching(op);
                 return self.groups.gate.check_later(around, number, validity);
@@ -151,9 +165,14 @@ impl<T: Copy> Coordinator<T> {
 /// Returns what a request needs of a group; `None` if it is decided without one.
 fn need_of(around: ClusterView<'_>, call: &Call) -> Option<GroupNeed> {
     let keyspace = around.keyspaces.get(&call.request.subject().keyspace)?;
-    let action = call.rights.action(&call.request, &keyspace.name);
+    let mut action = Action::of(&call.request, &keyspace.name);
     validate::names(action.collection.unwrap_or_default(), action.key.unwrap_or_default()).ok()?;
-    let Verdict::DependsOn { kind, group } = call.rights.decide(action) else { return None };
+    let mut verdict = call.rights.decide(action);
+    if verdict == Verdict::Forbidden {
+        action = call.rights.as_delete(&call.request, action)?;
+        verdict = call.rights.decide(action);
+    }
+    let Verdict::DependsOn { kind, group } = verdict else { return None };
     Some(GroupNeed {
         rights: call.rights.clone(),
         kind: kind.into(),

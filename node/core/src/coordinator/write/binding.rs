@@ -107,7 +107,8 @@ impl Write {
     /// But a removal whose client has no capacity for the object has none for its context either. And a removal or patch that
     /// needs the read goes on only if its client has chosen a weak or a sloppy quorum.
     pub(crate) fn start_after(&mut self, cx: &mut OpContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
-        let Err(error) = self.take_read(cx.around, read) else { return self.start(cx) };
+        let checked = self.check_whole_key(cx.around, &read);
+        let Err(error) = checked.and_then(|()| self.take_read(cx.around, read)) else { return self.start(cx) };
         self.stage = WriteStage::Settled;
         Step::Respond(Err(error))
     }
