@@ -57,8 +57,15 @@ impl Write {
     ) -> Result<(), RequestError> {
         let Some(check) = self.whole_key.take() else { return Ok(()) };
         let (conflict, wall) = (validate::keyspace(around, self.place.keyspace)?.spec.conflict, around.now.wall);
-        if let ClientResponse::Got(got) = read.as_ref().map_err(RequestError::clone)?
-            && let Ok(found) = Object::decode_shared(&got.object)
+        let object = match read {
+            Ok(ClientResponse::Got(got)) => &got.object,
+            // Events that no replica has any more must not block the delete.
+            Err(RequestError::ContextLost { object }) => object,
+            Err(error) => return Err(error.clone()),
+            Ok(_) => return Err(check.refusal),
+        };
+
+        if let Ok(found) = Object::decode_shared(object)
             && let Some(delta) = self.delta_on(&found)
         {
             // A repeated delete changes nothing, also if the owner has written the key again.
