@@ -63,6 +63,8 @@ pub struct Grant {
     pub(crate) keyspace: Option<KeyspaceName>,
     pub(crate) collection: Option<Bytes>,
     pub(crate) keys: Option<Bytes>,
+    /// Whether it writes nothing below its collection. Only the grants of roles do so, which are never sent.
+    pub(crate) is_exact: bool,
 }
 
 /// The text is not a valid grant.
@@ -79,7 +81,7 @@ impl Grant {
     /// Returns a right to everything.
     #[must_use]
     pub const fn everywhere(right: Right) -> Self {
-        Self { right, keyspace: None, collection: None, keys: None }
+        Self { right, keyspace: None, collection: None, keys: None, is_exact: false }
     }
 
     /// Returns the keyspace; `None` stands for all keyspaces.
@@ -105,7 +107,8 @@ impl Grant {
     #[must_use]
     pub fn allows(&self, Action { right, keyspace, collection, key }: Action<'_>) -> bool {
         let owned = self.keys().filter(|_| right != Right::Read);
-        let reaches = |whole: &[u8], part: &[u8]| if owned.is_some() { whole == part } else { is_within(whole, part) };
+        let is_exact = owned.is_some() || (self.is_exact && right == Right::Write);
+        let reaches = |whole: &[u8], part: &[u8]| if is_exact { whole == part } else { is_within(whole, part) };
         right <= self.right
             && self.keyspace.as_ref().is_none_or(|name| name == keyspace)
             && self.collection.as_ref().is_none_or(|whole| collection.is_some_and(|part| reaches(whole, part)))
@@ -139,7 +142,8 @@ impl FromStr for Grant {
         if collection.as_ref().is_some_and(|name| !(1..=COLLECTION_BYTES_MAX).contains(&name.len())) {
             return Err(wrong());
         }
-        Ok(Self { right, keyspace: Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?), collection, keys })
+        let keyspace = Some(KeyspaceName::new(keyspace).map_err(|_| wrong())?);
+        Ok(Self { right, keyspace, collection, keys, is_exact: false })
     }
 }
 

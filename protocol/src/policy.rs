@@ -13,6 +13,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod validation;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

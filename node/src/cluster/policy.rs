@@ -48,7 +48,7 @@ struct ExplainedVerdict {
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Apply { file } => {
-            let policy = read(&file)?;
+            let policy = read(&file).inspect(warn)?;
             let client = connect.open().await?;
             let before = client.policy().await;
             client.apply_policy(&policy).await?;
@@ -69,7 +69,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
             if !Path::new(&subject).exists() {
                 return Err(Failure::usage("there is no such file").hint("to check a token, add an address"));
             }
-            let policy = read(Path::new(&subject))?;
+            let policy = read(Path::new(&subject)).inspect(warn)?;
             if out.is_json() { out.document(policy.file()) } else { out.line("the policy is valid") }
         }
         Command::Check { subject, address: Some(address) } => check(&subject, &address, connect, out).await,
@@ -88,6 +88,10 @@ pub(crate) fn read(path: &Path) -> Result<Policy, Failure> {
         }
     }
     Ok(policy)
+}
+
+fn warn(policy: &Policy) {
+    policy.warnings().iter().for_each(|text| note(format_args!("warning: {text}")));
 }
 
 /// Prints a policy in the form that `read` takes, or as JSON.

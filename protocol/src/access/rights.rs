@@ -148,6 +148,22 @@ impl Rights {
         (is_possible && request.is_delete()).then_some(delete)
     }
 
+    /// Checks that a user of an issuer writes only under names that pages can show and delete.
+    ///
+    /// # Errors
+    /// `bad_request`.
+    pub fn check_names(&self, request: &DataRequest) -> Result<(), RequestError> {
+        let Subject { right, collection, key, .. } = request.subject();
+        // Browsers drop dot segments from a URL, even percent-encoded ones.
+        let is_plain = |name: &[u8]| str::from_utf8(name).is_ok_and(|text| !matches!(text, "." | ".."));
+        let is_limited = right == Right::Write && self.user().is_some();
+        if !is_limited || collection.into_iter().chain(key).all(is_plain) || request.is_delete() {
+            return Ok(());
+        }
+        let reason = "the keys and collections that users write must be UTF-8, and neither `.` nor `..`".into();
+        Err(RequestError::BadRequest { reason })
+    }
+
     /// Decides an action as far as that is possible without a group.
     #[must_use]
     pub fn decide(&self, action: Action<'_>) -> Verdict<'_> {
@@ -201,7 +217,13 @@ impl Rights {
             return RequestError::token_needed();
         }
         let collection = collection.filter(|name| !name.is_empty()).map(Bytes::copy_from_slice);
-        let grant = Grant { right, keyspace: Some(keyspace.clone()), collection, keys: self.missed_prefix(action) };
+        let grant = Grant {
+            right,
+            keyspace: Some(keyspace.clone()),
+            collection,
+            keys: self.missed_prefix(action),
+            is_exact: false,
+        };
         RequestError::Forbidden { grant: grant.to_string() }
     }
 

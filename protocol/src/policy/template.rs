@@ -121,6 +121,7 @@ impl Template {
             keyspace: Some(self.keyspace.clone()),
             collection: present(collection),
             keys: present(keys),
+            is_exact: self.is_exact(),
         })
     }
 
@@ -156,7 +157,35 @@ impl Template {
                 TemplateSegment::Claim { .. } => return None,
             };
         }
-        found.filter(|_| if owned.is_some() { rest.is_empty() } else { is_within(b"", rest) })
+        let is_exact = owned.is_some() || (action.right == Right::Write && self.is_exact());
+        found.filter(|_| if is_exact { rest.is_empty() } else { is_within(b"", rest) })
+    }
+
+    /// Returns whether the template names one collection of a group. It writes none below, where no admin would look.
+    fn is_exact(&self) -> bool {
+        self.segments.iter().rev().skip(1).any(|one| matches!(one, TemplateSegment::Group { .. }))
+    }
+
+    /// Returns whether the id of the group tells which collection a role writes with this template.
+    pub(super) fn has_known_name(&self) -> bool {
+        (self.is_exact() || self.keys.is_some()) && !self.segments.contains(&TemplateSegment::User)
+    }
+
+    /// Returns whether this template reads all that any user reaches with `other`.
+    pub(super) fn reads_all_of(&self, other: &Self) -> bool {
+        let is_shared = !self.segments.contains(&TemplateSegment::User);
+        is_shared && self.keyspace == other.keyspace && other.segments.starts_with(&self.segments)
+    }
+
+    /// Returns whether this template deletes all that any user writes with `other`.
+    pub(super) fn deletes_all_of(&self, other: &Self) -> bool {
+        self.right >= Right::Delete && self.keys.is_none() && self.reads_all_of(other)
+    }
+
+    /// Returns whether this template seems to limit users to their own keys, but reads the collections that `other` keeps apart.
+    pub(super) fn exposes(&self, other: &Self) -> bool {
+        let mut below = other.segments.iter().skip(self.segments.len());
+        self.keys.is_some() && self.reads_all_of(other) && below.any(|one| !matches!(one, TemplateSegment::Literal(_)))
     }
 
     /// Returns whether some collection fits both templates, while one of its segments has two meanings.

@@ -69,6 +69,9 @@ fn each_role_allows_its_grants_and_those_of_included_roles() {
         (Read, "app project:G/x", "---yyy"),
         (Read, "app project:G:comments other", "---yyy"),
         (Write, "app project:G:issues k", "----yy"),
+        (Write, "app project:G:issues:hidden k", "------"),
+        (Write, "app project:G:issues/hidden k", "------"),
+        (Right::Delete, "app project:G:issues:hidden k", "----yy"),
         (Write, "app project:G:comments U:1", "----yy"),
         (Write, "app project:G:pages k", "-----y"),
         (Write, "drafts project:G:U k", "-----y"),
@@ -90,6 +93,28 @@ fn each_role_allows_its_grants_and_those_of_included_roles() {
     ] {
         let mark = |role| if allows(&ada, GroupStanding { role, is_public: false }, right, place) { 'y' } else { '-' };
         assert_eq!(String::from_iter(roles.map(mark)), expected, "{right:?} {place}");
+    }
+}
+
+#[test]
+fn grants_that_open_private_data_or_escape_the_admins_cause_a_warning() {
+    for (of_users, of_members, expected) in [
+        ("write:docs/likes keys={user}:", "write:docs/team:{group}:notes", None),
+        ("read:app/user", "write:docs/team:{group} keys={user}:", None),
+        ("write:docs keys={user}:", "read:docs/team:{group}", Some("private groups")),
+        ("read:docs/team", "read:docs/team:{group}", Some("private groups")),
+        ("write:app keys={user}:", "read:docs/team:{group}", Some("other users")),
+        ("read:docs/news", "write:app/team:{group}:notes", Some("cannot erase")),
+        ("read:docs/news", "write:docs/team:{group}", Some("only operators")),
+        ("read:docs/news", "write:docs/team:{group}:{user}", Some("only operators")),
+    ] {
+        let file = json!({
+            "issuer": { "main": { "url": URL, "audience": "a", "grants": ["write:app/user:{user}", of_users] } },
+            "group": { "team": { "member": [of_members], "admin": ["delete:docs/team:{group}"] } },
+        });
+        let warnings = Policy::from_json(&file.to_string()).unwrap().warnings();
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{file}");
+        assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
     }
 }
 

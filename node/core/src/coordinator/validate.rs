@@ -50,6 +50,7 @@ pub(crate) fn permit(
     {
         rights.check_everywhere(Right::Admin)?;
     }
+    rights.check_names(request)?;
 
     let action = Action::of(request, &keyspace(around, subject.keyspace)?.name);
     if let Some(right) = granted {

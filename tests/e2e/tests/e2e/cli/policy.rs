@@ -128,6 +128,8 @@ fn a_file_is_checked_without_a_cluster_and_an_error_names_its_place() {
     let place = Place::new();
     let check = |text: &str| place.run(&["policy", "check", &place.write("policy.toml", text)]);
     check(example()).ok();
+    let risky = check(&example().replace("write:app/user:{user}", "write:app keys={user}:"));
+    assert!(risky.code == Some(0) && risky.err.contains("private groups"), "{risky:?}");
     for (right, wrong, place) in
         [("require", "requires", "at line"), ("write:app/user", "admin:app/user", "issuer.main.grants")]
     {
