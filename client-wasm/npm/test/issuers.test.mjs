@@ -57,9 +57,7 @@ const fakes = {
   untrusted: { warning: 'certificate' },
   private: {},
   rotating: {},
-  quiet: {},
   replaced: {},
-  retyped: {},
   repaired: { keys: [{ ...foreign.jwk, kid: 'rsa', use: 'enc' }, ec.jwk] },
   flooded: {},
   outage: {},
@@ -145,19 +143,19 @@ test('attack 1: other algorithms, own or weak keys and logout tokens are refused
   const secret = Buffer.from(rsa.publicKey.export({ type: 'spki', format: 'pem' }));
   // `jose` itself refuses short keys.
   const message = (await forge('main', rsa, {}, { kid: 'short' })).replace(/\.[^.]*$/, '');
-  await userOf(forge('quiet'));
-  fakes.quiet.fetches = fetchesOf('quiet');
+  await userOf(forge('other', foreign));
+  fakes.other.fetches = fetchesOf('other');
 
-  await refused(new UnsecuredJWT(claimsOf('quiet')).encode(), 'not signed with');
-  await refused(forge('quiet', { alg: 'HS256', kid: 'rsa', privateKey: secret }), 'not signed with');
-  await refused(forge('quiet', ed, {}, { jku: `${origin}/attacker/jwks` }), 'own key');
-  await refused(forge('quiet', ed, {}, { jwk: ed.jwk }), 'own key');
+  await refused(new UnsecuredJWT(claimsOf('other')).encode(), 'not signed with');
+  await refused(forge('other', { alg: 'HS256', kid: 'rsa', privateKey: secret }), 'not signed with');
+  await refused(forge('other', ed, {}, { jku: `${origin}/attacker/jwks` }), 'own key');
+  await refused(forge('other', ed, {}, { jwk: ed.jwk }), 'own key');
   await refused(forge('main', ec, {}, { kid: 'rsa' }), 'not that of its key');
   await refused(`${message}.${sign('sha256', Buffer.from(message), short.privateKey).toString('base64url')}`, '2,048');
   await refused(forge('main', rsa, {}, { kid: 'enc' }), 'not for signatures');
-  await refused(forge('quiet', rsa, {}, { typ: 'logout+jwt' }), 'neither');
-  await refused(forge('quiet', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }), 'neither');
-  await refused(forge('quiet', ed, { exp: now() - 60 }), 'expired');
+  await refused(forge('other', rsa, {}, { typ: 'logout+jwt' }), 'neither');
+  await refused(forge('other', rsa, { events: { 'http://schemas.openid.net/event/backchannel-logout': {} } }), 'neither');
+  await refused(forge('other', ed, { exp: now() - 60 }), 'expired');
   await refused(forge('main', ed, { iss: `${origin}/attacker/` }), '`iss`');
 });
 
@@ -224,7 +222,7 @@ test('attack 5: a new key needs no new login, and a withdrawn one ends cached to
 test('attack 5: a new key needs no new login under the same `kid`, or without one', async () => {
   const rotations = [
     ['replaced', [foreign.jwk], foreign],
-    ['retyped', [{ ...ed.jwk, kid: 'ec' }], { ...ed, kid: 'ec' }],
+    ['flooded', [{ ...ed.jwk, kid: 'ec' }], { ...ed, kid: 'ec' }],
     ['repaired', [rsa.jwk], rsa],
     ['private', [ec.jwk, foreign.jwk, { ...ed.jwk, kid: undefined }], { ...foreign, kid: undefined }, foreign, ec, ed],
   ];
@@ -238,7 +236,7 @@ test('attack 5: a new key needs no new login under the same `kid`, or without on
 // This comes late, because the tests above have waited for longer than the pause between two fetches.
 test('attack 1: tokens that no key could make valid have caused no fetch', () => {
   const planned = Math.floor(process.uptime() / 600);
-  assert.ok(fetchesOf('quiet') - (fakes.quiet.fetches ?? Infinity) <= planned);
+  assert.ok(fetchesOf('other') - (fakes.other.fetches ?? Infinity) <= planned);
   assert.deepEqual(fetched.filter((path) => path.includes('attacker')), []);
 });
 
