@@ -86,6 +86,13 @@ def backup(command, options="", **more):
     return shoal(f"backup {command} {REPOSITORY} {options}", **more)
 
 
+def put_stray(path):
+    """Stores an object as another program would. The path is percent-encoded."""
+    url = f"{os.environ['AWS_ENDPOINT_URL']}/{REPOSITORY.removeprefix('s3://')}/{path}"
+    signed = ["--aws-sigv4", "aws:amz:garage:s3", "--user", f"{KEY}:{SECRET}", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    subprocess.run(["curl", "-sSf", *signed, "-X", "PUT", "--data", "{}", url], check=True)
+
+
 def write(keys):
     shoal("import cache", lines="".join(json.dumps({"key": str(key), "value": {"json": os.urandom(500).hex()}}) + "\n" for key in keys))
 
@@ -95,6 +102,10 @@ def records(keyspace):
 
 
 def test(garage):
+    for folder in "", "backups/", "locks/", "parts/000001/":
+        for name in "Icon%0D", "a//b", "manifest.json", "000009-20261231T090000Z%20copy.json.zst":
+            put_stray(folder + name)
+
     write(range(10_000))
     # After this scan all replicas have all records.
     shoal("export cache --r 3")

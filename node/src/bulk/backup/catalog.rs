@@ -16,7 +16,7 @@ use crate::terminal::progress;
 pub(super) struct Catalog {
     /// Oldest first.
     pub(super) backups: Vec<BackupSummary>,
-    /// The sizes of all files in the folder of parts, by path. They were listed after the manifests.
+    /// The sizes of all parts and damage markers, by path. They were listed after the manifests.
     pub(super) files: BTreeMap<String, u64>,
 }
 

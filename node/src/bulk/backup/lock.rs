@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::repository::{Repository, unique_name};
+use super::repository::{LOCKS, Repository, unique_name};
 use crate::terminal::failure::{BACKUP, Failure};
 
 pub(super) enum RepositoryLock {
@@ -88,6 +88,5 @@ async fn renew(repository: Repository, path: String) {
     }
 }
 
-const LOCKS: &str = "locks";
 /// Far shorter than the hour between two backups.
 pub(super) const STALE_AFTER: Duration = Duration::from_secs(300);

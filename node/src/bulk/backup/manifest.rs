@@ -262,6 +262,7 @@ impl TryFrom<String> for BackupId {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let id = text
             .split_once('-')
+            .filter(|(_, date)| date.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z")
             .and_then(|(number, date)| Some(Self { number: number.parse().ok()?, date: date.into() }));
         id.filter(|id| id.to_string() == text).ok_or("invalid id of a backup")
     }

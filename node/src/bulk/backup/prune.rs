@@ -13,7 +13,7 @@ use shoal_server::os::clock::wall_time;
 
 use super::catalog::{BackupSummary, Catalog};
 use super::manifest::BackupId;
-use super::repository::{Location, PARTS, REQUESTS_MAX, Repository, manifest_path};
+use super::repository::{Location, REQUESTS_MAX, Repository, manifest_path, number_of_part};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, note, plural};
 
@@ -88,7 +88,7 @@ impl Retention {
         let first = kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
         let is_garbage = |path: &str| {
             let is_settled = |number| number < first || intact.contains(&number);
-            number_of(path).is_some_and(is_settled) && !named.contains(path)
+            number_of_part(path).is_some_and(is_settled) && !named.contains(path)
         };
         Ok(Pruning {
             backups: old.iter().map(|backup| backup.id.clone()).collect(),
@@ -124,10 +124,4 @@ impl Pruning {
             .try_collect()
             .await
     }
-}
-
-/// Returns the number of the backup that has written a file; `None` unless it is a part, finished or not, or its marker.
-fn number_of(path: &str) -> Option<u64> {
-    let (number, name) = path.strip_prefix(PARTS)?.strip_prefix('/')?.split_once('/')?;
-    number.parse().ok().filter(|_| name.contains(".ndjson.zst"))
 }

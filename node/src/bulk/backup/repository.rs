@@ -3,6 +3,8 @@
 //! Format: docs/formats/backup.md. Invariants: a file appears whole or not at all, and is durable when `put` returns.
 //! A file that is missing or altered is a failure with the code `damaged`; one that cannot be reached has the code `io`.
 
+mod listing;
+
 use std::error::Error;
 use std::fs::File;
 use std::ops::Range;
@@ -23,6 +25,9 @@ use shoal_server::os::private_files;
 use super::manifest::{BackupId, Manifest, Part, Unreadable};
 use crate::terminal::failure::{BACKUP, CONFIG, DAMAGED, Failure, IO, SYSTEM};
 use crate::terminal::output::note;
+use listing::ListingFilter;
+
+pub(super) use listing::number_of_part;
 
 /// Where a repository is.
 #[derive(Debug, clap::Args)]
@@ -62,7 +67,8 @@ impl Location {
         if let Some(address) = name.strip_prefix(S3_SCHEME) {
             let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
             let prefix = object_store::path::Path::parse(prefix).map_err(|error| unusable(error.into()))?;
-            let store = open_bucket(bucket).map_err(|error| {
+            let filter = ListingFilter { segments_count: prefix.parts().count() };
+            let store = open_bucket(bucket, filter).map_err(|error| {
                 unusable(error)
                     .hint("check the AWS_* variables; without CA certificates in /etc/ssl, set SSL_CERT_FILE")
             })?;
@@ -90,9 +96,11 @@ impl Repository {
 
     /// Returns the finished backups, oldest first.
     pub(super) async fn ids(&self) -> Result<Vec<BackupId>, Failure> {
-        let id_of = |file: &ObjectMeta| file.location.filename()?.strip_suffix(".json.zst")?.to_owned().try_into().ok();
+        let id_of = |file: &ObjectMeta| listing::id_of_manifest(file.location.as_ref());
         let mut ids: Vec<BackupId> = self.list(MANIFESTS).await?.iter().filter_map(id_of).collect();
-        if ids.is_empty() && self.get(MANIFEST_OF_VERSION_1).await?.is_some() {
+        // Other programs use this name, too.
+        let is_manifest = |bytes: Bytes| bytes.starts_with(br#"{"shoal_backup":"#);
+        if ids.is_empty() && self.get(MANIFEST_OF_VERSION_1).await?.is_some_and(is_manifest) {
             ids.push(BackupId::default());
         }
         ids.sort();
@@ -154,8 +162,13 @@ impl Repository {
         stream::iter(parts).map(verify).buffer_unordered(VERIFIED_PARTS_MAX).try_collect().await
     }
 
-    /// Returns all files below a folder, in any order.
+    /// Returns the repository's own files below a folder, in any order.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>, Failure> {
+        if let Some(root) = self.directory.clone() {
+            let path = folder.to_owned();
+            let listed = in_thread(move || listing::of_directory(&root, &path)).await;
+            return listed.map_err(|error| self.failure(folder, &error));
+        }
         self.store.list(Some(&folder.into())).try_collect().await.map_err(|error| self.failure(folder, &error))
     }
 
@@ -287,10 +300,10 @@ fn directory_or_s3(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn open_bucket(bucket: &str) -> object_store::Result<AmazonS3> {
+fn open_bucket(bucket: &str, filter: ListingFilter) -> object_store::Result<AmazonS3> {
     // An error only says that a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_http_connector(filter);
     let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
         .iter()
         .find_map(|key| builder.get_config_value(key));
@@ -318,6 +331,7 @@ fn with_cause(error: &dyn Error) -> String {
 
 pub(super) const PARTS: &str = "parts";
 pub(super) const CHECKPOINT: &str = "unfinished.json.zst";
+pub(super) const LOCKS: &str = "locks";
 const MANIFESTS: &str = "backups";
 const MANIFEST_OF_VERSION_1: &str = "manifest.json";
 const S3_SCHEME: &str = "s3://";

@@ -1,4 +1,4 @@
-//! Tests of repositories, in memory and without a cluster.
+//! Tests of repositories, without a cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,10 @@ struct Rig {
 
 impl Rig {
     async fn new() -> Self {
-        let repository = Repository::new(InMemory::new(), "memory");
+        Self::of(Repository::new(InMemory::new(), "memory")).await
+    }
+
+    async fn of(repository: Repository) -> Self {
         Self { lock: RepositoryLock::take(&repository, STALE_AFTER).await.unwrap(), repository, keyspace: 1, day: 0 }
     }
 
@@ -210,10 +213,61 @@ async fn a_new_repository_needs_an_existing_parent_and_an_empty_directory() {
     let at = |path: &str| Location { repository: root.path().join(path).display().to_string() };
     assert!(at("unmounted/a").create().is_err());
     std::fs::create_dir_all(root.path().join("backups/lost+found")).unwrap();
-    at("backups").create().unwrap().put("backups/000001-0.json.zst", Vec::new()).await.unwrap();
+    at("backups").create().unwrap().put("backups/000001-19700101T000000Z.json.zst", Vec::new()).await.unwrap();
     assert!(at("backups").open().is_ok());
     assert!(at("backups/backups").open().is_err());
     assert!(at("").create().is_err());
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
+    use std::ffi::OsStr;
+    use std::fs;
+    use std::os::unix::ffi::OsStrExt;
+    use std::os::unix::fs::{DirBuilderExt, symlink};
+
+    let directory = tempfile::tempdir().unwrap();
+    let (root, mut strays) = (directory.path(), Vec::new());
+    let folders = ["", "backups", "locks", "parts", "parts/000001"].map(|folder| root.join(folder));
+    for folder in &folders {
+        fs::create_dir_all(folder).unwrap();
+        for name in [&b"Icon\r"[..], b"caf\xe9.txt", b"manifest.json", b"000009", b"000009-notes.json.zst"] {
+            strays.push(folder.join(OsStr::from_bytes(name)));
+            fs::write(strays.last().unwrap(), "{}").unwrap();
+        }
+        for (link, target) in [("cycle", "."), ("itself", "itself"), ("dangling", "nowhere"), ("1", "000002")] {
+            symlink(target, folder.join(link)).unwrap();
+        }
+        fs::DirBuilder::new().mode(0o000).create(folder.join("lost+found")).unwrap();
+    }
+
+    let location = Location { repository: root.display().to_string() };
+    let mut rig = Rig::of(location.create().unwrap()).await;
+    for (key, day) in [(1, 0), (2, 7), (3, 8)] {
+        rig.day = day;
+        let backup = rig.back_up(key).await;
+        for path in [&manifest_path(&backup.id), &backup.keyspaces[0].parts[0].path] {
+            for (from, to) in
+                [(".", " copy."), (".zst", ".zst.bak"), ("/", "/old/"), ("/app", " (1)/app"), ("/", "/._")]
+            {
+                let copy = root.join(path.replacen(from, to, 1));
+                if !copy.exists() {
+                    fs::create_dir_all(copy.parent().unwrap()).unwrap();
+                    fs::copy(root.join(path), &copy).unwrap();
+                    strays.push(copy);
+                }
+            }
+        }
+    }
+
+    assert_eq!(rig.verified().await, ["complete"; 3]);
+    assert_eq!(rig.prune(1, None).await, [1]);
+    lock::remove_all(&rig.repository).await.unwrap();
+    assert_eq!(rig.restored(None).await.unwrap(), flags(&[2, 3]));
+    assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 2);
+    assert_eq!(strays.iter().find(|stray| !stray.exists()), None);
+    folders.iter().for_each(|folder| fs::remove_dir(folder.join("lost+found")).unwrap());
 }
 
 #[tokio::test]
@@ -261,7 +315,7 @@ async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
         rig.day = day;
         rig.back_up(key).await;
     }
-    for stray in ["parts/000006/app.0.ndjson.zst", "parts/000001/README"] {
+    for stray in ["parts/000006/app.0123456789abcdef.ndjson.zst", "parts/000001/README"] {
         rig.repository.put(stray, Vec::new()).await.unwrap();
     }
     let running = rig.begin_with(7).await;

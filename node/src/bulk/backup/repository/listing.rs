@@ -1,0 +1,148 @@
+//! Lists the files of a repository, and passes over those of other programs.
+//!
+//! Why: `object_store` fails a whole listing for one odd name, unreadable directory or cycle of links.
+//! Invariant: only the path decides whether a file belongs to the repository. No other file is opened or deleted.
+
+use std::io;
+use std::path::Path;
+
+use futures_util::future::BoxFuture;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+};
+use object_store::{ClientOptions, ObjectMeta};
+use shoal_protocol::address::KeyspaceName;
+
+use super::{BackupId, LOCKS, MANIFESTS, PARTS};
+
+/// Returns whether a path is exactly that of a manifest, a part or a lock.
+pub(super) fn is_own(path: &str) -> bool {
+    let index_in_version_1 = path.strip_suffix(".ndjson.gz").and_then(after_keyspace);
+    index_in_version_1.is_some_and(|index| index.parse::<u32>().is_ok())
+        || id_of_manifest(path).is_some()
+        || number_of_part(path).is_some()
+        || below(LOCKS, path).is_some_and(is_unique_name)
+}
+
+pub(super) fn id_of_manifest(path: &str) -> Option<BackupId> {
+    below(MANIFESTS, path)?.strip_suffix(".json.zst")?.to_owned().try_into().ok()
+}
+
+/// Returns the number of the backup that has written a part or its damage marker, whether finished or not.
+pub(in crate::bulk::backup) fn number_of_part(path: &str) -> Option<u64> {
+    let (folder, name) = path.rsplit_once('/')?;
+    let (unique, suffix) = after_keyspace(name)?.split_once(".ndjson.zst")?;
+    let is_part = is_unique_name(unique) && matches!(suffix, "" | ".new" | ".damaged" | ".damaged.new");
+    number_of_folder(folder).filter(|_| is_part)
+}
+
+fn number_of_folder(path: &str) -> Option<u64> {
+    let digits = below(PARTS, path)?;
+    digits.parse::<u64>().ok().filter(|number| format!("{number:06}") == digits)
+}
+
+fn below<'a>(folder: &str, path: &'a str) -> Option<&'a str> {
+    path.strip_prefix(folder)?.strip_prefix('/')
+}
+
+fn after_keyspace(name: &str) -> Option<&str> {
+    let (keyspace, rest) = name.split_once('.')?;
+    KeyspaceName::new(keyspace).is_ok().then_some(rest)
+}
+
+fn is_unique_name(name: &str) -> bool {
+    name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Lists a folder of a local repository. Leaves out the times, which only locks in S3 need.
+pub(super) fn of_directory(root: &Path, folder: &str) -> io::Result<Vec<ObjectMeta>> {
+    let mut files = Vec::new();
+    for entry in if_present(root.join(folder).read_dir())?.into_iter().flatten() {
+        let Ok(name) = entry?.file_name().into_string() else { continue };
+        let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+        if number_of_folder(&path).is_some() {
+            files.extend(of_directory(root, &path)?);
+        } else if is_own(&path)
+            && let Some(file) = if_present(root.join(&path).metadata())?.filter(|found| found.is_file())
+        {
+            let (location, last_modified) = (path.into(), Default::default());
+            files.push(ObjectMeta { location, last_modified, size: file.len(), e_tag: None, version: None });
+        }
+    }
+    Ok(files)
+}
+
+fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Removes the keys of other programs from the listings of S3, before the library parses them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListingFilter {
+    /// Segments of the repository's prefix, with which each key begins.
+    pub(super) segments_count: usize,
+}
+
+#[derive(Debug)]
+struct FilteredClient {
+    client: HttpClient,
+    filter: ListingFilter,
+}
+
+impl ListingFilter {
+    /// Filters a response to `ListObjectsV2`. No key can imitate a tag, because XML escapes `<`.
+    fn apply(self, xml: &str) -> String {
+        let before_stray = |entry: &str| {
+            let start = entry.find("<Contents>")?;
+            let key = entry.split_once("<Key>")?.1.split_once("</Key>")?.0;
+            (!is_own(key.splitn(self.segments_count + 1, '/').last()?)).then_some(start)
+        };
+        xml.split_inclusive("</Contents>").map(|entry| &entry[..before_stray(entry).unwrap_or(entry.len())]).collect()
+    }
+}
+
+impl HttpConnector for ListingFilter {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(FilteredClient { client: ReqwestConnector::default().connect(options)?, filter: *self }))
+    }
+}
+
+impl HttpService for FilteredClient {
+    fn call<'a, 'future>(&'a self, request: HttpRequest) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
+    where
+        'a: 'future,
+        Self: 'future,
+    {
+        Box::pin(async move {
+            let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type=2"));
+            let response = self.client.execute(request).await?;
+            if !is_listing {
+                return Ok(response);
+            }
+            let (head, body) = response.into_parts();
+            let xml = body.bytes().await?;
+            Ok(HttpResponse::from_parts(head, self.filter.apply(&String::from_utf8_lossy(&xml)).into()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_of_s3_loses_only_the_keys_of_other_programs() {
+        let own = ["backups/000001-20261231T090000Z.json.zst", "parts/000001/app.0123456789abcdef.ndjson.zst"];
+        let all = ["backups/", "backups/Icon&#13;", own[0], "parts//a", "parts/../\x01", own[1], "parts/&lt;Key&gt;"];
+        for (segments_count, prefix) in [(0, ""), (2, "of/ada&#39;s shop/")] {
+            let xml = |keys: &[&str]| {
+                let entry = |key: &&str| format!("<Contents><Key>{prefix}{key}</Key><Size>1</Size></Contents>");
+                format!("<List><KeyCount>7</KeyCount>{}<Next/></List>", keys.iter().map(entry).collect::<String>())
+            };
+            assert_eq!(ListingFilter { segments_count }.apply(&xml(&all)), xml(&own));
+        }
+    }
+}
