@@ -194,7 +194,7 @@ impl FullSchedule {
             return Err(failure.hint("choose another repository, or begin a new chain in this one with --full"));
         }
         if chain.backups.iter().filter_map(|it| it.cluster.as_ref()).any(|other| *other != manifest.cluster) {
-            note("warning: the earlier backups are of another cluster; `prune` will delete them like any old chain");
+            note("note: the earlier backups are of another cluster; `prune` deletes them only with --other-clusters");
         }
         if let Some(damage) = chain.damage() {
             note(format_args!("warning: {damage}, so this backup is a full one"));

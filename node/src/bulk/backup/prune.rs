@@ -34,9 +34,13 @@ pub(super) struct Retention {
     /// Keep this many full backups, and all later ones. Broken backups do not count.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep_full: u32,
-    /// Also keep every backup of this many days, and those that it builds on.
+    /// Also keep every backup of this many days, and those that it builds on. The days end with the latest intact
+    /// backup, or now if that is earlier.
     #[arg(long, value_name = "DAYS")]
     pub(super) keep_days: Option<u32>,
+    /// Also delete old backups of other clusters than that of the latest backup.
+    #[arg(long)]
+    pub(super) other_clusters: bool,
 }
 
 /// The files to delete.
@@ -67,6 +71,7 @@ pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
 impl Retention {
     pub(super) async fn plan(self, repository: &Repository, now: WallTime) -> Result<Pruning, Failure> {
         let mut catalog = Catalog::read(repository, None).await?;
+        let spared = if self.other_clusters { BTreeSet::new() } else { take_other_clusters(&mut catalog.backups) };
         // Only a backup that matches its digests can replace another one.
         if self.first_kept(&catalog.backups, now) > 0 {
             catalog.verify(repository).await?;
@@ -75,19 +80,13 @@ impl Retention {
 
         let Catalog { backups, files } = catalog;
         let (old, kept) = backups.split_at(self.first_kept(&backups, now));
-        let clusters: BTreeSet<_> = old.iter().filter_map(|backup| backup.cluster.as_ref()).collect();
-        for cluster in clusters {
-            if kept.iter().all(|backup| backup.cluster.as_ref() != Some(cluster)) {
-                note(format_args!("warning: pruning leaves no backup of the earlier cluster {cluster}"));
-            }
-        }
         let named: BTreeSet<&str> = kept.iter().flat_map(|backup| &backup.parts).map(|part| &*part.path).collect();
 
         // The parts of a manifest that is damaged or missing can still be of use, until their chain is old.
         let intact: BTreeSet<u64> = kept.iter().filter(|it| it.damage.is_none()).map(|it| it.id.number).collect();
         let first = kept.first().filter(|first| first.damage.is_none()).map_or(0, |first| first.id.number);
         let is_garbage = |path: &str| {
-            let is_settled = |number| number < first || intact.contains(&number);
+            let is_settled = |number: u64| (number < first || intact.contains(&number)) && !spared.contains(&number);
             number_of_part(path).is_some_and(is_settled) && !named.contains(path)
         };
         Ok(Pruning {
@@ -100,7 +99,10 @@ impl Retention {
     fn first_kept(self, backups: &[BackupSummary], now: WallTime) -> usize {
         let is_intact_full = |index: &usize| backups[*index].parent.is_none() && backups[*index].damage.is_none();
         let by_count = (0..backups.len()).rev().filter(is_intact_full).nth(self.keep_full as usize - 1).unwrap_or(0);
-        let since = self.keep_days.map_or(u64::MAX, |days| now.0.saturating_sub(u64::from(days) * WallTime::DAY_MS));
+
+        // Neither a clock that is ahead nor a time without backups makes a backup old.
+        let until = backups.iter().rfind(|backup| backup.damage.is_none()).map_or(0, |it| it.ended_at).min(now.0);
+        let since = self.keep_days.map_or(u64::MAX, |days| until.saturating_sub(u64::from(days) * WallTime::DAY_MS));
         let mut first = backups[..by_count].iter().position(|backup| backup.ended_at >= since).unwrap_or(by_count);
 
         for (index, backup) in backups.iter().enumerate().rev() {
@@ -124,4 +126,18 @@ impl Pruning {
             .try_collect()
             .await
     }
+}
+
+/// Leaves only the backups of the latest one's cluster, and returns the numbers of the others.
+fn take_other_clusters(backups: &mut Vec<BackupSummary>) -> BTreeSet<u64> {
+    let latest = backups.iter().rev().find_map(|backup| backup.cluster.clone());
+    if backups.iter().all(|backup| backup.cluster.is_none() || backup.cluster == latest) {
+        return BTreeSet::new();
+    }
+
+    // A damaged manifest can be of any of the clusters.
+    let others: BTreeSet<u64> = backups.extract_if(.., |it| it.cluster != latest).map(|it| it.id.number).collect();
+    let count = plural(others.len(), "backup");
+    note(format_args!("note: keeping {count} of other clusters; prune those with --other-clusters"));
+    others
 }

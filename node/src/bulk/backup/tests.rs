@@ -24,6 +24,7 @@ use super::*;
 struct Rig {
     repository: Repository,
     lock: RepositoryLock,
+    cluster: &'static str,
     keyspace: u64,
     day: u64,
 }
@@ -34,7 +35,8 @@ impl Rig {
     }
 
     async fn of(repository: Repository) -> Self {
-        Self { lock: RepositoryLock::take(&repository, STALE_AFTER).await.unwrap(), repository, keyspace: 1, day: 0 }
+        let lock = RepositoryLock::take(&repository, STALE_AFTER).await.unwrap();
+        Self { lock, repository, cluster: "here", keyspace: 1, day: 0 }
     }
 
     fn now(&self) -> WallTime {
@@ -51,7 +53,8 @@ impl Rig {
 
     /// Begins a backup in which each partition without a position is empty.
     async fn begin(&self, part_bytes: u64) -> BackupWriter<'_> {
-        let manifest = self.plan("here", false).await.unwrap();
+        let latest = self.repository.latest_manifest().await.unwrap();
+        let manifest = self.plan(self.cluster, latest.is_some_and(|it| it.cluster != self.cluster)).await.unwrap();
         let mut writer = BackupWriter::begin(&self.repository, &self.lock, manifest, part_bytes).await.unwrap();
         for index in 0..PARTITIONS_COUNT {
             if writer.partition(index).position.is_empty() {
@@ -91,7 +94,11 @@ impl Rig {
 
     /// Returns the numbers of the backups that were deleted.
     async fn prune(&self, keep_full: u32, keep_days: Option<u32>) -> Vec<u64> {
-        let pruning = Retention { keep_full, keep_days }.plan(&self.repository, self.now()).await.unwrap();
+        self.prune_by(Retention { keep_full, keep_days, other_clusters: false }).await
+    }
+
+    async fn prune_by(&self, retention: Retention) -> Vec<u64> {
+        let pruning = retention.plan(&self.repository, self.now()).await.unwrap();
         pruning.delete(&self.repository).await.unwrap();
         pruning.backups.iter().map(|id| id.number).collect()
     }
@@ -327,6 +334,32 @@ async fn pruning_deletes_whole_chains_and_spares_a_running_backup() {
     running.publish(rig.now()).await.unwrap();
     assert_eq!(rig.restored(None).await.unwrap(), flags(&[5, 6, 7]));
     assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 4, "three parts and the user's file");
+}
+
+#[tokio::test]
+async fn kept_days_end_with_the_latest_backup_or_now_whichever_is_earlier() {
+    let mut rig = Rig::new().await;
+    for day in [0, 10, 20, 30] {
+        rig.day = day;
+        rig.back_up(1).await;
+    }
+    rig.day = 20;
+    assert_eq!(rig.prune(1, Some(14)).await, [1]);
+    rig.day = 400;
+    assert_eq!(rig.prune(1, Some(14)).await, [2]);
+}
+
+#[tokio::test]
+async fn backups_of_another_cluster_are_pruned_only_on_request() {
+    let mut rig = Rig::new().await;
+    for cluster in ["there", "here", "here", "there", "here"] {
+        (rig.cluster, rig.day) = (cluster, rig.day + 7);
+        rig.back_up(1).await;
+    }
+    assert_eq!(rig.prune(2, None).await, [2]);
+    assert_eq!(rig.verified().await, ["complete"; 4]);
+    assert_eq!(rig.prune_by(Retention { keep_full: 1, keep_days: None, other_clusters: true }).await, [1, 3, 4]);
+    assert_eq!(rig.repository.list(PARTS).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
