@@ -105,6 +105,9 @@ def test(garage):
     for folder in "", "backups/", "locks/", "parts/000001/":
         for name in "Icon%0D", "a//b", "manifest.json", "000009-20261231T090000Z%20copy.json.zst":
             put_stray(folder + name)
+    backup("create", fails_with="no backup repository")
+    backup("init")
+    print("ok: a repository is made only on request, also among stray objects")
 
     write(range(10_000))
     # After this scan all replicas have all records.

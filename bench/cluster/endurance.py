@@ -166,6 +166,8 @@ def received(servers, index):
 
 
 def back_up(servers, repository):
+    if not repository.exists():
+        servers.must("backup", "init", repository)
     before = allocated_bytes(repository)
     servers.must("backup", "create", repository)
     return f"{(allocated_bytes(repository) - before) / 1e6:.1f} MB stored"

@@ -156,6 +156,7 @@ def cold_gets(servers, records):
 
 def backups(servers, records, plain_bytes):
     repository = servers.directory / "backups"
+    servers.must("backup", "init", repository)
     before = list(map(servers.usage, range(3)))
     servers.must("backup", "create", repository)
     full = allocated_bytes(repository)

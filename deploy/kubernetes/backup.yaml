@@ -1,6 +1,7 @@
 # Hourly backups to S3, of which two full ones are kept with all later ones (docs/runbooks/restoring.md). Like
 # shoal.yaml, this file is tested against the schemas of Kubernetes, but has not run in a cluster yet.
 #
+#   shoal backup init s3://BUCKET/PREFIX
 #   kubectl create secret generic shoal-backup --from-env-file=backup.env
 #   kubectl apply -f deploy/kubernetes/backup.yaml
 #

@@ -13,6 +13,7 @@ test('a page continues with the restored cluster, and keeps the writes that it h
   const lost = await Cluster.start();
   const page = await tab(context, lost.url());
   await page.evaluate(() => list.counter('visits').add(5).acked);
+  await lost.run(['backup', 'init', join(backups, 'monday')]);
   await lost.run(['backup', 'create', join(backups, 'monday')]);
   await lost.stop();
   await until(page, () => shoal.status.state, 'offline');

@@ -50,6 +50,8 @@ pub(crate) use restore::{Args as RestoreArgs, run as restore};
 /// Create, list, verify or prune backups, in a directory or in S3.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
+    /// Make a new repository. No other command does, so a disk that is not mounted is an error.
+    Init(Location),
     /// Add a backup to a repository while the cluster is in use: a full one at first, then only the changes.
     ///
     /// The backup contains every write that was acknowledged before this command began, and some of those made while
@@ -94,13 +96,14 @@ pub(crate) struct BackupChoice {
 
 pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     match command {
+        Command::Init(location) => location.init().await.map(|new| note(format_args!("created repository {new}"))),
         Command::Create(args) => create::run(args, connect, out).await,
-        Command::List(location) => list(&location.open()?, out).await,
+        Command::List(location) => list(&location.open().await?, out).await,
         Command::Verify { choice, all } => verify(&choice, all, out).await,
         Command::Export { choice, keyspace } => export(&choice, &keyspace, out).await.map_err(hint_at_intact),
         Command::Policy(choice) => policy::show(&choice, out).await,
         Command::Prune(args) => prune::run(args, out).await,
-        Command::Unlock(location) => lock::remove_all(&location.open()?).await,
+        Command::Unlock(location) => lock::remove_all(&location.open().await?).await,
     }
 }
 
@@ -130,7 +133,7 @@ fn hint_at_intact(failure: Failure) -> Failure {
 }
 
 async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<(), Failure> {
-    let repository = choice.location.open()?;
+    let repository = choice.location.open().await?;
     let id = repository.choose(choice.backup.as_deref()).await?;
     let mut catalog = Catalog::read(&repository, (!all).then_some(&id)).await?;
     catalog.verify(&repository).await?;
@@ -154,7 +157,7 @@ async fn verify(choice: &BackupChoice, all: bool, out: &mut Output) -> Result<()
 }
 
 async fn export(choice: &BackupChoice, keyspace: &KeyspaceName, out: &mut Output) -> Result<(), Failure> {
-    let repository = choice.location.open()?;
+    let repository = choice.location.open().await?;
     let id = repository.choose(choice.backup.as_deref()).await?;
     let chain = Chain::read(&repository, &id, slice::from_ref(keyspace)).await?;
     chain.verify(&repository).await?;

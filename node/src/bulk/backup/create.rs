@@ -64,7 +64,7 @@ pub(super) struct FullSchedule {
 
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let repository = args.location.create()?;
+    let repository = args.location.open().await?;
     let lock = RepositoryLock::take(&repository, STALE_AFTER).await?;
     let created = match select(pin!(args.create(&client, &repository, &lock)), pin!(stop_ordered())).await {
         Either::Left((created, _)) => created,
@@ -181,10 +181,6 @@ impl FullSchedule {
         let unfinished = repository.unfinished(latest.as_ref()).await?;
         let unfinished =
             unfinished.filter(|it| it.cluster == manifest.cluster && chain.check_sizes(repository, it).is_ok());
-
-        if latest.is_none() && unfinished.is_none() {
-            note(format_args!("note: {repository} is a new repository"));
-        }
 
         let is_full = self.full || unfinished.as_ref().is_some_and(|unfinished| unfinished.parent.is_none());
         let parent = repository.latest_manifest().await?.filter(|_| !is_full);

@@ -51,7 +51,7 @@ pub(super) struct Pruning {
 }
 
 pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
-    let repository = args.location.open()?;
+    let repository = args.location.open().await?;
     let pruning = args.retention.plan(&repository, wall_time()).await?;
     if !args.dry_run {
         pruning.delete(&repository).await?;

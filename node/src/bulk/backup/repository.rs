@@ -47,8 +47,8 @@ pub(super) struct Repository {
 }
 
 impl Location {
-    /// Opens the repository, and creates its directory if that is missing. The parent directory must exist.
-    pub(super) fn create(&self) -> Result<Repository, Failure> {
+    /// Makes a new repository, and its directory if that is missing. The parent directory must exist.
+    pub(super) async fn init(&self) -> Result<Repository, Failure> {
         if !self.repository.starts_with(S3_SCHEME) {
             let path = Path::new(&self.repository);
             let directory = std::path::absolute(path)?;
@@ -58,10 +58,27 @@ impl Location {
             }
             make_durable_directory(&directory).map_err(|error| Failure::file(path, &error))?;
         }
-        self.open()
+
+        let repository = self.storage()?;
+        if repository.exists().await? {
+            return Err(Failure::new(BACKUP, format!("{repository} is a backup repository already")));
+        }
+        repository.put(LABEL, b"This directory holds backups of Shoal.\n".to_vec()).await?;
+        Ok(repository)
     }
 
-    pub(super) fn open(&self) -> Result<Repository, Failure> {
+    /// Opens a repository that exists. An empty directory is none, because its disk may not be mounted.
+    pub(super) async fn open(&self) -> Result<Repository, Failure> {
+        let repository = self.storage()?;
+        if repository.exists().await? { Ok(repository) } else { Err(self.no_repository()) }
+    }
+
+    fn no_repository(&self) -> Failure {
+        Failure::new(BACKUP, format!("there is no backup repository at {}", self.repository))
+            .hint("check the path, and that its disk is mounted; `shoal backup init` makes a new repository")
+    }
+
+    fn storage(&self) -> Result<Repository, Failure> {
         let name = &self.repository;
         let unusable = |error| Failure::new(CONFIG, format!("{name}: {}", with_cause(&error)));
         if let Some(address) = name.strip_prefix(S3_SCHEME) {
@@ -77,11 +94,7 @@ impl Location {
 
         let directory = std::path::absolute(name)?;
         if !directory.try_exists().map_err(|error| Failure::file(&directory, &error))? {
-            return Err(Failure::new(BACKUP, format!("{name} does not exist")));
-        }
-        if !is_repository_or_empty(&directory).map_err(|error| Failure::file(&directory, &error))? {
-            let failure = Failure::new(BACKUP, format!("{name} is not a backup repository"));
-            return Err(failure.hint("it contains other files; a new repository needs an empty directory"));
+            return Err(self.no_repository());
         }
         let store = LocalFileSystem::new_with_prefix(&directory).map_err(unusable)?.with_automatic_cleanup(true);
         Ok(Repository { directory: Some(directory), ..Repository::new(store, name) })
@@ -92,6 +105,11 @@ impl Repository {
     pub(super) fn new(store: impl ObjectStore, name: &str) -> Self {
         let name = name.trim_end_matches('/').to_owned();
         Self { store: Arc::new(LimitStore::new(store, REQUESTS_MAX)), name, directory: None }
+    }
+
+    /// Returns whether `init` has run here. A backup is proof enough, so no restore depends on the label.
+    async fn exists(&self) -> Result<bool, Failure> {
+        Ok(!self.ids().await?.is_empty() || self.get(LABEL).await?.is_some())
     }
 
     /// Returns the finished backups, oldest first.
@@ -248,17 +266,6 @@ pub(super) fn marker_path(part: &str) -> String {
     format!("{part}.damaged")
 }
 
-/// Returns whether a directory has files of a repository, or only what a new file system has.
-fn is_repository_or_empty(directory: &Path) -> io::Result<bool> {
-    let names_in = |path: &Path| -> io::Result<Vec<String>> {
-        path.read_dir()?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    };
-    let (names, manifests) = (names_in(directory)?, directory.join(MANIFESTS));
-    Ok(names.iter().all(|name| name == "lost+found" || name.starts_with('.'))
-        || names.iter().any(|name| name == PARTS || name == MANIFEST_OF_VERSION_1 || name.starts_with(CHECKPOINT))
-        || manifests.is_dir() && names_in(&manifests)?.iter().any(|name| name.contains(".json.zst")))
-}
-
 /// Returns a name that no other process chooses.
 pub(super) fn unique_name() -> Result<String, Failure> {
     Ok(format!("{:016x}", getrandom::u64().map_err(|error| Failure::new(SYSTEM, error))?))
@@ -332,6 +339,7 @@ fn with_cause(error: &dyn Error) -> String {
 pub(super) const PARTS: &str = "parts";
 pub(super) const CHECKPOINT: &str = "unfinished.json.zst";
 pub(super) const LOCKS: &str = "locks";
+const LABEL: &str = "shoal-repository";
 const MANIFESTS: &str = "backups";
 const MANIFEST_OF_VERSION_1: &str = "manifest.json";
 const S3_SCHEME: &str = "s3://";

@@ -97,7 +97,7 @@ struct Restore<'a> {
 }
 
 pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let (repository, client) = (args.choice.location.open()?, connect.open().await?);
+    let (repository, client) = (args.choice.location.open().await?, connect.open().await?);
     let id = args.choose(connect, &client, &repository).await?;
     let chain = Chain::read(&repository, &id, &args.keyspaces).await.map_err(hint_at_intact)?;
     if args.into.is_some() && chain.keyspaces.len() != 1 {

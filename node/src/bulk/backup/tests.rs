@@ -215,15 +215,19 @@ async fn found_damage_is_remembered_until_the_part_verifies_again() {
 }
 
 #[tokio::test]
-async fn a_new_repository_needs_an_existing_parent_and_an_empty_directory() {
+async fn a_repository_is_made_only_on_request_and_its_backups_need_no_label() {
     let root = tempfile::tempdir().unwrap();
     let at = |path: &str| Location { repository: root.path().join(path).display().to_string() };
-    assert!(at("unmounted/a").create().is_err());
-    std::fs::create_dir_all(root.path().join("backups/lost+found")).unwrap();
-    at("backups").create().unwrap().put("backups/000001-19700101T000000Z.json.zst", Vec::new()).await.unwrap();
-    assert!(at("backups").open().is_ok());
-    assert!(at("backups/backups").open().is_err());
-    assert!(at("").create().is_err());
+    assert!(at("unmounted/a").init().await.is_err());
+    assert!(at("").open().await.is_err() && at("backups").open().await.is_err());
+    at("backups").init().await.unwrap();
+    assert!(at("backups").init().await.is_err());
+
+    let rig = Rig::of(at("backups").open().await.unwrap()).await;
+    rig.back_up(1).await;
+    std::fs::remove_file(root.path().join("backups/shoal-repository")).unwrap();
+    assert!(at("backups").open().await.is_ok());
+    assert!(at("").open().await.is_err() && at("backups/backups").open().await.is_err());
 }
 
 #[cfg(unix)]
@@ -250,7 +254,7 @@ async fn stray_and_copied_files_stop_nothing_and_are_not_pruned() {
     }
 
     let location = Location { repository: root.display().to_string() };
-    let mut rig = Rig::of(location.create().unwrap()).await;
+    let mut rig = Rig::of(location.init().await.unwrap()).await;
     for (key, day) in [(1, 0), (2, 7), (3, 8)] {
         rig.day = day;
         let backup = rig.back_up(key).await;

@@ -173,6 +173,7 @@ fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks(
     run_as(&servers, token.trim(), &["put", "app/k", "1"]).ok();
     assert!(run_as(&servers, token.trim(), &["explain", "app/k"]).ok().contains("is in partition"));
     let directory = tempfile::tempdir().unwrap();
+    run_as(&servers, token.trim(), &["backup", "init", directory.path().to_str().unwrap()]).ok();
     let saved = run_as(&servers, token.trim(), &["backup", "create", directory.path().to_str().unwrap()]);
     assert!(saved.code == Some(0) && saved.err.contains("lacks `read:*`"), "{saved:?}");
 }

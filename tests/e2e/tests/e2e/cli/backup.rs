@@ -36,6 +36,7 @@ fn parts(place: &Place, keyspace: &str) -> Vec<PathBuf> {
 fn increments_have_only_the_changes_also_while_a_node_is_down() {
     let dev = Dev::start();
     let run = |command: &str| dev.run(&command.split(' ').collect::<Vec<_>>()).ok();
+    run("backup init backup");
     let back_up = |commands: &[&str]| {
         commands.iter().for_each(|command| drop(run(command)));
         let backup: serde_json::Value = serde_json::from_str(&run("backup create backup --jobs 32 --json")).unwrap();
@@ -101,6 +102,7 @@ fn a_backup_of_a_consistent_keyspace_leaves_appended_keys_to_the_next_one() {
     };
     dev.run(&["import", "core", &dev.place.write("log.ndjson", &(0..50).map(line).collect::<String>())]).ok();
 
+    dev.run(&["backup", "init", "backup"]).ok();
     // Each page has one row, and makes one part.
     let create = ["backup", "create", "backup", "--keyspace", "core", "--jobs", "32", "--part-bytes", "1"];
     let mut creating = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
@@ -127,6 +129,7 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     dev.run(&["import", "app", &dev.place.write("busy.ndjson", &counters("busy", 1_500))]).ok();
     let backup = dev.place.path("backup");
     let backup = backup.to_str().unwrap();
+    dev.run(&["backup", "init", backup]).ok();
     let mut create = dev.place.command(&["backup", "create", backup, "--part-bytes", "20000"]);
     let mut creating = Stepped::start(create.stdout(Stdio::null()), dev.address(0));
     creating.run_until(|| !parts(&dev.place, "app").is_empty());
@@ -182,6 +185,7 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     dev.run(&["import", "ahead", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
     dev.run(&["put", "app/users/ada", "1"]).ok();
 
+    dev.run(&["backup", "init", "backup"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "20000"];
     let mut create = dev.place.command(&create);
     let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
@@ -203,6 +207,7 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     dev.run(&["import", "app", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
     dev.run(&["keyspace", "create", "ahead", "--conflict", "siblings"]).ok();
     dev.run(&["counter", "add", "ahead/n/0", "7"]).ok();
+    dev.run(&["backup", "init", "backup"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "50000"];
     let mut backup = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
     backup.run_until(|| parts(&dev.place, "app").len() >= 2);
@@ -288,6 +293,7 @@ async fn restores_and_imports_take_objects_beyond_the_limits_and_keys_with_sever
     let place = servers.place_of_operator();
     let run =
         |command: &str| place.run(&["--url", servers.url(0)].into_iter().chain(command.split(' ')).collect::<Vec<_>>());
+    run("backup init backup").ok();
     run("backup create backup").ok();
     for restore in ["restore backup --into copy", "restore backup --into copy --as-new"] {
         let done = run(restore);
@@ -316,9 +322,22 @@ fn an_expired_record_is_counted_apart_and_deletes_nothing() {
 }
 
 #[test]
+fn every_command_fails_on_a_bare_mount_point_and_leaves_it_empty() {
+    let dev = Dev::start_one();
+    std::fs::create_dir(dev.place.path("mnt")).unwrap();
+    for command in
+        ["create mnt", "create mnt/a", "create mnt --full", "list mnt", "verify mnt", "prune mnt --keep-full 1"]
+    {
+        dev.run(&["backup"].into_iter().chain(command.split(' ')).collect::<Vec<_>>()).fails("backup", 1);
+    }
+    assert_eq!(dev.place.path("mnt").read_dir().unwrap().count(), 0);
+}
+
+#[test]
 fn a_url_is_refused_wherever_a_path_is_expected() {
     let place = Place::new().with("SHOAL_DATA_DIR", "gs://b/x");
     for command in [
+        "backup init @",
         "backup create @",
         "restore @",
         "export app --output @",

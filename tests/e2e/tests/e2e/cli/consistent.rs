@@ -128,6 +128,7 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     dev.run(&["del", "core/names/gone"]).ok();
     let shoal = beside("shoal").display().to_string();
     let exported = dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "export", "core"]).ok();
+    dev.run(&["backup", "init", "saved"]).ok();
     dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "backup", "create", "saved"]).ok();
     assert_eq!(exported.matches("lamp").count(), 1);
     assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");

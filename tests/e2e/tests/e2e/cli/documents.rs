@@ -77,6 +77,7 @@ fn documents_under_delete_wins_survive_import_export_and_restore_with_their_inde
     ok("keyspace create imported --conflict delete_wins");
     ok("import imported dump");
     ok("index create docs/c to.city");
+    ok("backup init backup");
     ok("backup create backup --keyspace docs");
     ok("restore backup --into restored");
     for copy in ["imported", "restored"] {

@@ -73,6 +73,7 @@ fn a_group_lives_from_its_creation_over_http_to_its_purge_by_an_operator() {
     put("200");
     assert!(run(&format!("group list --user {user}")).ok().contains(&id));
     assert!(run(&format!("policy check {} {issues}/1", bob.token.trim())).ok().contains("has the role admin"));
+    run("backup init saved").ok();
     run("backup create saved --keyspace access").ok();
 
     // A busy machine can end a stream early, as `unavailable`.

@@ -32,6 +32,7 @@ fn other_users_cannot_access_files_of_nodes_and_commands() {
     run(&["put", "app/c/k", "1"]);
     run(&["export", "app", "--output", "app.ndjson"]);
     run(&["import", "app", "app.ndjson"]);
+    run(&["backup", "init", "monday"]);
     run(&["backup", "create", "monday"]);
     assert_eq!(open_to_others(&dev.place.path(".")), []);
 

@@ -112,6 +112,7 @@ fn a_backup_keeps_the_policy_and_a_restore_names_it_without_applying_it() {
     let file = dev.place.write("policy.toml", "anonymous = [\"read:app/news\"]\n");
     dev.run(&["policy", "apply", &file]).ok();
     let shown = dev.run(&["policy", "show"]).ok();
+    dev.run(&["backup", "init", "saved"]).ok();
     dev.run(&["backup", "create", "saved", "--keyspace", "app"]).ok();
     dev.run(&["policy", "apply", &dev.place.write("empty.toml", "")]).ok();
 

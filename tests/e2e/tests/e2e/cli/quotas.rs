@@ -38,6 +38,7 @@ fn a_restore_sets_the_saved_quotas_of_its_keyspace_and_keeps_existing_ones() {
     for scope in ["app", "app/user:*", "docs/other"] {
         run(&format!("quota set {scope} --bytes 1KB"));
     }
+    run("backup init backup");
     run("backup create backup --keyspace app");
     let restored = || {
         run("restore backup --into copy");
