@@ -28,6 +28,34 @@ fn the_backups_of_earlier_programs_are_restored() {
 }
 
 #[test]
+fn an_earlier_backup_keeps_its_edited_numbers_and_arrays_its_siblings_and_its_expiry() {
+    let (dev, backup) = (Dev::start_one(), format!("{FIXTURES}/edits/backup"));
+    dev.run(&["restore", &backup]).ok();
+    for keyspace in ["siblings", "lww", "delete_wins"] {
+        let shown = fs::read_to_string(format!("{FIXTURES}/edits/{keyspace}.txt")).unwrap();
+        assert_eq!(dev.run(&["find", &format!("{keyspace}/c")]).ok(), shown, "{keyspace}");
+    }
+
+    // That program saved the edits of this key beside its siblings. They apply to each sibling.
+    let fields = dev.run(&["get", "siblings/concurrent/fields"]);
+    for sibling in ["11", "21", r#"["b","a","z"]"#, r#"["c","z"]"#] {
+        assert!(fields.err.contains(sibling), "{fields:?}");
+    }
+    let others = |arguments: &[&str]| {
+        let mut all = records(&dev.run(arguments).ok());
+        all.retain(|record| !record.contains(r#""key":"fields""#));
+        all
+    };
+    for keyspace in ["siblings", "lww", "delete_wins", "consistent", "expiring"] {
+        assert_eq!(others(&["export", keyspace]), others(&["backup", "export", &backup, keyspace]), "{keyspace}");
+    }
+
+    dev.run(&["patch", "lww/c/edited", "--add", "n=1", "--set-remove", "appended=m"]).ok();
+    let edited = json_of(&dev, &["get", "lww/c/edited"]);
+    assert_eq!((&edited["n"], &edited["appended"]), (&json!(8), &json!(["a", "z"])));
+}
+
+#[test]
 fn the_exports_of_earlier_programs_are_imported() {
     for version in VERSIONS {
         let dev = Dev::start_one();
