@@ -156,7 +156,7 @@ impl Object {
     /// the removed content.)
     #[must_use]
     pub fn is_small_removal(&self) -> bool {
-        let marks_weight = if self.body.marks_count() > 0 { self.weight } else { 0 };
+        let marks_weight = if self.has_marks() { self.weight } else { 0 };
         self.is_removal() && self.gone.weight() + marks_weight <= SMALL_REMOVAL_BYTES_MAX
     }
 

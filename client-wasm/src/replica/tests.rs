@@ -4,6 +4,7 @@ mod browser;
 mod crowded;
 mod documents;
 mod model;
+mod offline;
 mod server;
 mod store;
 

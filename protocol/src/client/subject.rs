@@ -100,7 +100,7 @@ impl DataRequest {
         match self {
             // The delete of many counters is large. With too many parts it is refused later, so that its client falls back.
             Self::Write(write) => Object::decode_delta(&write.delta)
-                .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal()),
+                .map_or_else(|error| error == DecodeError::TooMany, |delta| delta.is_removal() && !delta.has_marks()),
             Self::Operate(operate) => matches!(operate.operation, Operation::Delete),
             Self::OperateOnCopy(operate) => matches!(operate.operation, Operation::Delete),
             // A fencing token would stay, and refuse the owner's writes.

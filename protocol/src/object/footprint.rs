@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::object::body::Body;
+use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::{DEPTH_MAX, Element, MARKER_FIELD, Object, Operation, Path, TypeTag};
 use crate::sorted::SortedMap;

@@ -356,6 +356,7 @@ fn drop_emptied(body: &mut Body, join: &mut Join<'_>, horizon: Day) {
 mod tests {
     use super::*;
     use crate::causality::Dot;
+    use crate::object::Value;
     use crate::object::{Mint, Operation, Patch, View, bind, bind_seen};
     use crate::time::{Hlc, WallTime};
 

@@ -386,7 +386,7 @@ mod tests {
             let [mut set, same] = [(); 2].map(|()| {
                 let mut set = Keyed::default();
                 for dot in &dots {
-                    let added = Keyed::one(CountingKey((dot.n % 2) as u8), DotSet::one(*dot, ()));
+                    let added = Keyed::one(CountingKey((dot.n % 2) as u8), DotSet::one(*dot, crate::time::Hlc(0)));
                     set.merge(&added, &mut Join::new(&seen), &[]);
                 }
                 set

@@ -91,7 +91,7 @@ mod tests {
         let (a, b) = (Dot { actor: Actor(1), n: 4 }, Dot { actor: Actor(2), n: 9 });
         let entry = Entry { hlc: Hlc(7), value: Value::json("1") };
         let field = Body {
-            set: Keyed::one(Element::Int(5), DotMap::one(b, ())),
+            set: Keyed::one(Element::Int(5), DotMap::one(b, Hlc(0))),
             counter: Counter::from_cells(std::iter::once((Actor(3), Cell { p: 9, n: 1, pr: 2, ..Cell::default() }))),
             ..Body::default()
         };

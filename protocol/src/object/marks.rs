@@ -22,6 +22,11 @@ pub(super) struct IdleMark {
 }
 
 impl Object {
+    /// Returns whether the object has a removal mark. The delete of a key has none.
+    pub(crate) fn has_marks(&self) -> bool {
+        self.body.marks_count() > 0
+    }
+
     /// Returns the idle marks, in no particular order.
     pub(super) fn idle_marks(&self) -> Vec<IdleMark> {
         let mut found = Vec::new();

@@ -230,7 +230,7 @@ fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool
         || cells + delta.body.live_cells() == 0 && delta.body.has_cells() && delta.context.covers_all(&current.context);
     let removes = joined.weight < current.weight
         || joined.weight == current.weight && cells < current.body.live_cells()
-        || delta.is_vacant() && delta.body.marks_count() > 0
+        || delta.is_vacant() && delta.has_marks()
         || starts_anew();
 
     let known = current.context.of_actors(joined.context.actors());

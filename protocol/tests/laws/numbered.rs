@@ -80,7 +80,7 @@ proptest! {
             let outcome = |found: &Object| {
                 let write = |seen| Numbered { session: Actor::session(20_000, 9), number: 1, operation, seen };
                 let checks = [Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins].map(|conflict| {
-                    let depends = matches!(operation, Operation::Patch(patch) if patch.depends_on(found, conflict));
+                    let depends = operation.depends_on(found, conflict);
                     (found.check_target(operation, conflict, wall), depends)
                 });
                 ([None, Some(parts[0].context())].map(|seen| write(seen).bind(found, wall)), checks, found.hlc_before(operation))

@@ -5,7 +5,7 @@ use shoal_protocol::document::{Document, merge_patch, whole_write};
 use super::*;
 
 /// Returns a server with the document `json` at `note`, and two browsers that hold it.
-fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
+pub(super) fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
     let info = KeyspaceInfo { spec: KeyspaceSpec { conflict, ..keyspace().spec }, ..keyspace() };
     let [mut browser, mut other] = [(); 2].map(|()| Browser::holding(start(), &info, &collection("notes")));
     let mut server = Server::new();
@@ -15,7 +15,7 @@ fn holding(conflict: Conflict, json: &str) -> (Server, Browser, Browser) {
     (server, browser, other)
 }
 
-fn write(browser: &mut Browser, operation: Operation) -> WriteId {
+pub(super) fn write(browser: &mut Browser, operation: Operation) -> WriteId {
     browser.write_on(&note(), operation, Basis::Document(None))
 }
 
@@ -66,8 +66,9 @@ fn an_offline_vote_does_not_revive_a_deleted_document_or_show_in_the_next_one() 
 
 #[test]
 fn a_patch_that_meets_another_type_reads_and_stays_before_later_writes() {
-    let (mut server, mut browser, mut other) = holding(Conflict::Siblings, r#"{"a":1}"#);
+    let (mut server, mut browser, mut other) = holding(Conflict::Lww, r#"{"a":1}"#);
     browser.disconnect();
+    browser.now.wall.0 += 1;
     let first = write(&mut browser, vote("a"));
     browser.write(&note(), field("b", replace("2")));
     write(&mut other, merge_patch(r#"{"a":{"x":1}}"#).unwrap());

@@ -14,7 +14,7 @@ use shoal_protocol::error::Resource;
 use shoal_protocol::id::{Partition, Tenant};
 use shoal_protocol::object::{Digest, Footprint, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Hlc, Instant, Now};
+use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{ShownRow, WatchRequest, WatchResponse};
 use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 

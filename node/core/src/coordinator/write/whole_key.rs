@@ -32,6 +32,9 @@ impl Write {
         }
         let reach = match &self.payload {
             Payload::Bound { delta, .. } => Object::decode_shared(delta).unwrap_or_default().reach(),
+            Payload::Unbound { offline: Some(terms), .. } => {
+                Object::decode_shared(&terms.removal).unwrap_or_default().reach()
+            }
             Payload::Unbound { observed: Some(observed), .. } => observed.clone(),
             // Without a context, a delete removes all that the nodes find.
             Payload::Unbound { observed: None, .. } | Payload::Sent => return,
@@ -81,6 +84,7 @@ impl Write {
     fn delta_on(&self, found: &Object) -> Option<Object> {
         match &self.payload {
             Payload::Bound { delta, .. } => Object::decode_shared(delta).ok(),
+            Payload::Unbound { offline: Some(terms), .. } => Object::decode_shared(&terms.removal).ok(),
             Payload::Unbound { operation, observed, .. } => {
                 let mint = Mint { dot: Dot { actor: Actor(0), n: 1 }, prev: 0, hlc: Hlc::default(), total: None };
                 bind_seen(operation, &mint, found, observed.as_ref()?).ok()
