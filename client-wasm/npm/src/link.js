@@ -81,6 +81,8 @@ async function reach(node, hashes, { transport, webSocket }) {
       if (transport === 'webtransport') throw error;
     }
   }
+  // A node that is starting has not announced its addresses yet.
+  if (!node.websocket[0]) throw new ShoalError('offline', `${node.name} cannot be reached`);
   if (!webSocket) throw new ShoalError('config', 'there is no WebSocket here; give its class as `webSocket`');
   return within(OPEN_MS, SILENT, (signal) => overWebSocket(node, webSocket, signal));
 }
