@@ -3,6 +3,8 @@
 //! The default is JSON; bytes, text and MessagePack are available. A value is read by its stored content
 //! type. So a value that one client wrote as MessagePack can be read into the same type as JSON.
 
+mod finite;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,13 +24,17 @@ pub fn latest_expiry(values: &[Value]) -> Option<WallTime> {
 /// Encodes `value` as JSON.
 ///
 /// # Errors
-/// `Error::Value` if it cannot be encoded.
+/// `Error::Value` if it cannot be encoded, for example because it contains NaN or an infinity.
 pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
     json_text(value).map(Value::json)
 }
 
 pub(crate) fn json_text<T: Serialize + ?Sized>(value: &T) -> Result<String, Error> {
-    serde_json::to_string(value).map_err(wrong)
+    let text = serde_json::to_string(value).map_err(wrong)?;
+    if text.contains("null") {
+        value.serialize(finite::Finite).map_err(wrong)?;
+    }
+    Ok(text)
 }
 
 /// Encodes `value` as MessagePack; structs have field names.
@@ -164,6 +170,30 @@ mod tests {
     struct Profile {
         name: String,
         tags: Vec<u32>,
+    }
+
+    #[test]
+    fn what_json_cannot_express_is_refused_at_any_depth() {
+        use std::collections::BTreeMap;
+
+        for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
+            let nested = BTreeMap::from([("a", vec![(1, Some(Ok::<_, ()>(0.0..number)))])]);
+            for result in [json(&number), json(&[number as f32]), json(&nested)] {
+                assert!(matches!(result, Err(Error::Value { .. })), "{result:?}");
+            }
+        }
+        assert!(json(&BTreeMap::from([((1, 2), 3)])).is_err());
+
+        let exact = (None::<f64>, u128::MAX, BTreeMap::from([(1, 0.5)]));
+        assert_eq!(Some(&exact), decode(&json(&exact).unwrap()).ok().as_ref());
+    }
+
+    #[cfg(feature = "quic")]
+    #[test]
+    fn a_float_is_read_as_it_was_written() {
+        for number in (1..1_000).map(|count: i32| f64::from(count).sqrt()) {
+            assert_eq!(decode::<f64>(&json(&number).unwrap()).unwrap(), number);
+        }
     }
 
     #[test]

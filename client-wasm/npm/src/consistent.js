@@ -4,7 +4,7 @@
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: consistent.d.ts.
 
 import { ShoalError } from './errors.js';
-import { parse, stringify } from './json.js';
+import { checkJson, parse, stringify } from './json.js';
 import { Query } from './query.js';
 
 const CALL_MS = 10_000;
@@ -45,6 +45,7 @@ export class Nodes {
   }
 
   async write(operation, hedge) {
+    checkJson('value', operation);
     const slot = this.#slots.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
@@ -166,7 +167,7 @@ export class Versioned {
   }
 
   async #put(value, condition) {
-    if (value === undefined || ArrayBuffer.isView(value)) throw new ShoalError('value', 'a versioned key takes JSON values');
+    if (value === undefined) throw new ShoalError('value', 'a versioned key takes JSON values');
     return (await this.apply({ put: value, ...condition })).version;
   }
 }

@@ -4,7 +4,7 @@
 // operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
 
 import { ShoalError } from './errors.js';
-import { isObject, stringify } from './json.js';
+import { DEPTH_MAX, checkJson, isFields, isText, stringify } from './json.js';
 import { Observable } from './observable.js';
 import { at, pick } from './views.js';
 
@@ -36,7 +36,7 @@ export class Handle extends Observable {
       this[name] = (...about) => this.#write(operate(...about));
     }
     if (type === MAP) {
-      const field = (type) => (name) => new Handle(access, key, [...path, name], type);
+      const field = (type) => (name) => new Handle(access, key, [...path, checkName(name)], type);
       Object.assign(this, {
         register: field(REGISTER), counter: field(COUNTER), set: field(SET), flag: field(FLAG), map: field(MAP),
       });
@@ -139,7 +139,13 @@ export const MAP = { name: 'map', shown: shows(NO_FIELDS, plainMap), operations:
 
 export function checkKey(key) {
   if (typeof key !== 'string' || key === '') throw new ShoalError('bad_request', 'a key must be a non-empty string');
-  return key;
+  return checkName(key);
+}
+
+// Names are stored in UTF-8, where half of a surrogate pair would become U+FFFD.
+export function checkName(name) {
+  if (!isText(name) || /\p{Cs}/u.test(name)) throw new ShoalError('bad_request', 'a name or an element must be a well-formed string');
+  return name;
 }
 
 // Operations on a counter or a set, as a field of a patch.
@@ -149,10 +155,6 @@ class Change {
   }
 
   and = (other) => new Change([...this.operations, ...other.operations]);
-
-  toJSON() {
-    throw new ShoalError('bad_request', 'counters and sets can only be fields of a document');
-  }
 }
 
 export const add = (by) => new Change([COUNTER.operations.add(by)]);
@@ -161,27 +163,27 @@ export const removeFromSet = (...elements) => new Change(elements.map(SET.operat
 
 // Splits a document or a merge patch (RFC 7396) into operations, each followed by its path.
 export function partsOf(value, path, isWhole) {
-  if (isObject(value) && !value.toJSON) {
-    const parts = Object.entries(value).flatMap(([name, field]) => (field === undefined ? [] : partsOf(field, [...path, name], isWhole)));
-    return parts.length === 0 && isWhole && path.length > 0 ? [[...put({}), path]] : parts;
+  if (isFields(value) && path.length < DEPTH_MAX) {
+    const parts = Object.entries(value).flatMap(([name, field]) => (field === undefined ? [] : partsOf(field, [...path, checkName(name)], isWhole)));
+    return parts.length === 0 && isWhole && path.length > 0 ? [[...putJson({}), path]] : parts;
   }
-  if (path.length === 0) throw new ShoalError('bad_request', 'a document or a patch must be an object');
+  if (path.length === 0) throw new ShoalError('bad_request', 'a document or a patch must be a plain object');
   if (value instanceof Change) return value.operations.map((operation) => [...operation, path]);
   if (value === null && !isWhole) return [['delete', '', '', path]];
-  // `JSON` would write a `Set` or a `Map` as an empty object.
-  if (value?.entries && !Array.isArray(value)) throw new ShoalError('bad_request', `\`${path.join('.')}\` is not JSON`);
-  return [[...put(value), path]];
+  return [[...putJson(value, path), path]];
 }
 
 function put(value) {
-  if (value instanceof Uint8Array) return ['put', 'binary', new Uint8Array(value)];
-  const text = stringify(value);
-  if (text === undefined) throw new ShoalError('bad_request', `${typeof value} is not JSON; delete() removes a value`);
-  return ['put', 'json', text];
+  return value instanceof Uint8Array ? ['put', 'binary', new Uint8Array(value)] : putJson(value);
+}
+
+function putJson(value, path) {
+  checkJson('bad_request', value, path);
+  return ['put', 'json', stringify(value)];
 }
 
 function written(element) {
-  if (typeof element === 'string') return ['text', element];
+  if (typeof element === 'string') return ['text', checkName(element)];
   if (element instanceof Uint8Array) return ['binary', new Uint8Array(element)];
   return ['int', whole(element, 'a set')];
 }

@@ -1,5 +1,9 @@
 // Reads and writes JSON in which integers beyond 2^53 are `bigint`s, and converts bytes to strings that sort like them.
 
+import { ShoalError } from './errors.js';
+
+// More than nodes accept. It ends the walk through a value that contains itself.
+export const DEPTH_MAX = 999;
 // Begins a string that stands for a number while `JSON` handles it. It is random, so no value can imitate it.
 export const MARK = `n${Math.random().toString(36).slice(2)}:`;
 const MARKED = new RegExp(`"${MARK}(.+?)"`, 'g');
@@ -26,6 +30,35 @@ export function stringify(value) {
   };
   return JSON.stringify(value, mark)?.replace(MARKED, '$1');
 }
+
+// Returns the path to the first part of a value that `parse` would not return as it was written; nothing if there is none.
+// A field that is `undefined` is absent, and a plain object can name its own `toJSON`.
+export function flawOf(value, depth = 0) {
+  if (isPlain(value) && isConverted(value)) value = value.toJSON();
+  if (value === null || isText(value) || value === !!value || Number.isFinite(value)) return;
+  if (typeof value === 'bigint') return /\d{301}/.test(value) ? [] : undefined;
+
+  const isList = Array.isArray(value);
+  if (depth > DEPTH_MAX || !(isList ? Object.keys(value).length === value.length : isPlain(value))) return [];
+  for (const name of isList ? value.keys() : Object.keys(value)) {
+    const flaw = (isList || value[name] !== undefined) && flawOf(value[name], depth + 1);
+    if (flaw) return [name, ...flaw];
+  }
+}
+
+// Throws an error with this code unless the value at `path` is plain JSON.
+export function checkJson(code, value, path = []) {
+  const flaw = flawOf(value);
+  if (flaw) throw new ShoalError(code, `\`${[...path, ...flaw].join('.') || 'value'}\` is not plain JSON`);
+}
+
+// An object without a class or symbols as keys. It may come from another realm, which has its own `Object`.
+const isPlain = (value) =>
+  isObject(value) && !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) && !Object.getOwnPropertySymbols({ ...value })[0];
+const isConverted = (value) => typeof value.toJSON === 'function';
+
+// Whether a value is written field by field.
+export const isFields = (value) => isPlain(value) && !isConverted(value);
 
 // Returns a number if that is exact, otherwise a BigInt.
 export function number(digits) {

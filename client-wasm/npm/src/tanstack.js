@@ -3,7 +3,7 @@
 // Shape: the feed of changes, which includes pending writes, is TanStack DB's synced state. So a mutation ends when it is durable in
 // this browser, and a later refusal is one more change.
 
-import { isObject, stringify } from './json.js';
+import { flawOf, isFields, stringify } from './json.js';
 
 // Fields that TanStack DB adds to the rows that it returns.
 const VIRTUAL = /^\$(synced|origin|key|collectionId|hasPendingWrites)$/;
@@ -45,7 +45,7 @@ const fieldsOf = (row) => Object.fromEntries(Object.entries(row).filter(([name])
 function patchOf(before, after) {
   if (after === undefined) return before === undefined ? undefined : null;
   // In a patch, a bare `null` would remove the field, and `{}` would change nothing.
-  if (!hasFields(after)) return stringify(before) === stringify(after) ? undefined : after?.toJSON || after?.entries ? after : { toJSON: () => after };
+  if (!hasFields(after)) return stringify(before) === stringify(after) && !flawOf(before) === !flawOf(after) ? undefined : { toJSON: () => after };
 
   const [old, now] = [hasFields(before) ? before : {}, after].map((fields) => new Map(Object.entries(fields)));
   const names = [...new Set([...old.keys(), ...now.keys()])];
@@ -53,4 +53,4 @@ function patchOf(before, after) {
   return patches.length > 0 ? Object.fromEntries(patches) : undefined;
 }
 
-const hasFields = (value) => isObject(value) && !value.toJSON && Object.values(value).some((field) => field !== undefined);
+const hasFields = (value) => isFields(value) && Object.values(value).some((field) => field !== undefined);
