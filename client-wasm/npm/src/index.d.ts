@@ -9,7 +9,7 @@
  * ```
  */
 
-/** Any value that JSON can express. Integers beyond 2^53 are `bigint`s. */
+/** Any value that JSON can express. Integers beyond 2^53 are `bigint`s. A write of anything else throws, at any depth. */
 export type Json = Scalar | Json[] | { [name: string]: Json };
 export type Scalar = null | boolean | number | bigint | string;
 /** The value of a register: JSON or bytes. */
@@ -153,9 +153,11 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
   logout(options?: { force?: boolean }): Promise<void>;
   /**
    * Closes the client in this tab. Another tab sends the waiting writes, or this browser does so next time.
-   * Everything that this tab waits for fails with `closed`, and every `for await` ends.
+   * A replica in memory sends them first. If nodes acknowledge none for 15 s, or have refused one unnoticed, the client closes and
+   * this fails with `pending`. With `force` it closes at once, and never fails.
+   * Everything else that this tab waits for fails with `closed`, and every `for await` ends.
    */
-  close(): void;
+  close(options?: { force?: boolean }): Promise<void>;
 }
 
 export interface CollectionSize {
@@ -413,6 +415,7 @@ export interface Documents<T, In = T> extends Source<T, T> {
    * Applies a JSON merge patch (RFC 7396): objects merge, `null` removes a field, and other values replace it. The schema checks the
    * result, if this browser has the document. Fails with `wrong_type` if the key has a plain value. Under `delete_wins` it fails with
    * `not_found` if the document is absent, and has no effect if it is deleted concurrently. Elsewhere it creates an absent document.
+   * The fields keep the lifetime that this tab shows.
    */
   update(id: string, patch: Patch<Omit<In, 'id'>>): Write;
   /** Returns a document; `null` if it is absent or invalid. Asks a node if needed, and can then fail with `not_available_offline`. */

@@ -10,6 +10,7 @@ import { ShoalError, within } from './errors.js';
 import { Collection } from './collection.js';
 import { Documents } from './documents.js';
 import { groupsOf } from './groups.js';
+import { checkName } from './handles.js';
 import { Leader, TAB_PROTOCOL } from './leader.js';
 import { addresses, isSameCluster } from './link.js';
 import { Mirror } from './mirror.js';
@@ -23,10 +24,13 @@ import { NOTHING, Reading } from './views.js';
 const OFFER_MS = 10_000;
 const RECORDS_AT_ONCE = 50;
 const LOGOUT_MS = 30_000;
+// How long `close` waits for the next acknowledgement. That is enough to turn to another node.
+const CLOSE_MS = 15_000;
 
 export class Shoal extends Observable {
   // Set when the store is open. Messages before that are dropped, because a new leading tab gets them all again.
   #tabs;
+  #opening;
   #started;
   // The writes from before that.
   #unposted = [];
@@ -40,6 +44,8 @@ export class Shoal extends Observable {
   #untaken = new Set();
   #pending = 0;
   #isInboxFull = false;
+  // Number of the writes that were refused after their promise had resolved, and whose caller has not asked for `acked`.
+  #unnoticedCount = 0;
   // Ids of the writes that were open when the leading tab sent its state, until a message may be missed again.
   #doubted;
   // The last id of a write or request. It starts at a random number, so that tabs use different ids.
@@ -85,7 +91,7 @@ export class Shoal extends Observable {
     this.groups = this.#groups.groups;
     this.#save();
     this.#groups.mine.set(this.#saved.groups);
-    this.#started = this.#start(store).catch(({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }));
+    this.#started = this.#start((this.#opening = store)).catch(({ message }) => this.isOver || this.abandon({ storage: 'failing', problem: message }));
   }
 
   async #start(opening) {
@@ -179,7 +185,7 @@ export class Shoal extends Observable {
 
   // Returns what the collections, documents and handles of one path need of the client.
   #access(path) {
-    const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(path);
+    const [, keyspace, name] = /^([^/]*)\/?(.*)/s.exec(checkName(path));
     const rows = this.#mirror.collection(keyspace, name);
     rows.path = path;
     const reading = (key) => rows.get(key) ?? (rows.isComplete ? NOTHING : undefined);
@@ -259,7 +265,7 @@ export class Shoal extends Observable {
     const waiting = force ? 0 : await this.#waiting();
     if (waiting > 0) throw new ShoalError('pending', `${waiting} writes would be lost`);
     const wiped = this.#tabs.dismiss(() => this.#store.wipe());
-    this.close();
+    this.#stop();
     remember(`${this.#name}/saved`);
     this.stash?.clear();
     await within(LOGOUT_MS, 'another tab does not respond, so the data is not deleted yet', () => wiped);
@@ -274,8 +280,29 @@ export class Shoal extends Observable {
     return isLed ? Math.max(posted, this.#pendingCount()) + this.outbox.rejected.length : posted;
   }
 
-  // Closes the client. Everything that waits for it fails with `closed`.
-  close() {
+  // Closes the client. Fails if that loses writes: a lasting store must have them, or else the nodes.
+  async close({ force } = {}) {
+    if (force || this.isOver) return this.#stop();
+    for (const flush of this.flushers) flush();
+    const writes = this.#writes;
+    // The page has dealt with the refused writes that have left the list.
+    this.#unnoticedCount = Math.min(this.#unnoticedCount, this.outbox.rejected.length);
+    try {
+      if (writes.size > 0 && !this.#store) await this.#opening;
+      for (let count; (count = writes.size) > 0 && !this.#store.isLasting; ) await within(CLOSE_MS, '', () => this.until(() => writes.size < count));
+    } catch {
+      // The remaining writes are counted below.
+    }
+
+    const problem = this.#status.problem ?? 'see `outbox.rejected`';
+    this.#stop();
+    if (this.#unposted.length > 0) await this.#started;
+    const lost = this.#tabs && this.#store.isLasting ? await this.#tabs.close() : writes.size + this.#unnoticedCount;
+    if (lost > 0) throw new ShoalError('pending', `${lost} writes may be lost: ${problem}`);
+  }
+
+  // Ends the client at once. Everything that waits for it fails with `closed`.
+  #stop() {
     for (const flush of this.flushers) flush();
     this.#tabs?.close();
     this.#closed.abort();
@@ -292,12 +319,12 @@ export class Shoal extends Observable {
 
   // Closes the client, with a status that says why.
   abandon(status) {
-    this.close();
+    this.#stop();
     this.#tell(status);
   }
 
   [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
-    this.close();
+    return this.close();
   }
 
   // Returns a function that asks a node for one page of a query, in a collection or in all of a keyspace.
@@ -418,7 +445,7 @@ export class Shoal extends Observable {
     } else if (type === 'pong') {
       this.#offerToken();
     } else if (type === 'dismissed') {
-      this.close();
+      this.#stop();
       // This tab may have saved something since the logout.
       remember(`${this.#name}/saved`);
     } else if (type === 'responded') {
@@ -426,6 +453,7 @@ export class Shoal extends Observable {
     } else if (type === 'refused') {
       this.#mirror.known(message.keyspace, message.name)?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
+      if (outcome === 'failed' && this.#writes.get(id)?.isUnwatched) this.#unnoticedCount++;
       this.#writes.get(id)?.become(outcome, message);
       if (outcome === 'acked' || outcome === 'failed') this.#writes.delete(id);
       if (outcome !== 'posted' && outcome !== 'parked') this.#untaken.delete(id);
@@ -526,7 +554,9 @@ class Write {
   #durable = settled();
   #acked = settled();
   #isIgnored = false;
-  promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => (this.ignore(), this.#acked.promise) });
+  // Whether no promise of the caller would show a failure.
+  isUnwatched;
+  promise = Object.defineProperty(this.#durable.promise, 'acked', { get: () => ((this.isUnwatched = false), this.ignore(), this.#acked.promise) });
   // Stops showing the write before the leading tab has reported it.
   hide = () => {};
 
@@ -549,6 +579,7 @@ class Write {
       return this.#acked.reject(error);
     }
     this.#durable.resolve();
+    this.isUnwatched ??= true;
     if (outcome === 'posted') this.#durable = settled();
     if (this.#isIgnored || outcome !== 'posted') this.ignore();
     if (outcome === 'acked') this.#acked.resolve({ atLeastOnce: code === 'at_least_once' });

@@ -33,6 +33,9 @@ export class Tabs {
   #pings = { unanswered: 0, max: PINGS[0] };
   // While this is set, the writes that this tab's last leader has handed back are not in the inbox yet.
   #handover = null;
+  // The last write to the inbox, and the number of writes that could not be stored while this tab closed.
+  #posting;
+  #lostCount = 0;
   // The number of this tab's next message, and by tab that of the next one from there.
   #sequence = 0;
   #expected = new Map();
@@ -106,7 +109,7 @@ export class Tabs {
   // Resolves to true if the write has failed.
   async #toInbox(write) {
     try {
-      await this.#store.post({ write });
+      await (this.#posting = this.#store.post({ write }));
     } catch ({ message }) {
       return this.#fail(write, message), true;
     }
@@ -117,6 +120,7 @@ export class Tabs {
   }
 
   #fail({ id }, message) {
+    if (this.#end.signal.aborted) this.#lostCount++;
     this.#hear({ type: 'resolved', id, outcome: 'failed', code: 'storage', message });
   }
 
@@ -152,13 +156,17 @@ export class Tabs {
     await (this.#store.isLasting ? globalThis.navigator.locks.request(this.#lock, last) : last());
   }
 
-  close() {
+  // Resolves when the writes of this tab are stored, to the number of those that could not be.
+  async close() {
     this.#end.abort();
     clearInterval(this.#pinger);
     this.#letGo('closed');
     for (const free of this.#held.values()) free();
     this.#channel?.close();
-    Promise.resolve(this.#handover?.done).then(() => this.#store.close());
+    await this.#handover?.done;
+    this.#store.close();
+    await this.#posting?.catch(() => {});
+    return this.#lostCount;
   }
 
   // Waits for the lock, then leads.

@@ -20,7 +20,7 @@ export async function sandbox({ replicas = 2, lww = [], deleteWins = ['docs'], w
   const node = new Node(new Sandbox(lww, deleteWins));
   const all = Array.from({ length: replicas }, (_, number) => replica(node, `replica ${number + 1}`));
   const close = () => {
-    for (const { shoal } of opened) shoal.close();
+    for (const { shoal } of opened) shoal.close({ force: true });
     node.stop();
   };
   const opened = await Promise.all(all);

@@ -27,7 +27,7 @@ const tokenOf = (name) => cluster.run(['dev', 'token', name]);
 
 async function client(t, name) {
   const db = open({ nodes: cluster.url(0), token: name && (await tokenOf(name)) });
-  t.after(() => db.close());
+  t.after(() => db.close({ force: true }));
   await db.synced();
   return db;
 }

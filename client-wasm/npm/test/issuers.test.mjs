@@ -121,7 +121,7 @@ async function refused(token, reason) {
 
 function client(t, token) {
   const db = open({ nodes: cluster.url(), account: decodeJwt(token), token: async () => token });
-  t.after(() => db.close());
+  t.after(() => db.close({ force: true }));
   return db;
 }
 

@@ -14,7 +14,7 @@ const key = new SigningKey(await cluster.run(['signing-key', 'create', 'site', '
 // Connects with the tokens of `login`, which the test can change.
 async function start(t, login) {
   const shoal = open({ nodes: cluster.url(0), token: async () => login.user && key.sign(login.user, login.grants), account: login.user });
-  t.after(() => shoal.close());
+  t.after(() => shoal.close({ force: true }));
   await shoal.synced();
   return shoal;
 }
@@ -48,7 +48,7 @@ test('an error page is no token, the issuer belongs to the account, and a refuse
   assert.throws(() => open({ nodes: cluster.url(0), token: () => null }), { code: 'config' });
   for (const [token, auth] of [['502 Bad Gateway', 'unknown'], [key.sign('ada', []), 'other-user'], ['shoal_unknown', 'needs-login']]) {
     const shoal = open({ nodes: cluster.url(0), account: { iss: 'https://id.example.com', sub: 'ada' }, token: () => token });
-    t.after(() => shoal.close());
+    t.after(() => shoal.close({ force: true }));
     await shoal.documents('app/drafts').insert({});
     await shoal.until(() => shoal.status.state === 'offline' && shoal.status.auth === auth);
     assert.deepEqual([shoal.status.pending, shoal.outbox.rejected], [1, []]);
