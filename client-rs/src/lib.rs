@@ -20,6 +20,7 @@
 #![warn(missing_docs)]
 
 pub mod error;
+pub mod lifetime;
 pub mod listing;
 pub mod nested;
 pub mod retry;

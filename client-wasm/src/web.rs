@@ -159,7 +159,7 @@ impl Engine {
     /// Writes. `path` names the map fields that lead to the changed place. `change` is an array: the operation,
     /// the form of its argument, the argument, and, if the write is based on a reading, the context of that
     /// reading, and the expiry that a value keeps. The argument of a patch is an array of parts, each an operation, a form,
-    /// an argument and a path. The form `document` makes a patch a whole write, and a delete that of a document.
+    /// an argument, a path and an expiry. The form `document` makes a patch a whole write, and a delete that of a document.
     ///
     /// # Errors
     /// The operation is invalid, or the keyspace was never looked up.
@@ -173,7 +173,6 @@ impl Engine {
         } else {
             single(&change, is_lww)
         }?;
-        operation.expire_by_default(change.get(4).as_f64().map(|at| WallTime(at as u64)));
         // `bind` refuses a path that is too deep by one field. More nesting could overflow the stack, so
         // further fields are left out.
         for at in (0..path.length().min(DEPTH_MAX as u32 + 1)).rev() {
@@ -404,11 +403,13 @@ fn patch(given: &Array, is_whole: bool) -> Result<Operation, JsValue> {
     patch.map(Operation::Patch).map_err(|error| failed("bad_request", &error.to_string()))
 }
 
-/// Reads an operation from its name, the form of its argument, and the argument.
+/// Reads an operation from its name, the form of its argument, the argument, and the expiry at index 4.
 fn single(change: &Array, is_lww: bool) -> Result<Operation, JsValue> {
     let [what, form] = texts(change);
-    operation(&what, &form, change.get(2), is_lww)
-        .ok_or_else(|| failed("bad_request", &format!("invalid operation `{what}`")))
+    let mut operation = operation(&what, &form, change.get(2), is_lww)
+        .ok_or_else(|| failed("bad_request", &format!("invalid operation `{what}`")))?;
+    operation.expire_by_default(change.get(4).as_f64().map(|at| WallTime(at as u64)));
+    Ok(operation)
 }
 
 /// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the form `form`.

@@ -76,10 +76,10 @@ impl Batch {
         self.items.push(Item { key: key.clone(), operation, observed });
     }
 
-    /// Adds an operation that is based on `snapshot`.
+    /// Adds an operation that is based on `snapshot`, and keeps its lifetime as [`Snapshot::operate`] does.
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
         let observed = Some(Arc::clone(snapshot.observed()));
-        self.items.push(Item { key: key.clone(), operation: Some(key.timed(operation)), observed });
+        self.items.push(Item { key: key.clone(), operation: Some(key.timed_after(snapshot, operation)), observed });
     }
 
     /// Returns the number of operations.

@@ -167,6 +167,7 @@ impl Snapshot {
     }
 
     /// Replaces the document that was read. Later additions to its counters and sets stay, and so do new fields.
+    /// It keeps its lifetime, unless the handle names another.
     ///
     /// # Errors
     /// As for [`Document::put`].

@@ -15,6 +15,7 @@ use shoal_protocol::time::{Hlc, WallTime};
 use super::Key;
 use super::operate::{Read, version_in};
 use crate::error::Error;
+use crate::lifetime::Lifetime;
 use crate::session::Observed;
 use crate::{nested, value};
 
@@ -26,6 +27,7 @@ pub struct Snapshot {
     observed: Arc<Observed>,
     context: EncodedContext,
     view: View,
+    lifetime: Option<Lifetime>,
     version: Option<Version>,
     lease: Option<LeaseTerms>,
     replies: u8,
@@ -36,9 +38,20 @@ impl Snapshot {
     pub(super) fn new(key: Key, read: Read, wall: WallTime) -> Self {
         let Read { got, object } = read;
         let view = object.view(key.info.spec.conflict, wall);
+        let lifetime = Lifetime::of(&view, object.document_lifetime(key.info.spec.conflict, wall));
         let (version, lease) = version_in(&key.info, &object);
         let observed = Arc::new(Observed { object, contexts: vec![got.context.clone()] });
-        Self { key, observed, context: got.context, view, version, lease, replies: got.replies, weak: got.weak }
+        Self {
+            key,
+            observed,
+            context: got.context,
+            view,
+            lifetime,
+            version,
+            lease,
+            replies: got.replies,
+            weak: got.weak,
+        }
     }
 
     /// Returns the content.
@@ -51,6 +64,12 @@ impl Snapshot {
     #[must_use]
     pub fn hlc_max(&self) -> Hlc {
         self.observed.object.hlc_max()
+    }
+
+    /// Returns when the content expires; `None` if nothing in it does.
+    #[must_use]
+    pub const fn lifetime(&self) -> Option<&Lifetime> {
+        self.lifetime.as_ref()
     }
 
     /// Returns the version of the value, in a consistent keyspace.
@@ -89,7 +108,7 @@ impl Snapshot {
         self.weak
     }
 
-    /// Applies an operation that is based on this state.
+    /// Applies an operation that is based on this state. Its values keep the `lifetime`, unless they or the handle name another.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation. Under `delete_wins`, `not_found` if it changes fields of a
@@ -98,7 +117,8 @@ impl Snapshot {
         if self.is_absent() {
             self.key.check_target(self, &operation)?;
         }
-        self.key.apply(operation, &self.observed).await
+        self.key.check_lifetime(self, &operation)?;
+        self.key.apply(self.key.timed_after(self, operation), &self.observed).await
     }
 
     /// Removes everything that was read.
@@ -192,11 +212,10 @@ impl Entry {
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        let expires_at = self.expires_at().filter(|_| self.snapshot.key.options.expires_in.is_none());
-        self.replace_value(Value { expires_at, ..value::json(value)? }).await
+        self.replace_value(value::json(value)?).await
     }
 
-    /// Replaces the values that were read by `value`, which does not inherit their expiry.
+    /// Like `replace`, with a value of any content type, which can have its own expiry.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.

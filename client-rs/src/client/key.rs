@@ -14,6 +14,7 @@ use shoal_protocol::time::WallTime;
 use super::operate::Options;
 use super::{Client, Counter, Document, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
 use crate::error::Error;
+use crate::lifetime::check_within;
 use crate::nested;
 use crate::session::{Intent, Observed};
 use crate::transport::locked;
@@ -190,13 +191,22 @@ impl Key {
     /// Checks that the fields that `operation` changes can show in what was read.
     pub(super) fn check_target(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
         let wall = self.client.engine.clock.now().wall;
-        Ok(read.observed().object.check_target(operation, self.info.spec.conflict, wall)?)
+        read.observed().object.check_target(operation, self.info.spec.conflict, wall)?;
+        self.check_lifetime(read, operation)
+    }
+
+    /// Checks that the fields that `operation` changes can live as long as this handle demands.
+    pub(super) fn check_lifetime(&self, read: &Snapshot, operation: &Operation) -> Result<(), Error> {
+        let conflict = self.info.spec.conflict;
+        let Some(wanted) = self.expiry().filter(|_| operation.needs_document(conflict)) else { return Ok(()) };
+        let wall = self.client.engine.clock.now().wall;
+        Ok(check_within(read.observed().object.document_lifetime(conflict, wall), wanted)?)
     }
 
     /// Applies an operation to a read that the caller has not seen. So a removal may take later additions, too. On a busy
     /// crowded key it could not succeed otherwise. A patch also replaces the types that were written since.
     async fn operate_on_current(&self, read: &Snapshot, operation: Operation) -> Result<Written, Error> {
-        match read.operate(operation.clone()).await {
+        match self.apply(operation.clone(), read.observed()).await {
             Err(Error::Request(error)) if is_outdated(&operation, &error) => {
                 let operation = self.timed(operation);
                 let written = Box::pin(self.client.engine.apply_unread(self, &operation)).await?;
@@ -239,11 +249,22 @@ impl Key {
 
     /// Adds the handle's expiry to register values without one.
     pub(super) fn timed(&self, mut operation: Operation) -> Operation {
-        let Some(expires_in) = self.options.expires_in else { return operation };
-        let millis = u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX);
-        let end = WallTime(self.client.engine.clock.now().wall.0.saturating_add(millis));
-        operation.expire_by_default(Some(end));
+        operation.expire_by_default(self.expiry());
         operation
+    }
+
+    /// Adds the handle's expiry to register values without one, or else the expiry that `read` has shown.
+    pub(super) fn timed_after(&self, read: &Snapshot, operation: Operation) -> Operation {
+        let mut operation = self.timed(operation);
+        if let Some(lifetime) = read.lifetime().filter(|_| !self.options.is_lifetime_new) {
+            lifetime.keep_in(&mut operation);
+        }
+        operation
+    }
+
+    fn expiry(&self) -> Option<WallTime> {
+        let millis = u64::try_from(self.options.expires_in?.as_millis()).unwrap_or(u64::MAX);
+        Some(WallTime(self.client.engine.clock.now().wall.0.saturating_add(millis)))
     }
 
     pub(super) fn with_options(&self, change: impl FnOnce(&mut Options)) -> Self {
@@ -315,6 +336,12 @@ macro_rules! request_options {
         #[must_use]
         pub fn expires_in(&self, time: Duration) -> Self {
             self.changed(|options| options.expires_in = Some(time))
+        }
+
+        /// Gives a write that is based on a read a new lifetime, as a plain put gets: the keyspace's `ttl`, or no end.
+        #[must_use]
+        pub fn new_lifetime(&self) -> Self {
+            self.changed(|options| options.is_lifetime_new = true)
         }
     };
 }

@@ -35,6 +35,8 @@ pub(super) struct Options {
     pub(super) quorum: Option<QuorumMode>,
     pub(super) deadline: Option<Duration>,
     pub(super) expires_in: Option<Duration>,
+    /// Whether writes ignore the lifetime of the read that they are based on.
+    pub(super) is_lifetime_new: bool,
     /// Context that reads must include.
     pub(super) min_ctx: Option<EncodedContext>,
 }

@@ -11,7 +11,7 @@ import { isObject, isText, randomHex } from './json.js';
 import { Derived, Variable } from './observable.js';
 import { preview } from './preview.js';
 import { KEY } from './query.js';
-import { rowOf } from './views.js';
+import { at, rowOf } from './views.js';
 
 export class Documents extends Source {
   #access;
@@ -113,8 +113,10 @@ export class Documents extends Source {
   }
 
   #patch(key, fields, form) {
+    if ((fields?.id ?? key) !== key) throw new ShoalError('bad_request', '`id` cannot change');
     const parts = partsOf(fields, [], form).filter(([, , , path]) => path[0] !== 'id');
     return this.#access.write({ key: checkKey(key), what: 'patch', form, text: parts }, (write) => {
+      if (!form) for (const part of parts) part.push(keptExpiry(this.source.get(key)?.view ?? [], part[3], write.conflict));
       if (!this.#schema) return;
       // Without the document, only the fields that the patch replaces can be judged.
       const isWhole = form || this.source.isComplete;
@@ -133,4 +135,13 @@ function byKey(query) {
   if (!Object.hasOwn(query?.where ?? {}, 'id')) return query;
   const { id, ...where } = query.where;
   return { ...query, where: { ...where, [KEY]: id } };
+}
+
+// Returns the expiry of the value at a path, or else that of its document. Under `delete_wins` a field ends with its document
+// in any case. It gets no date for that, because the document may be prolonged before an offline update arrives.
+function keptExpiry(view, path, conflict) {
+  const end = view.at(-1)?.expiresAt;
+  const field = path.map((_, depth) => at(view, path.slice(0, depth + 1)).at(-1)).find((one) => one?.type === 'register');
+  const kept = field ? field.expiresAt : end;
+  return conflict === 'delete_wins' && kept >= end ? undefined : kept;
 }

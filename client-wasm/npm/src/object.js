@@ -22,7 +22,7 @@ const WIDTHS = [0, 0, 0, 0, 1, 2, 4, 0, 0, 0, 0, 0, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0
 export const contentTypes = new WeakMap();
 
 // The state of the current call of `project`. `entries` are the shown ones of the last register.
-let bytes, at, conflict, time, ends, entries;
+let bytes, at, conflict, time, ends, entries, marker;
 
 // Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`. `rules` has the
 // keyspace's `conflict` and the `time`. With `fields` (sorted binary strings), other top-level fields may be left out.
@@ -30,6 +30,7 @@ let bytes, at, conflict, time, ends, entries;
 export function project(input, offset, rules, fields) {
   ({ conflict, time } = rules);
   ends = Infinity;
+  marker = undefined;
   try {
     bodyOffset(input, offset);
     const view = body(true, fields);
@@ -55,6 +56,7 @@ function body(isTop, fields, isMarker) {
     const type = TYPES[next() - 1];
     const one = { type, value: VALUES[type](isTop, fields, isMarker), expiresAt: undefined };
     if (one.value === undefined) continue;
+    if (isTop && type === 'map') one.expiresAt = marker?.expiresAt;
     if (type === 'register') {
       const last = entries.reduce((last, { expiry }) => Math.max(last, expiry), 0);
       if (last < Infinity) one.expiresAt = last;
@@ -115,7 +117,8 @@ const VALUES = {
     for (let count = next(); count > 0; count--) {
       const start = span();
       if (isTop && compareBytes(bytes, start, at, MARKER) === 0) {
-        shows = body(false, undefined, true).length > 0 || shows;
+        [marker] = body(false, undefined, true);
+        shows ||= marker;
         continue;
       }
       if (fields) {

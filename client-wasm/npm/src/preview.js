@@ -32,7 +32,7 @@ function applied(view, [field, ...path], write) {
 
 function patched(view, parts, { form: isWhole }) {
   if (!isWhole && view.length > 0 && !pick(view, [], 'map')) return view;
-  const apply = (view, [what, form, text, path]) => applied(view, path, { what, form, text, path, isPart: true });
+  const apply = (view, [what, form, text, path, expiresAt]) => applied(view, path, { what, form, text, path, expiresAt, isPart: true });
   const after = parts.reduce(apply, isWhole ? [] : view);
   return after.length === 0 && (isWhole || view.length > 0) ? [{ type: 'map', value: {} }] : after;
 }
@@ -56,7 +56,7 @@ const CHANGES = {
 // Returns the view with another value for one type; without that type if `value` is `undefined` or an empty set.
 const changed = (view, type, value) => {
   const rest = view.filter((one) => one.type !== type);
-  return value === undefined || value.size === 0 ? rest : [...rest, { type, value }];
+  return value === undefined || value.size === 0 ? rest : [...rest, { ...view.find((one) => one.type === type), type, value }];
 };
 
 // Returns the elements of a set except one. Bytes are compared by content.

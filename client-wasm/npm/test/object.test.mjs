@@ -24,12 +24,14 @@ const CONTENTS = {
   map: (fields) => Object.fromEntries(fields.map(([name, view]) => [name, viewOf(view)])),
 };
 const viewOf = (types) => types.map(([type, value, end]) => ({ type, value: CONTENTS[type]?.(value) ?? value, expiresAt: end || undefined }));
+// The views of nodes do not have the expiry of a document.
+const undated = (one) => (one.type === 'map' ? { ...one, expiresAt: undefined } : one);
 const setsIn = (view) => view.flatMap(({ type, value }) => (type === 'map' ? Object.values(value).map(setsIn) : type === 'set' ? [...value] : []));
 
 test('random objects have the views of nodes, whole and field by field', () => {
   for (let seed = 0; seed < 1500; seed++) {
     const [bytes, conflict, json] = sample(seed);
-    const [expected, read] = [viewOf(parse(json)), (fields) => project(bytes, 0, { conflict, time: 2 }, fields).view];
+    const [expected, read] = [viewOf(parse(json)), (fields) => project(bytes, 0, { conflict, time: 2 }, fields).view.map(undated)];
     assert.deepEqual([seed, read(), setsIn(read())], [seed, expected, setsIn(expected)]);
     for (const names of [[], ['a'], ['b', 'b', 'é']]) {
       const glance = (view) => [seed, view.length > 0, names.map((name) => at(view, [name]))];

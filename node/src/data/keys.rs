@@ -4,8 +4,7 @@
 //! what they read; a concurrent write stays as a sibling. With `--blind`, a put does not read and adds a
 //! sibling.
 
-use shoal_client::value::latest_expiry;
-use shoal_client::{Change, Client, Snapshot, nested};
+use shoal_client::{Change, Client, nested};
 use shoal_protocol::address::Address;
 use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
@@ -35,7 +34,7 @@ pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) value: ValueArgs,
     /// Write a JSON object as a document, whose fields can be patched and merge one by one.
-    #[arg(long, conflicts_with_all = ["blind", "path", "text", "bytes", "content_type", "keep_expiry"])]
+    #[arg(long, conflicts_with_all = ["blind", "path", "text", "bytes", "content_type"])]
     pub(crate) document: bool,
     /// Do not read first; in a keyspace with siblings this adds a sibling.
     #[arg(long, conflicts_with = "keep_expiry")]
@@ -100,8 +99,13 @@ pub(crate) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> R
 async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Written, Failure> {
     let target = &args.target;
     let key = args.value.expiring(args.acks.of(client.key(&target.address).await?));
+    let key = if args.value.keep_expiry { key } else { key.new_lifetime() };
     if args.document {
-        return Ok(key.document().put(&json_object(&value.bytes)?).await?);
+        let document = json_object(&value.bytes)?;
+        if args.value.keep_expiry {
+            return Ok(key.read().await?.put_document(&document).await?);
+        }
+        return Ok(key.document().put(&document).await?);
     }
 
     let operation = match (target.conflict(client).await?, args.blind) {
@@ -109,30 +113,18 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
         // A write that has observed another one replaces it, whatever the clocks show.
         (Conflict::Lww | Conflict::DeleteWins, false) => {
             let snapshot = key.read().await?;
-            let value = replacement(args, &snapshot, value)?;
             return Ok(snapshot.operate(target.wrap(Operation::Put { value })).await?);
         }
         (Conflict::Siblings, true) => Operation::AddSibling { value },
         (Conflict::Siblings, false) => {
             let snapshot = key.read().await?;
             let there = nested::only(target.views(&snapshot)?, TypeTag::Register)?;
-            let value = replacement(args, &snapshot, value)?;
             let written = snapshot.operate(target.wrap(Operation::Replace { value })).await?;
             there.iter().for_each(|view| note_removed_content("replaces", view));
             return Ok(written);
         }
     };
     Ok(key.operate(target.wrap(operation)).await?)
-}
-
-/// Returns `value`, with the expiry of the values that were read if it is to be kept.
-fn replacement(args: &PutArgs, read: &Snapshot, mut value: Value) -> Result<Value, Failure> {
-    if args.value.keep_expiry
-        && let Some(View::Register { values }) = nested::only(args.target.views(read)?, TypeTag::Register)?
-    {
-        value.expires_at = latest_expiry(&values);
-    }
-    Ok(value)
 }
 
 pub(crate) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

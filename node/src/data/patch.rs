@@ -40,6 +40,9 @@ pub(crate) struct Args {
     /// Let the written values expire after this many seconds.
     #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     expires_in: Option<u64>,
+    /// Keep the lifetimes of the written fields; new fields expire with the document.
+    #[arg(long, conflicts_with = "expires_in")]
+    keep_expiry: bool,
     #[command(flatten)]
     acks: AckArgs,
     #[command(flatten)]
@@ -54,8 +57,13 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         let Some(key) = args.conditions.key(&client, &args.address, args.filter.is_given()).await? else {
             let key = args.acks.of(client.key(&args.address).await?);
             let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
-            let written = key.document().patch(args.patch(&merge)).await.map_err(explained)?;
-            return print_written(&args.address, &written, out);
+            let written = if args.keep_expiry {
+                let operation = args.patch(&merge).into_operation()?;
+                key.read().await?.operate(operation).await
+            } else {
+                key.document().patch(args.patch(&merge)).await
+            };
+            return print_written(&args.address, &written.map_err(explained)?, out);
         };
 
         let is_plain = args.add.is_empty() && args.set_add.is_empty() && args.set_remove.is_empty();

@@ -95,7 +95,7 @@ pub(crate) async fn find(args: FindArgs, connect: &Connect, out: &mut Output) ->
     let (scan, is_weak) = args.scan.rows.scan(&connect.open().await?).await?;
     let print = |row: &Row, view: &View, out: &mut Output| {
         if out.is_json() {
-            let document = DocumentRow::new(&row.collection, &row.key, view, None);
+            let document = DocumentRow::new(&row.collection, &row.key, view, None).expiring(view, row.lifetime);
             return out.document(&document.versioned(Versioning::new(row.version, row.lease)));
         }
         let name = args.scan.name(row);

@@ -36,7 +36,7 @@ pub(crate) struct ValueArgs {
     /// Let the value expire after this many seconds.
     #[arg(long, visible_alias = "ttl", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     expires_in: Option<u32>,
-    /// Let the value expire with the last of the values that it replaces.
+    /// Keep the lifetime of the value or document that is replaced.
     #[arg(long, conflicts_with = "expires_in")]
     pub(crate) keep_expiry: bool,
 }

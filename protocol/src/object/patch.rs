@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
 use crate::object::{Conflict, DEPTH_MAX, DocumentLifetime, Element, MARKER_FIELD, Operation, Path, TypeTag, Value};
+use crate::time::WallTime;
 
 /// Most parts of a patch or a whole write.
 pub const PATCH_PARTS_MAX: usize = 256;
@@ -75,6 +76,13 @@ impl Patch {
         let value = Value { expires_at: lifetime.expires_at, ..Value::json("{}") };
         self.parts.retain(|(path, _)| !is_marker(path));
         self.insert((vec![MARKER_FIELD.into()], Operation::Put { value }));
+    }
+
+    /// Sets the expiry of each written value by its path, unless it has one. The marker counts as a value.
+    pub fn expire_by_default(&mut self, expiry_at: impl Fn(&[String]) -> Option<WallTime>) {
+        for (path, part) in &mut self.parts {
+            part.expire_by_default(expiry_at(path));
+        }
     }
 
     /// Returns the parts in the order of their paths.

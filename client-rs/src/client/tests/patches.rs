@@ -100,3 +100,26 @@ async fn a_put_does_not_overtake_a_patch_that_waits_for_the_next_request_of_its_
     let shown = key.read().await.unwrap().view_at(&last, TypeTag::Register).unwrap();
     assert_eq!(shown, Some(View::Register { values: vec![value] }));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_is_based_on_a_read_keeps_the_lifetime_of_each_field() {
+    let (_cluster, client, key) = start(1).await;
+    let for_hours = |hours: u64| key.document().expires_in(Duration::from_secs(hours * 3_600));
+    let read = async || key.read().await.unwrap();
+    let session = serde_json::json!({ "user": "ada", "login": { "code": "a" } });
+    for_hours(2).put(&session).await.unwrap();
+    for_hours(1).patch(crate::Patch::new().put("login.code", "b")).await.unwrap();
+    let lifetime = read().await.lifetime().cloned().unwrap();
+    assert!(lifetime.fields["login"].fields["code"].expires_at < lifetime.expires_at);
+
+    read().await.put_document(&session).await.unwrap();
+    read().await.operate(vote()).await.unwrap();
+    let mut batch = client.batch();
+    let put = Operation::Put { value: Value::json("true") };
+    batch.operate_on(&key, &read().await, crate::nested::wrap(&["login".into(), "code".into()], put));
+    assert!(batch.send().await.unwrap()[0].is_ok());
+    assert_eq!(read().await.lifetime(), Some(&lifetime));
+
+    key.document().put(&session).await.unwrap();
+    assert_eq!(read().await.lifetime(), None);
+}

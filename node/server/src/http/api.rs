@@ -223,12 +223,13 @@ async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) 
     let parse = move || {
         let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
         let (context, terms) = (operation::take::<String>(&mut members, "context")?, Terms::take(&mut members)?);
-        Ok::<_, String>((context, terms, RequestedChange::read(members)?))
+        Ok::<_, String>((context, terms, members.remove("lifetime"), RequestedChange::read(members)?))
     };
-    let (context, terms, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+    let (context, terms, lifetime, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
 
     let mut sent = sent_write(&target, &headers, change)?;
     sent.terms = sent.terms.and(terms)?;
+    sent.lifetime = lifetime;
     if let Some(context) = context {
         if headers.contains_key(&CONTEXT) {
             return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
@@ -248,6 +249,7 @@ fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedCh
         terms: Terms::read(headers)?,
         seen: SeenContext::read(headers)?,
         numbered: WriteNumber::read(headers)?,
+        lifetime: None,
     })
 }
 

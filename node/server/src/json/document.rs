@@ -1,13 +1,14 @@
 //! A key with its content as plain JSON, as queries and reads of documents return it.
 //!
-//! Shape: `{collection?, key, value, conflicts?, context?, version?}`. Unlike a record, it has no types or expiries.
+//! Shape: `{collection?, key, value, conflicts?, lifetime?, context?, version?}`. Unlike a record, it has no types.
 
 use bytes::Bytes;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
+use shoal_client::lifetime::Lifetime;
 use shoal_protocol::document::Document;
-use shoal_protocol::object::View;
+use shoal_protocol::object::{DocumentLifetime, View};
 
 use super::record::Name;
 use super::reports::Versioning;
@@ -22,6 +23,8 @@ pub struct DocumentRow {
     value: Option<JsonText>,
     #[serde(skip_serializing_if = "Option::is_none")]
     conflicts: Option<JsonText>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lifetime: Option<Lifetime>,
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
     #[serde(flatten)]
@@ -39,10 +42,16 @@ impl DocumentRow {
             key: Name::of(key),
             conflicts: document.as_ref().and_then(Document::conflicts_json).map(JsonText),
             value: document.map(|document| JsonText(document.json)),
+            lifetime: None,
             context,
             versioning: Versioning::default(),
             weak: false,
         }
+    }
+
+    /// Adds the lifetime, if anything in the row expires.
+    pub fn expiring(self, view: &View, document: Option<DocumentLifetime>) -> Self {
+        Self { lifetime: Lifetime::of(view, document), ..self }
     }
 
     /// Adds the version of a key in a consistent keyspace.

@@ -373,7 +373,7 @@ async fn put_versioned(open: &PendingLine, condition: Condition, is_restore: boo
 
 fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {
     match snapshot {
-        Some(snapshot) => batch.operate_on(key, snapshot, operation),
+        Some(snapshot) => batch.operate_on(&key.new_lifetime(), snapshot, operation),
         None => batch.operate(key, operation),
     }
 }

@@ -34,6 +34,7 @@ struct JsonItem {
     at: String,
     seen: SeenContext,
     numbered: Option<WriteNumber>,
+    lifetime: Option<Box<RawValue>>,
     /// `None` for a read.
     write: Option<(Terms, RequestedChange)>,
 }
@@ -128,8 +129,9 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
         return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
     }
     let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
+    let lifetime = item.remove("lifetime");
     let write = (!is_get).then(|| Ok::<_, String>((Terms::take(&mut item)?, RequestedChange::read(item)?)));
-    Ok(JsonItem { at, seen, numbered, write: write.transpose().map_err(Problem::request)? })
+    Ok(JsonItem { at, seen, numbered, lifetime, write: write.transpose().map_err(Problem::request)? })
 }
 
 async fn one(
@@ -138,7 +140,7 @@ async fn one(
     item: Result<JsonItem, Problem>,
     bytes_count: &AtomicUsize,
 ) -> Result<ItemResponse, Problem> {
-    let JsonItem { at, seen, numbered, write } = item?;
+    let JsonItem { at, seen, numbered, lifetime, write } = item?;
     let target = AddressedObject::find(caller, &at).await?;
 
     let Some((terms, change)) = write else {
@@ -155,7 +157,7 @@ async fn one(
         return Ok(response);
     };
 
-    Ok(match target.write(caller, writing, SentWrite { change, terms, seen, numbered }).await? {
+    Ok(match target.write(caller, writing, SentWrite { change, terms, seen, numbered, lifetime }).await? {
         MadeWrite::Merged(written) => {
             raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() })
         }

@@ -26,12 +26,12 @@ use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, Keyspac
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PARTITIONS_COUNT;
-use shoal_protocol::object::{Conflict, View};
+use shoal_protocol::object::Conflict;
 use shoal_protocol::time::WallTime;
 use shoal_protocol::watch::Watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::listing::{pieces, record_of, row_bytes, view};
+use super::listing::{pieces, record_of, row_bytes};
 use super::parameters::{Representation, WatchParameters};
 use super::{HttpCaller, Problem};
 use crate::json::record;
@@ -186,9 +186,9 @@ fn text_of(conflict: Conflict, now: WallTime, event: &WatchEvent) -> Result<Stri
     let (name, data) = match event {
         WatchEvent::CaughtUp => ("caught_up", "{}".to_owned()),
         WatchEvent::Restarted => ("restarted", "{}".to_owned()),
-        WatchEvent::Changed(row) => match Some(view(conflict, now, row)?).filter(|view| *view != View::Absent) {
-            Some(view) => ("changed", record_of(conflict, Representation::Record, row, &view)?),
-            None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
+        WatchEvent::Changed(row) => match record_of(conflict, Representation::Record, now, row)? {
+            Some(record) if !row.object.is_empty() => ("changed", record),
+            Some(_) | None => ("deleted", record::deleted(&row.collection, &row.key).map_err(Problem::damaged)?),
         },
     };
     Ok(format!("event: {name}\ndata: {data}\n\n"))

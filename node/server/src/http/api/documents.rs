@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use serde_json::value::RawValue;
+use shoal_client::lifetime::Lifetime;
 use shoal_core::admission::Reservation;
 use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::document::{NOT_AN_OBJECT, merge_patch, whole_write};
@@ -19,7 +20,7 @@ use super::parameters::{self, WriteParameters};
 use super::target::{AddressedObject, MadeWrite};
 use super::{HttpCaller, Problem, path, sent_write, value};
 use crate::http::memory::no_capacity;
-use crate::json::minify;
+use crate::json::{minify, record};
 
 /// A write of a document. Its JSON has no white space.
 pub(super) enum DocumentWrite {
@@ -41,6 +42,20 @@ pub(super) async fn patch(caller: HttpCaller, uri: Uri, headers: HeaderMap, body
     }
     let change = RequestedChange::Document(DocumentWrite::Merge(value::json(&caller, body).await?, None));
     target.write(&caller, &writing, sent_write(&target, &headers, change)?).await
+}
+
+/// Gives the values of a write the `lifetime` of a row, unless they have an expiry.
+pub(super) fn keep_lifetime(json: &RawValue, mut operation: Operation) -> Result<Operation, Problem> {
+    if json.get().len() > LIFETIME_BYTES_MAX {
+        return Err(Problem::request("lifetime: too many fields; send only those that are written"));
+    }
+    let lifetime: Lifetime =
+        serde_json::from_str(json.get()).map_err(|error| Problem::request(format!("lifetime: {error}")))?;
+    lifetime.keep_in(&mut operation);
+    for value in operation.values() {
+        record::expiry(value.expires_at.map(|at| at.0)).map_err(Problem::request)?;
+    }
+    Ok(operation)
 }
 
 impl DocumentWrite {
@@ -97,3 +112,5 @@ fn object(json: Value) -> Result<Value, Problem> {
 const MERGE_PATCH: &str = "application/merge-patch+json";
 /// A patch may take this many bytes more than its text without a reservation, which costs a message to the node.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// Longest `lifetime` in a write: 512 bytes for each field of the largest patch. Its tree takes far more memory than its text.
+const LIFETIME_BYTES_MAX: usize = 128 << 10;

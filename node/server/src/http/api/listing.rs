@@ -125,10 +125,7 @@ fn records_of(
 ) -> Result<Vec<String>, Problem> {
     let mut records = Vec::with_capacity(rows.len());
     for row in rows {
-        let content = view(conflict, now, row)?;
-        if content != View::Absent || row.object.is_empty() {
-            records.push(record_of(conflict, representation, row, &content)?);
-        }
+        records.extend(record_of(conflict, representation, now, row)?);
     }
     Ok(records)
 }
@@ -157,33 +154,33 @@ pub(super) fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Ve
     pieces
 }
 
+/// Returns the JSON of a row; `None` if its object shows nothing. A row that came without its object has only its key.
 pub(super) fn record_of(
     conflict: Conflict,
     representation: Representation,
+    now: WallTime,
     row: &Row,
-    view: &View,
-) -> Result<String, Problem> {
-    let object = (conflict == Conflict::Refuse).then(|| Object::decode_shared(&row.object).ok()).flatten();
-    let versioning = object.as_ref().map(Versioning::of).unwrap_or_default();
+) -> Result<Option<String>, Problem> {
+    let object = (!row.object.is_empty()).then(|| Object::decode_shared(&row.object));
+    let object = object.transpose().map_err(Problem::damaged)?;
+    let view = object.as_ref().map_or(View::Absent, |object| object.view(conflict, now));
+    if view == View::Absent && object.is_some() {
+        return Ok(None);
+    }
+
+    let versioning = object.as_ref().filter(|_| conflict == Conflict::Refuse).map(Versioning::of).unwrap_or_default();
     let (collection, key, context) = (&row.collection, &row.key, row.context.as_ref().map(ToString::to_string));
     let text = match representation {
         Representation::Record => {
-            serde_json::to_string(&Whole::new(collection, key, view, context).versioned(versioning))
+            serde_json::to_string(&Whole::new(collection, key, &view, context).versioned(versioning))
         }
         Representation::Document => {
-            serde_json::to_string(&DocumentRow::new(collection, key, view, context).versioned(versioning))
+            let lifetime = object.and_then(|object| object.document_lifetime(conflict, now));
+            let document = DocumentRow::new(collection, key, &view, context).expiring(&view, lifetime);
+            serde_json::to_string(&document.versioned(versioning))
         }
     };
-    text.map_err(Problem::damaged)
-}
-
-/// Returns the visible content of a row; `Absent` for a row that came without its object.
-pub(super) fn view(conflict: Conflict, now: WallTime, row: &Row) -> Result<View, Problem> {
-    if row.object.is_empty() {
-        return Ok(View::Absent);
-    }
-    let object = Object::decode_shared(&row.object).map_err(Problem::damaged)?;
-    Ok(object.view(conflict, now))
+    text.map(Some).map_err(Problem::damaged)
 }
 
 /// Rows of a page, if the request sets no limit.

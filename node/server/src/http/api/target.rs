@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
+use shoal_client::lifetime::check_within;
 use shoal_client::nested::observes;
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
@@ -17,10 +18,11 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{Footprint, Object, Operation, View};
+use shoal_protocol::time::WallTime;
 
 use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
-use super::documents::DocumentWrite;
+use super::documents::{DocumentWrite, keep_lifetime};
 use super::parameters::{QuorumParameter, ReadParameters, Representation, WriteParameters};
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
@@ -49,6 +51,8 @@ pub(super) struct SentWrite {
     pub(super) terms: Terms,
     pub(super) seen: SeenContext,
     pub(super) numbered: Option<WriteNumber>,
+    /// The `lifetime` of the row that the client has read.
+    pub(super) lifetime: Option<Box<RawValue>>,
 }
 
 /// A write that was made.
@@ -111,7 +115,9 @@ impl AddressedObject {
                         to_raw_value(&Whole::new(collection, key, &view, shown).versioned(versioning).weak(weak))
                     }
                     Representation::Document => {
-                        to_raw_value(&DocumentRow::new(collection, key, &view, shown).versioned(versioning).weak(weak))
+                        let row = DocumentRow::new(collection, key, &view, shown);
+                        let row = row.expiring(&view, object.document_lifetime(conflict, now));
+                        to_raw_value(&row.versioned(versioning).weak(weak))
                     }
                 };
                 text.map_err(Problem::damaged)
@@ -128,7 +134,7 @@ impl AddressedObject {
         writing: &WriteParameters,
         sent: SentWrite,
     ) -> Result<MadeWrite, Problem> {
-        let SentWrite { mut change, terms, mut seen, numbered } = sent;
+        let SentWrite { mut change, terms, mut seen, numbered, lifetime: kept } = sent;
         if writing.r#as == Representation::Document {
             if let RequestedChange::Operation(Operation::Replace { value }) = change {
                 change = RequestedChange::Document(DocumentWrite::Whole(value));
@@ -139,33 +145,58 @@ impl AddressedObject {
 
         if !self.info.spec.is_consistent() {
             let (operation, _memory) = change.merging(caller, terms).await?;
-            let operation = seen.settle(operation, self.info.spec.conflict)?;
+            let mut operation = seen.settle(operation, self.info.spec.conflict)?;
+            if let Some(expiry) = writing.expiry(caller.now())? {
+                Box::pin(self.check_expiry(caller, writing, &operation, expiry)).await?;
+                operation.expire_by_default(Some(expiry));
+            }
+            if let Some(kept) = kept {
+                operation = caller.beside(kept.get().len(), move || keep_lifetime(&kept, operation)).await??;
+            }
             return self
                 .merge(caller, writing, RequestedWrite { operation, seen: seen.into(), numbered })
                 .await
                 .map(MadeWrite::Merged);
         }
 
-        if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
+        if numbered.is_some() || kept.is_some() || matches!(seen, SeenContext::This(_)) {
             return Err(Problem::request(
-                "a consistent keyspace takes a version and an idempotency key, not a context or a session",
+                "a consistent keyspace takes a version and an idempotency key, not a context or a session, and has no lifetimes",
             ));
         }
         self.decide(caller, writing, change, terms).await.map(MadeWrite::Decided)
+    }
+
+    /// Checks that the values of a write can live until `expiry`. A failed read does not turn the write away.
+    async fn check_expiry(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        operation: &Operation,
+        expiry: WallTime,
+    ) -> Result<(), Problem> {
+        let (conflict, now) = (self.info.spec.conflict, caller.now());
+        if operation.value().is_none() {
+            return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
+        } else if !operation.needs_document(conflict) {
+            return Ok(());
+        }
+
+        let reading = ReadParameters { timeout_ms: writing.timeout_ms, ..ReadParameters::default() };
+        let Ok(Got { object, .. }) = self.get(caller, &reading, None, Footprint::of(operation)).await else {
+            return Ok(());
+        };
+        let object_bytes = object.len();
+        let document = move || Object::decode_shared(&object).ok()?.document_lifetime(conflict, now);
+        Ok(check_within(caller.beside(object_bytes, document).await?, expiry)?)
     }
 
     async fn merge(
         &self,
         caller: &HttpCaller,
         writing: &WriteParameters,
-        mut change: RequestedWrite,
+        change: RequestedWrite,
     ) -> Result<client::Written, Problem> {
-        let expiry = writing.expiry(caller.now())?;
-        if expiry.is_some() && change.operation.value().is_none() {
-            return Err(Problem::request("expires_in, expires_at: only the value of a register can expire"));
-        }
-        change.operation.expire_by_default(expiry);
-
         if let Some(numbered) = change.numbered {
             return self.write_numbered(&caller.in_session(numbered.session), writing, change, numbered).await;
         }

@@ -113,6 +113,23 @@ fn json_text_and_bytes_are_returned_unchanged() {
 }
 
 #[test]
+fn a_document_keeps_its_lifetime_on_request_and_no_patch_prolongs_it() {
+    let dev = Dev::start();
+    let lifetime = || json_of(&dev.run(&["find", "docs/visits", "--json"]).ok())["lifetime"].clone();
+    dev.run(&["put", "docs/visits/a", r#"{"a":1}"#, "--document", "--expires-in", "9000"]).ok();
+    dev.run(&["patch", "docs/visits/a", r#"{"b":1}"#, "--expires-in", "20000"]).fails("bad_request", 2);
+    dev.run(&["patch", "docs/visits/a", r#"{"b":1}"#, "--expires-in", "3000"]).ok();
+    let first = lifetime();
+    assert!(first["fields"]["b"]["expires_at"].as_u64() < first["expires_at"].as_u64(), "{first}");
+
+    dev.run(&["put", "docs/visits/a", r#"{"a":2,"b":2}"#, "--document", "--keep-expiry"]).ok();
+    dev.run(&["patch", "docs/visits/a", r#"{"b":3,"c":3}"#, "--keep-expiry"]).ok();
+    assert_eq!(lifetime(), first);
+    dev.run(&["put", "docs/visits/a", r#"{"a":4}"#, "--document"]).ok();
+    assert!(lifetime().is_null());
+}
+
+#[test]
 fn successive_commands_share_one_session() {
     let dev = Dev::start();
     for _ in 0..3 {

@@ -1,0 +1,90 @@
+// The client drops and changes nothing without an error: values, lifetimes, and the writes that wait when it closes.
+
+import assert from 'node:assert/strict';
+import { after, test } from 'node:test';
+import { runInNewContext } from 'node:vm';
+import { addToSet, open } from 'shoal-client';
+import { versioned } from 'shoal-client/consistent';
+import { dial } from '../src/link.js';
+import { Cluster } from './cluster.mjs';
+
+const cluster = await Cluster.start();
+const connect = () => open({ nodes: cluster.url(0) });
+const db = connect();
+after(() => (db.close({ force: true }), cluster.stop()));
+
+test('what is not plain JSON is refused at any depth', async () => {
+  const [documents, keys, key] = [db.documents('docs/json'), db.collection('app/json'), versioned(db, 'core/json/a')];
+  const cycle = {};
+  cycle.cycle = cycle;
+  const objects = [new Blob(['a']), new Date(), new Map(), new Set(), new ArrayBuffer(1), /a/, new Error(), new (class {})(), cycle];
+  for (const wrong of [...objects, NaN, -Infinity, 10n ** 300n, () => {}, Symbol(), { [Symbol()]: 1 }, [undefined], Array(1), [Uint8Array.of(1)]]) {
+    for (const value of [wrong, { a: wrong }, { a: [{ b: wrong }] }]) {
+      for (const write of [() => documents.insert({ value }), () => documents.update('a', { value }), () => keys.register('a').put(value)]) {
+        assert.throws(write, { code: 'bad_request' });
+      }
+      for (const write of [() => key.put(value), () => key.patch({ value })]) await assert.rejects(write, { code: 'value' });
+    }
+  }
+
+  const half = '\ud83d';
+  const names = [() => db.documents(`docs/${half}`), () => keys.flag(half), () => keys.map('a').flag(1), () => addToSet(half)];
+  for (const write of [...names, () => documents.insert({ [half]: 1 }), () => documents.update('a', { id: 'b' })]) {
+    assert.throws(write, { code: 'bad_request' });
+  }
+
+  const plain = { id: 'a', toJSON: 1, entries: [2n ** 70n, 1e21, null, false, half] };
+  await documents.insert({ ...plain, bare: Object.create(null), foreign: runInNewContext('({ a: [{}] })') }).acked;
+  assert.deepEqual(await documents.get('a'), { ...plain, bare: {}, foreign: { a: [{}] } });
+});
+
+test('a replica in memory sends its writes before it closes', async () => {
+  for (const isAwaited of [true, false]) {
+    const script = connect();
+    const writes = Array.from({ length: 50 }, () => script.documents(`docs/closing:${isAwaited}`).insert({}));
+    if (isAwaited) await Promise.all(writes);
+    await script.close();
+    assert.equal(await cluster.run(['count', `docs/closing:${isAwaited}`]), '50');
+  }
+});
+
+test('closing fails if nodes have refused a write, unless its caller knows that', async () => {
+  for (const wait of ['nothing', 'synced', 'acked']) {
+    const script = connect();
+    const write = script.documents('docs/refused', { keep: false }).update('absent', { a: 1 });
+    await write;
+    if (wait === 'synced') await script.synced();
+    if (wait === 'acked') await assert.rejects(write.acked);
+    assert.equal(await script.close().catch(({ code }) => code), wait === 'acked' ? undefined : 'pending', wait);
+  }
+});
+
+test('an update keeps the lifetime of each field', async () => {
+  await cluster.run(['put', 'app/visits/a', '{"user":"ada"}', '--document', '--expires-in', '9000']);
+  await cluster.run(['patch', 'app/visits/a', '{"code":"a"}', '--expires-in', '3000']);
+  const visits = await db.documents('app/visits').loaded();
+  const ends = async (...names) => {
+    const { value } = JSON.parse(await cluster.run(['get', 'app/visits/a', '--json']));
+    return names.map((name) => value[name].values[0].expires_at);
+  };
+  const before = await ends('user', 'code', 'user');
+  visits.update('a', { user: 'ben', code: 'b' });
+  await visits.update('a', { code: 'c', added: true }).acked;
+  assert.deepEqual(await ends('user', 'code', 'added'), before);
+});
+
+test('a node without an address is not dialled', async () => {
+  const nodes = [{ name: 'n1', websocket: [], webtransport: [] }];
+  await assert.rejects(dial({ nodes }, { webSocket: class { constructor(url) { assert.fail(`dialled ${url}`); } } }), { code: 'offline' });
+});
+
+test('closing fails if no node takes the writes', async (t) => {
+  const script = open({ nodes: 'http://127.0.0.1:1' });
+  await script.documents('docs/offline').insert({});
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const closing = script.close();
+  t.mock.timers.runAll();
+  t.mock.timers.reset();
+  await assert.rejects(closing, { code: 'pending' });
+  assert.equal(script.status.state, 'closed');
+});
