@@ -277,6 +277,35 @@ class Blocking(unittest.TestCase):
         self.shoal.update(self.key, sum)
         self.assertIsNone(self.shoal.get(self.key).expires_at)
 
+    def test_a_put_after_a_read_keeps_the_lifetime_and_a_plain_put_sets_a_new_one(self) -> None:
+        for key, value in itertools.product((self.key, "brief/kept/key"), (1, b"1")):
+            self.shoal.put(key, value, expires_in=3000)
+            self.shoal.put(key, value, after=(seen := self.shoal.get(key)))
+            self.assertEqual(self.shoal.get(key).expires_at, seen.expires_at)
+            self.shoal.put(key, value)
+            self.assertNotEqual(self.shoal.get(key).expires_at, seen.expires_at)
+
+    def test_a_document_keeps_the_lifetime_of_each_field_after_a_read(self) -> None:
+        def read() -> Any:
+            return self.shoal.get_document(key)
+
+        for key in (self.key, "docs/kept/key"):
+            self.shoal.put_document(key, {"user": "ada"}, expires_in=6000)
+            self.shoal.patch(key, {"login": {"code": "a"}}, expires_in=3000)
+            first = read()
+            self.assertLess(first.lifetime["fields"]["login"]["fields"]["code"]["expires_at"], first.expires_at * 1000)
+            self.shoal.put_document(key, {**first.value, "pages": 1}, after=first)
+            self.shoal.patch(key, {"login": {"code": Operation.put("b")}, "new": True}, after=read())
+            self.shoal.apply_many([(key, Operation.put("c").after(self.shoal.get(key)).at("login", "code"))])
+            self.assertEqual((read().value["login"], read().lifetime), ({"code": "c"}, first.lifetime))
+            self.shoal.put_document(key, first.value, after=read(), expires_in=9000)
+            self.assertGreater(read().expires_at, first.expires_at)
+
+        with self.failing("bad_request"):
+            self.shoal.patch(key, {"user": "ben"}, expires_in=20000)
+        self.shoal.put_document(key, first.value)
+        self.assertIsNone(read().lifetime)
+
     def test_a_hanging_node_gets_no_write_that_cannot_be_repeated(self) -> None:
         swallowed = []
 

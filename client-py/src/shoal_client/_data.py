@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
+import re
+import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -18,6 +20,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Element = str | int | bytes
 Json = dict[str, Any]
+
+#: Begins a text that stands for a number while `json` handles it. It is random, so no value can imitate it.
+_MARK = secrets.token_hex(16)
 
 
 @dataclass(frozen=True, init=False)
@@ -95,7 +100,7 @@ class Operation:
         return Operation({**self.document, "path": [*self.document.get("path", []), field, *inner]})
 
     def after(self, read: Entry | Document) -> Operation:
-        """Returns the operation that replaces or removes only what `read` has seen.
+        """Returns the operation that replaces or removes only what `read` has seen, and keeps its lifetime.
 
         It raises `counter_changed` if it would remove a counter that may have changed since; read again, or subtract. In an expiring
         keyspace, a delete also hides the values that were written before it.
@@ -103,7 +108,20 @@ class Operation:
         # To a node, a removal with the context `none` means all content.
         if read.context == "none" and "put" not in self.document:
             raise ShoalError("context_required", "the read has found nothing, so there is nothing to remove")
-        return Operation({**self.document, "context": read.context})
+        lifetime = read.lifetime if self.document.keys() & {"put", "patch", "document"} else None
+        return Operation({**self.document, "context": read.context, **({"lifetime": lifetime} if lifetime else {})})
+
+    def _members(self) -> Json:
+        """Returns what is sent. Of a large map, that has only the lifetimes of the written fields."""
+        lifetime, names = self.document.get("lifetime", {}), self.document.get("path")
+        if "fields" not in lifetime:
+            return self.document
+        if isinstance(written := self.document.get("patch", self.document.get("document")), dict):
+            names = written
+        elif "patch" in self.document:
+            names = [part["path"][0] for part in self.document["patch"]]
+        fields = {name: lifetime["fields"][name] for name in names or () if name in lifetime["fields"]}
+        return {**self.document, "lifetime": {**lifetime, "fields": fields}}
 
 
 @dataclass(frozen=True)
@@ -154,6 +172,14 @@ class Content:
         """When the last value of a register expires, in seconds since 1970; `None` if one never does, and for other content."""
         ends = [value.get("expires_at") for document in self.documents for value in document.get("values", [{}])]
         return max(ends) / 1000 if ends and all(ends) else None
+
+    @property
+    def lifetime(self) -> Json | None:
+        """The expiries of all values, as in a `Document`."""
+        names = self.documents[0]["value"] if [one["type"] for one in self.documents] == ["map"] else ()
+        if fields := {name: lifetime for name in names if (lifetime := self.at(name).lifetime)}:
+            return {"expires_at": None, "fields": fields}
+        return None if self.expires_at is None else {"expires_at": round(self.expires_at * 1000)}
 
     def at(self, *fields: str) -> Content:
         """Returns the content of a map field. Raises `wrong_type` if the path leads through another type."""
@@ -276,9 +302,22 @@ def each(documents: object, read: Callable[[Json], T]) -> list[T]:
 def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        text = json.dumps(_checked(value), ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return re.sub(f'"{_MARK}(.+?)"', r"\1", text).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise ShoalError("value", f"the value is not JSON: {error}") from error
+
+
+def _checked(value: Any) -> Any:
+    """Refuses the keys that `json` would turn into texts, and marks the numbers that it would round."""
+    if isinstance(value, dict):
+        for name in value:
+            if not isinstance(name, str):
+                raise TypeError(f"the key {name!r} is not a str")
+        return dict(zip(value, map(_checked, value.values())))
+    if isinstance(value, (list, tuple)):
+        return list(map(_checked, value))
+    return _MARK + value.digits if isinstance(value, _Rounded) else value
 
 
 def _encode_name(name: Element) -> Any:
@@ -292,7 +331,23 @@ def decode_name(name: Any) -> Any:
 
 def decode_json(text: str | bytes) -> Any:
     """Parses a response that contains values. An integer that is too large for Python's `int` becomes a `Decimal`."""
-    return json.loads(text, parse_int=_integer)
+    return json.loads(text, parse_int=_integer, parse_float=_fraction)
+
+
+class _Rounded(float):
+    """A number that was read with more digits than a `float` has. It is written back with all of them."""
+
+    digits: str
+
+
+def _fraction(digits: str) -> float:
+    number = float(digits)
+    # A float keeps 15 digits.
+    if len(digits) <= 16 and "e" not in digits.lower() or repr(number) == digits:
+        return number
+    rounded = _Rounded(number)
+    rounded.digits = digits
+    return rounded
 
 
 def _integer(digits: str) -> int | Decimal:

@@ -24,12 +24,21 @@ class Document:
     #: The same as in an `Entry`.
     context: str = field(repr=False)
     version: int | None
+    #: When it and its fields expire, in the form of the JSON API; `None` if nothing does. A write `after` this read keeps it.
+    lifetime: Json | None = field(default=None, repr=False)
+
+    @property
+    def expires_at(self) -> float | None:
+        """When the document expires, in seconds since 1970; `None` for never."""
+        end = (self.lifetime or {}).get("expires_at")
+        return None if end is None else end / 1000
 
     @staticmethod
     def of(row: Json) -> Document:
         """Reads a row."""
         collection, key = decode_name(row.get("collection")), decode_name(row["key"])
-        return Document(collection, key, row["value"], row.get("conflicts", {}), row.get("context", "none"), row.get("version"))
+        conflicts, context = row.get("conflicts", {}), row.get("context", "none")
+        return Document(collection, key, row["value"], conflicts, context, row.get("version"), row.get("lifetime"))
 
 
 @dataclass(frozen=True)

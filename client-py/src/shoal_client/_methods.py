@@ -29,7 +29,10 @@ CLEAR_KEYS_MAX = 500
 
 
 class Methods(Queries):
-    """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds."""
+    """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds.
+
+    A write gets the lifetime that it names by `expires_in` or `expires_at`, or else that of the read `after`, or else the keyspace's `ttl`.
+    """
 
     _awaits = False
 
@@ -45,14 +48,22 @@ class Methods(Queries):
 
     @method
     def put_document(
-        self, address: Address | str, value: Json, *, after: Document | None = None, w: int | None = None, fence: int | None = None
+        self,
+        address: Address | str,
+        value: Json,
+        *,
+        after: Document | None = None,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
+        w: int | None = None,
+        fence: int | None = None,
     ) -> Call[Written]:
         """Writes a whole document of up to 256 fields. It replaces what the read `after` has seen, or else the present content.
 
         Later patches can add to its integers and lists. With `after`, it raises `counter_changed` if a counter may have changed since.
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        return self._change(address, Operation({"document": value}), after, w, fence)
+        return self._change(address, Operation({"document": value}), after, {**_expiry(expires_in, expires_at), "w": w}, fence)
 
     @method
     def patch(
@@ -62,6 +73,8 @@ class Methods(Queries):
         *,
         where: Json | None = None,
         after: Document | None = None,
+        expires_in: int | None = None,
+        expires_at: float | None = None,
         w: int | None = None,
         fence: int | None = None,
     ) -> Call[Written]:
@@ -75,7 +88,8 @@ class Methods(Queries):
         which raises `unmatched` or `absent`.
         """
         condition = {} if where is None else {"where": where}
-        return self._change(address, Operation({"patch": encode_patch(changes), **condition}), after, w, fence)
+        operation = Operation({"patch": encode_patch(changes), **condition})
+        return self._change(address, operation, after, {**_expiry(expires_in, expires_at), "w": w}, fence)
 
     @method
     def get(self, address: Address | str, *, r: int | None = None) -> Call[Entry]:
@@ -97,8 +111,6 @@ class Methods(Queries):
     ) -> Call[Written]:
         """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value.
 
-        The value gets a new lifetime: `expires_in`, `expires_at` as an entry shows it, or else the keyspace's `ttl`.
-
         In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
         lock's `fence`, it raises `fenced` if the key was written with a greater one.
         """
@@ -107,6 +119,8 @@ class Methods(Queries):
         seen = Entry([])
         if conflict != "refuse":
             seen = after or ((yield from self._read(address, deadline)) if conflict == "siblings" else seen)
+        if after and expires_in is None and expires_at is None:
+            expires_at = after.expires_at
         request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w})
         return (yield from self._cluster.write(_with_terms(request, after if conflict == "refuse" else None, fence), deadline))
 
@@ -123,7 +137,8 @@ class Methods(Queries):
             seen = yield from self._read(address, deadline)
             replaced = Entry([]) if is_consistent else seen
             expiry = _expiry(expires_in, seen.expires_at if expires_in is None else None)
-            request = _put(address, merge(seen.siblings), replaced, "application/octet-stream", expiry)
+            types = [value["content_type"] for one in seen.documents for value in one.get("values", []) if "content_type" in value]
+            request = _put(address, merge(seen.siblings), replaced, types[-1] if types else "application/octet-stream", expiry)
             try:
                 return (yield from self._cluster.write(_with_terms(request, seen if is_consistent else None), deadline))
             except ShoalError as error:
@@ -137,7 +152,7 @@ class Methods(Queries):
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        return self._change(address, Operation.delete(), after, None, fence)
+        return self._change(address, Operation.delete(), after, {}, fence)
 
     @method
     def create(self, address: Address | str, value: Any) -> Call[int]:
@@ -194,7 +209,7 @@ class Methods(Queries):
 
         They have no session, so the request is not repeated once it may be stored.
         """
-        items = [{"at": Address.path_of(address), **operation.document} for address, operation in operations]
+        items = [{"at": Address.path_of(address), **operation._members()} for address, operation in operations]
         deadline = self._cluster.deadline()
         results = yield from self._batch(items, "counts_again", _written)
         for at, result in enumerate(results):
@@ -279,13 +294,13 @@ class Methods(Queries):
         return deadline
 
     def _change(
-        self, address: Address | str, operation: Operation, after: Entry | Document | None, w: int | None, fence: int | None
+        self, address: Address | str, operation: Operation, after: Entry | Document | None, parameters: Json, fence: int | None
     ) -> Call[Written]:
         """Applies an operation after a read: with its context, or in a consistent keyspace with its version."""
         deadline = yield from self._wait_for_key(address)
         if after and (yield from self._conflict_at(address, deadline)) != "refuse":
             operation, after = operation.after(after), None
-        return (yield from self._cluster.write(_with_terms(_post(address, operation, {"w": w}), after, fence), deadline))
+        return (yield from self._cluster.write(_with_terms(_post(address, operation, parameters), after, fence), deadline))
 
     def _conflict_at(self, address: Address | str, deadline: float) -> Call[str]:
         return str((yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"])
@@ -325,7 +340,7 @@ def _expiry(expires_in: int | None, expires_at: float | None) -> Json:
 
 
 def _post(address: Address | str, operation: Operation, parameters: Json) -> Request:
-    return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation.document))
+    return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation._members()))
 
 
 def _with_terms(request: Request, unchanged: Entry | Document | None, fence: int | None = None) -> Request:
@@ -338,6 +353,6 @@ def _with_terms(request: Request, unchanged: Entry | Document | None, fence: int
 
 def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Json) -> Request:
     if not isinstance(value, (bytes, bytearray, memoryview)):
-        return _post(address, Operation.put(value).after(seen), parameters)
+        return _post(address, Operation({"put": value, "context": seen.context}), parameters)
     headers = {"Content-Type": content_type, "Shoal-Context": seen.context}
     return Request("PUT", f"data/{Address.path_of(address)}", parameters, headers, bytes(value))
