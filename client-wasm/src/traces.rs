@@ -22,17 +22,21 @@ pub fn group(number: u64) -> u128 {
     seeds.fold(0, |sum: u128, seed| sum.wrapping_add(history(seed).0))
 }
 
-/// Returns a random object with conflicts, bases and expiries, and its view at the time 2 as JSON.
+/// Returns a random object with conflicts, edits and expiries, and its view at `SAMPLE_TIME` as JSON.
 #[must_use]
 pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
-    let object = merged(seed, &|below| {
-        let bytes = SAMPLE_VALUES[below(SAMPLE_VALUES.len() as u64) as usize];
+    // With few fields and values, edits often meet their bases.
+    let fields_count = 1 + seed % 5;
+    let values_count = if seed % 7 < 4 { SAMPLE_BASES_COUNT } else { SAMPLE_VALUES.len() as u64 };
+    let mut object = merged(seed, &|below| {
+        let bytes = SAMPLE_VALUES[below(values_count) as usize];
         let content_type = if below(9) == 0 { ContentType::new("a/b").unwrap_or_default() } else { ContentType::Json };
-        let expires_at = Some(WallTime(below(12))).filter(|at| at.0 < 5);
+        let expires_at = Some(WallTime(below(20))).filter(|at| at.0 < SAMPLE_TIME.0 + 3);
         let value = Value { content_type, bytes: bytes.into(), expires_at };
         let number = below(u64::MAX) as i64 >> (8 * below(8));
-        let field = ["", "a", "b", "__proto__", "é"][below(5) as usize].to_owned();
-        let inner = match below(9) {
+        let field = ["a", "", "b", "__proto__", "é"][below(fields_count) as usize].to_owned();
+        let element = Element::Int(below(4) as i64);
+        let inner = match below(15) {
             0 => return operation(below, 0),
             1 => {
                 let whole = Patch::whole(vec![(vec![field], Operation::Put { value })]);
@@ -43,11 +47,17 @@ pub fn sample(seed: u64, conflict: Conflict) -> (Object, String) {
             2 => operation(below, 1),
             3 | 4 => Operation::CounterAdd { by: number },
             5 => Operation::SetAdd { element: Element::Int(number) },
+            6 | 7 => Operation::SetAdd { element },
+            8 | 9 => Operation::SetRemove { element },
+            10 => Operation::AddSibling { value },
             _ => Operation::Put { value },
         };
         Operation::MapUpdate { field, operation: Box::new(inner) }
     });
-    let view = json(&object.view(conflict, WallTime(2)));
+    if seed % 11 < 4 {
+        object.expire(conflict, SAMPLE_TIME);
+    }
+    let view = json(&object.view(conflict, SAMPLE_TIME));
     (object, format!("[{view}]"))
 }
 
@@ -103,7 +113,8 @@ fn merged(seed: u64, operation: &dyn Fn(Below<'_>) -> Operation) -> Object {
         let actor = Actor::session(20_000, writer as u64 + 1);
         let own = operation.counter_path().map(|path| own_total(object, actor, &path));
         let total = own.zip(operation.counter_by()).and_then(|(own, by)| own.plus(by));
-        let hlc = Hlc(object.hlc_max().0 + 1 + below(3));
+        // Up to a millisecond passes, so edits are dated on both sides of expiries.
+        let hlc = Hlc(object.hlc_max().0 + 1 + (below(3) << 15));
         let mint = Mint { dot: Dot { actor, n: *last + 1 }, prev: *last, hlc, total };
         if let Ok(delta) = bind(&operation, &mint, object) {
             object.merge_into(&delta);
@@ -145,13 +156,18 @@ fn operation(below: Below<'_>, depth: u8) -> Operation {
 /// Number of histories in a group.
 const GROUP_SEEDS: u64 = 100;
 const STEPS: u32 = 40;
-const SAMPLE_VALUES: [&[u8]; 12] = [
+const SAMPLE_TIME: WallTime = WallTime(8);
+/// This many of the values, the first ones, take edits.
+const SAMPLE_BASES_COUNT: u64 = 6;
+const SAMPLE_VALUES: [&[u8]; 14] = [
     b"7",
     b" -7 ",
-    b"7.0",
     b"9223372036854775807",
-    b"9223372036854775808",
     br#"["e.", 1, 1]"#,
+    b"[2,1,0]",
+    b"[2, 0]",
+    b"7.0",
+    b"9223372036854775808",
     b"[1e1]",
     br#"["\ud83d"]"#,
     b"[]",

@@ -5,7 +5,9 @@
 
 import { ShoalError } from './errors.js';
 import { DEPTH_MAX, checkJson, isFields, isText, stringify } from './json.js';
+import { editedAs } from './object.js';
 import { Observable } from './observable.js';
+import { inOrder } from './terms.js';
 import { at, pick } from './views.js';
 
 export class Handle extends Observable {
@@ -103,8 +105,12 @@ export class Handle extends Observable {
     return this.#seen.live;
   }
 
-  #pick(reading) {
-    return pick(reading.view, this.#path, this.#type.name) ?? null;
+  // In a field, a written integer reads as a counter, and a written array as a set.
+  #pick({ view }) {
+    const { name } = this.#type;
+    const written = (this.#path.length > 0 && pick(view, this.#path, 'register')) || [];
+    const base = written.filter((one) => editedAs(one) === name).at(-1);
+    return pick(view, this.#path, name) ?? (Array.isArray(base) ? inOrder([...base]) : base) ?? null;
   }
 }
 

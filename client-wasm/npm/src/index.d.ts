@@ -503,9 +503,9 @@ export interface Change {
 
 /** Adds a whole number (default: 1) to a field that is an integer or missing. Concurrent additions all count. */
 export function add(by?: number | bigint): Change;
-/** Adds elements to a field that is an array of texts and integers, or missing. It then shows sorted, without duplicates. */
+/** Appends the elements that an array of texts and integers lacks. The array keeps its order. A missing field becomes a sorted set. */
 export function addToSet(...elements: (string | number | bigint)[]): Change;
-/** Removes elements from such a field. A concurrent addition wins. */
+/** Removes all copies of these elements from such a field. A concurrent addition wins. */
 export function removeFromSet(...elements: (string | number | bigint)[]): Change;
 
 export interface Register<T = Value> extends Handle<T | null> {
@@ -537,7 +537,9 @@ export interface SetHandle<T extends Element = Element> extends Handle<ReadonlyS
 
 export interface MapHandle extends Handle<{ readonly [field: string]: unknown }> {
   register<T extends Value | Storable<T> = Value>(field: string): Register<T>;
+  /** Also reads and edits a written integer. */
   counter(field: string): Counter;
+  /** Also reads and edits a written array of texts and integers. `register` shows it in its order. */
   set<T extends Element = Element>(field: string): SetHandle<T>;
   flag(field: string): Flag;
   map(field: string): MapHandle;

@@ -1,11 +1,12 @@
 // Reads the view of an object from its canonical bytes (docs/formats/object.md). A query reads only its own fields.
 //
 // Shape: a *view* lists the live content by type, each as `{ type, value }`: usually one type, several after
-// concurrent writes of different types.
+// concurrent writes of different types. The readers of one body share a *place*, in which they note its values and edits.
+// Dates are read only where they can decide something.
 // Invariant: views are those of `protocol/src/object/projection.rs`. `test/object.test.mjs` compares them.
 
-import { LONG_NUMBER, compareBytes, isText, number, parse, parseExact, textOf } from './json.js';
-import { exactValues, inOrder } from './terms.js';
+import { LONG_NUMBER, binary, compareBytes, isText, number, parse, parseExact, stringify, textOf } from './json.js';
+import { exactValues, order } from './terms.js';
 
 // The numbers of `Conflict`.
 const LWW = 1;
@@ -21,8 +22,8 @@ const WIDTHS = [0, 0, 0, 0, 1, 2, 4, 0, 0, 0, 0, 0, 1, 2, 4, 8, 1, 2, 4, 8, 0, 0
 // The media types of the values that are bytes.
 export const contentTypes = new WeakMap();
 
-// The state of the current call of `project`. `entries` are the shown ones of the last register.
-let bytes, at, conflict, time, ends, entries, marker;
+// The state of the current call of `project`.
+let bytes, at, conflict, time, ends, marker;
 
 // Returns the `view` of the object at `offset`, and the time at which the first value in it `ends`. `rules` has the
 // keyspace's `conflict` and the `time`. With `fields` (sorted binary strings), other top-level fields may be left out.
@@ -33,7 +34,7 @@ export function project(input, offset, rules, fields) {
   marker = undefined;
   try {
     bodyOffset(input, offset);
-    const view = body(true, fields);
+    const view = body(placeOf(false, true), fields);
     // Content in another field makes the key exist, too.
     return fields && view.length === 0 ? project(input, offset, rules) : { view, ends };
   } catch {
@@ -49,94 +50,127 @@ export function bodyOffset(input, offset) {
   return at;
 }
 
-function body(isTop, fields, isMarker) {
-  const view = [];
-  let base;
-  for (let count = next(); count > 0; count--) {
+// `date` is that of the latest write that shows. Edits before the `cutoff` have expired.
+const placeOf = (isDated, isTop = false, isMarker = false) => ({ isDated, isTop, isMarker, date: 0, cutoff: 0, entries: null });
+
+function body(place, fields) {
+  const count = next();
+  const dates = count > 1 && {};
+  let view = [];
+  place.isDated ||= count > 1;
+  for (let left = count; left > 0; left--) {
     const type = TYPES[next() - 1];
-    const one = { type, value: VALUES[type](isTop, fields, isMarker), expiresAt: undefined };
+    const one = { type, value: VALUES[type](place, fields), expiresAt: undefined };
+    if (dates) [dates[type], place.date] = [place.date, 0];
     if (one.value === undefined) continue;
-    if (isTop && type === 'map') one.expiresAt = marker?.expiresAt;
+    if (place.isTop && type === 'map') one.expiresAt = marker?.expiresAt;
     if (type === 'register') {
-      const last = entries.reduce((last, { expiry }) => Math.max(last, expiry), 0);
+      const last = place.entries.reduce((last, { expiry }) => Math.max(last, expiry), 0);
       if (last < Infinity) one.expiresAt = last;
-      if (entries.length === 1 && !isTop) base = entries[0];
-    } else if (base && addBase(one, view[0].value[0], base)) {
-      view.shift();
-      base = null;
     }
     view.push(one);
   }
-  return view;
+  if (!dates) return view;
+
+  for (const date of Object.values(dates)) note(place, date);
+  if (!place.isTop && place.entries?.[0]) view = edited(view, place);
+  return place.isTop && !place.hasFields ? view : view.sort((a, b) => Number(BigInt(dates[a.type]) - BigInt(dates[b.type])));
+}
+
+function note(place, date) {
+  if (date > place.date) place.date = date;
 }
 
 // By type, in the order of their tags: reads a store, and returns its live content or nothing.
 const VALUES = {
-  register(isTop, fields, isMarker) {
+  register(place) {
     const count = next();
     let all = [];
-    while (all.length < count) all.push(entry(count > 1));
-    // Entries are in the order of their dots, which decide between equal dates.
-    if (count > 1 && (conflict === LWW || conflict === DELETE_WINS)) all = [all.reduce((winner, one) => (one.date >= winner.date ? one : winner))];
-    entries = [];
+    while (all.length < count) all.push(entry(count > 1 || place.isDated));
+    if (count > 1) {
+      // Entries are in the order of their dots, which decide between equal dates.
+      const isLww = conflict === LWW || conflict === DELETE_WINS;
+      if (isLww || !place.isTop) all.sort((a, b) => order(a.date, b.date));
+      if (isLww) all = all.slice(-1);
+    }
+    const shown = [];
     for (const one of all) {
-      if (one.expiry <= time || entries.some((other) => isSame(one, other))) continue;
-      entries.push(one);
+      if (one.expiry <= time) continue;
+      shown.push(one);
+      note(place, one.date);
       ends = Math.min(ends, one.expiry);
     }
-    if (entries.length > 0) return isMarker ? entries : valuesOf(entries);
+    place.entries = count > 1 ? distinct(shown, place.isTop) : shown;
+    if (shown.length > 0) return place.isMarker ? shown : valuesOf(place.entries);
+    if (!place.isTop) place.cutoff = Math.max(...all.map(expiredAt));
   },
 
-  flag: () => (skip(1), true),
+  flag(place) {
+    for (const dot of datedDots()) note(place, dot >> 128n);
+    return true;
+  },
 
-  set() {
+  set(place) {
     const elements = new Set();
+    place.added = [];
     for (let count = next(); count > 0; count--) {
-      elements.add(isString(bytes[at]) ? text() : isBinary(bytes[at]) ? bytes.slice(span(), at) : number(integer()));
-      skip(1);
+      const element = isString(bytes[at]) ? text() : isBinary(bytes[at]) ? bytes.slice(span(), at) : number(integer());
+      if (place.entries) {
+        const dots = datedDots();
+        if (dots.at(-1) >> 144n < place.cutoff) continue;
+        place.added.push([dots[0], element]);
+      } else skip(1);
+      elements.add(element);
     }
-    return elements;
+    if (elements.size > 0) return elements;
   },
 
-  counter() {
-    next();
-    skip(2);
+  counter(place) {
     let sum;
-    for (let count = next(); count > 0; count -= 5) {
+    for (let count = next(); count > 0; count -= 6) {
       next();
       const [added, subtracted, addedReset, subtractedReset] = [integer(), integer(), integer(), integer()];
+      if (place.cutoff ? integer() >> 16n < place.cutoff : skip(1)) continue;
       if (added > addedReset) sum = (sum ?? 0n) + added - addedReset;
       if (subtracted > subtractedReset) sum = (sum ?? 0n) - subtracted + subtractedReset;
     }
-    if (sum !== undefined) return saturated(sum);
+    if (sum !== undefined) return saturated((place.sum = sum));
   },
 
-  map(isTop, fields) {
+  map(place, fields) {
+    const { isTop, isDated } = place;
     const live = {};
     let [shows, wanted] = [false, 0];
     for (let count = next(); count > 0; count--) {
       const start = span();
-      if (isTop && compareBytes(bytes, start, at, MARKER) === 0) {
-        [marker] = body(false, undefined, true);
-        shows ||= marker;
-        continue;
-      }
-      if (fields) {
-        let order;
-        while (wanted < fields.length && (order = compareBytes(bytes, start, at, fields[wanted])) > 0) wanted++;
+      const isMarker = isTop && compareBytes(bytes, start, at, MARKER) === 0;
+      if (fields && !isMarker) {
+        let side;
+        while (wanted < fields.length && (side = compareBytes(bytes, start, at, fields[wanted])) > 0) wanted++;
         if (wanted === fields.length) break;
-        if (order < 0) {
+        if (side < 0) {
           skip(1);
           continue;
         }
       }
       const name = textOf(bytes, start, at);
-      const value = body();
+      const field = placeOf(isDated, false, isMarker);
+      const value = body(field);
       if (value.length === 0) continue;
+      if (isDated) place.hasFields = true;
+      note(place, field.date);
+      if (isMarker) {
+        shows = marker = value[0];
+        continue;
+      }
       name === '__proto__' ? Object.defineProperty(live, name, { value, enumerable: true }) : (live[name] = value);
       shows ||= !isTop || conflict !== DELETE_WINS;
     }
     if (shows) return live;
+  },
+
+  marks(place) {
+    place.removed = VALUES.set({});
   },
 };
 const TYPES = Object.keys(VALUES);
@@ -144,15 +178,31 @@ const TYPES = Object.keys(VALUES);
 function entry(needsDate) {
   next();
   skip(2);
-  const date = needsDate ? integer() : skip(1);
+  const date = needsDate ? integer() : (skip(1), 0);
   const type = isString(bytes[at]) ? text() : CONTENT_TYPES[next()];
   const expiry = bytes[at] === NIL ? (at++, Infinity) : next();
-  return { date, type, expiry, start: span(), end: at };
+  return { date, type, expiry, start: span(), end: at, json: undefined };
 }
 
-const isSame = (a, b) =>
-  a.type === b.type && a.expiry === b.expiry && a.end - a.start === b.end - b.start &&
-  bytes.subarray(a.start, a.end).every((byte, offset) => byte === bytes[b.start + offset]);
+// An emptied value has that time as its bytes.
+const expiredAt = ({ type, expiry, start, end }) =>
+  expiry || (type === '~' && end - start === 8 ? bytes.subarray(start, end).reduce((value, byte) => value * 256 + byte) : 0);
+
+// Returns dots in the order of their dates, each as one number: date, actor and count, with 64 bits each.
+const datedDots = () => Array.from({ length: next() / 3 }, () => (integer() << 64n) | integer() | (integer() << 128n)).sort(order);
+
+// Of equal values, the top level shows the first, and a field the last.
+const distinct = (entries, isTop) =>
+  entries.filter((one, index) => !entries.some((other, at) => (isTop ? at < index : at > index) && isSame(one, other)));
+
+function isSame(a, b) {
+  if (a.type !== b.type || a.expiry !== b.expiry) return false;
+  if (a.json || b.json) return jsonOf(a) === jsonOf(b);
+  return a.end - a.start === b.end - b.start && bytes.subarray(a.start, a.end).every((byte, offset) => byte === bytes[b.start + offset]);
+}
+
+// Only an edited entry has its own `json`.
+const jsonOf = ({ json, start, end }) => json ?? textOf(bytes, start, end);
 
 function valuesOf(entries) {
   let isLong;
@@ -161,25 +211,44 @@ function valuesOf(entries) {
   return values;
 }
 
-function valueOf({ type, start, end }, read) {
+function valueOf(one, read) {
   try {
-    if (type === CONTENT_TYPES[0]) return read(textOf(bytes, start, end));
+    if (one.type === CONTENT_TYPES[0]) return read(jsonOf(one));
   } catch {}
-  const value = bytes.slice(start, end);
-  contentTypes.set(value, type);
+  const value = bytes.slice(one.start, one.end);
+  contentTypes.set(value, one.type);
   return value;
 }
 
-// Lets a counter start from an integer, or a set from an array (`protocol/src/object/base.rs`). Returns whether it did.
-function addBase(one, base, { start, end }) {
-  const isInteger = (value) => (typeof value === 'bigint' || Number.isInteger(value)) && saturated(value) === value;
-  const isElement = (value) => (isText(value) ? !/\p{Cs}/u.test(value) : isInteger(value));
-  const fits = one.type === 'set' ? Array.isArray(base) && base.every(isElement) : one.type === 'counter' && isInteger(base);
-  // `1.0` is not an integer, and nodes look only at the first bytes for the type.
-  if (!fits || end - start > BASE_BYTES_MAX || /^\s{64}|[.e]/i.test(textOf(bytes, start, end).replace(/"([^"\\]|\\.)*"/g, ''))) return false;
-  one.value = one.type === 'set' ? inOrder([...base, ...one.value]) : saturated(BigInt(base) + BigInt(one.value));
-  return true;
+// Applies the edits of a field to each value that is their base (`protocol/src/object/edits.rs`).
+function edited(view, { entries, sum, added, removed }) {
+  const [register] = view;
+  const appended = added?.sort(([a], [b]) => order(a, b)).map(([, element]) => encoded(element)) ?? [];
+  const fits = (value) => (isText(value) ? !/\p{Cs}/u.test(value) : saturated(value) === value);
+  entries.forEach((one, index) => {
+    const base = register.value[index];
+    const type = editedAs(base);
+    if (!type || (type === 'set' ? (added ?? removed) : sum) === undefined || one.end - one.start > BASE_BYTES_MAX) return;
+    // `1.0` is not an integer, and nodes look only at the first bytes for the type.
+    if (![base].flat().every(fits) || /^\s{64}|[.e]/i.test(jsonOf(one).replace(/"([^"\\]|\\.)*"/g, ''))) return;
+    if (type === 'set') {
+      const kept = base.filter((element) => !removed?.has(element));
+      const present = new Set(kept);
+      one.json = stringify([...kept, ...appended.filter((element) => !present.has(element))]);
+    } else one.json = `${BigInt(base) + sum}`;
+    view = view.filter((one) => one.type !== type);
+  });
+  register.value = valuesOf(distinct(entries));
+  return view;
 }
+
+// Returns the type whose operations edit a written value in a field, if there is one.
+export const editedAs = (value) =>
+  isInteger(value) ? 'counter' : Array.isArray(value) && value.every((one) => isText(one) || isInteger(one)) && 'set';
+const isInteger = (value) => typeof value === 'bigint' || Number.isSafeInteger(value);
+
+// Returns a value or an element as JSON. Bytes can get `more` members.
+export const encoded = (one, more) => (one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one);
 
 const LIMIT = 2n ** 63n;
 const saturated = (sum) => number(sum >= LIMIT ? LIMIT - 1n : sum < -LIMIT ? -LIMIT : sum);

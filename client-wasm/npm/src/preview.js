@@ -1,7 +1,8 @@
 // Computes the effect of this tab's write on a view. It is shown until the leading tab reports or refuses the
 // write.
 
-import { isText, number } from './json.js';
+import { number, stringify } from './json.js';
+import { editedAs, encoded } from './object.js';
 import { inOrder } from './terms.js';
 import { argument, at, pick } from './views.js';
 
@@ -11,23 +12,28 @@ export function preview(view, write) {
   return needsDocument && view.length === 0 ? view : applied(view, path, write);
 }
 
-// Applies a write at a path. The part of a patch also removes the other types on its way.
+// Applies a write at a path. The part of a patch also removes the other types on its way, unless it edits what is there.
 function applied(view, [field, ...path], write) {
   const { what, form, text, isPart } = write;
   const type = field === undefined ? BASED[what] : 'map';
-  const kept = isPart ? view.filter((one) => one.type === type) : view;
+  const staysBeside = what === 'setRemove' || (BASED[what] && pick(view, [], type) !== undefined);
+  const kept = isPart && !staysBeside ? view.filter((one) => one.type === type) : view;
   if (field !== undefined) {
     const fields = { ...pick(view, [], 'map'), [field]: applied(at(view, [field]), path, write) };
     const live = Object.entries(fields).filter(([, view]) => view.length > 0);
     return changed(kept, 'map', live.length > 0 ? Object.fromEntries(live) : undefined);
   }
 
-  // In a field, a counter starts from an integer, and a set from an array (`protocol/src/object/base.rs`).
   const value = ['json', 'int'].includes(form) ? argument({ [form]: text }) : text;
-  const base = write.path.length > 0 && pick(view, [], 'register')?.at(-1);
-  const isBase = type === 'set' ? Array.isArray(base) && base.every((one) => isText(one) || isInteger(one)) : type === 'counter' && isInteger(base);
-  if (isBase && what === 'setRemove') return CHANGES.put(view, base.filter((one) => one !== value), write);
-  return CHANGES[what](isBase ? [{ type, value: base }] : kept, value, write);
+  const written = (write.path.length > 0 && pick(view, [], 'register')) || [];
+  const isBase = (one) => editedAs(one) === type;
+  if (!written.some(isBase)) return CHANGES[what](kept, value, write);
+
+  // In a field, an edit applies to each written value of its type, and a reset removes them (docs/design/fields.md).
+  if (!EDITS[what]) return isBase(written.at(-1)) ? changed(view, 'register') : view;
+  const values = written.map((one) => (isBase(one) ? EDITS[what](one, value) : one));
+  const texts = values.map(stringify);
+  return changed(view, 'register', values.filter((_, index) => !texts.includes(texts[index], index + 1)));
 }
 
 function patched(view, parts, { form: isWhole }) {
@@ -37,8 +43,12 @@ function patched(view, parts, { form: isWhole }) {
   return after.length === 0 && (isWhole || view.length > 0) ? [{ type: 'map', value: {} }] : after;
 }
 
-const BASED = { add: 'counter', setAdd: 'set', setRemove: 'set', setClear: 'set' };
-const isInteger = (value) => typeof value === 'bigint' || Number.isInteger(value);
+const BASED = { add: 'counter', reset: 'counter', setAdd: 'set', setRemove: 'set', setClear: 'set' };
+const EDITS = {
+  add: (sum, by) => number(BigInt(sum) + BigInt(by)),
+  setAdd: (array, element) => (array.includes(element) ? array : [...array, encoded(element)]),
+  setRemove: (array, element) => array.filter((one) => one !== element),
+};
 
 const CHANGES = {
   put: (_, value, { expiresAt }) => [{ type: 'register', value: [value], expiresAt }],
@@ -46,7 +56,7 @@ const CHANGES = {
   patch: patched,
   enable: (view) => changed(view, 'flag', true),
   disable: (view) => changed(view, 'flag'),
-  add: (view, by) => changed(view, 'counter', number(BigInt(pick(view, [], 'counter') ?? 0) + BigInt(by))),
+  add: (view, by) => changed(view, 'counter', EDITS.add(pick(view, [], 'counter') ?? 0, by)),
   reset: (view) => changed(view, 'counter'),
   setAdd: (view, element) => changed(view, 'set', inOrder([...others(view, element), element])),
   setRemove: (view, element) => changed(view, 'set', new Set(others(view, element))),
@@ -56,7 +66,8 @@ const CHANGES = {
 // Returns the view with another value for one type; without that type if `value` is `undefined` or an empty set.
 const changed = (view, type, value) => {
   const rest = view.filter((one) => one.type !== type);
-  return value === undefined || value.size === 0 ? rest : [...rest, { ...view.find((one) => one.type === type), type, value }];
+  if (value === undefined || value.size === 0) return rest;
+  return rest.length < view.length ? view.map((one) => (one.type === type ? { ...one, value } : one)) : [...view, { type, value }];
 };
 
 // Returns the elements of a set except one. Bytes are compared by content.

@@ -1,7 +1,7 @@
 // Readings of keys, and their conversion to plain values.
 
-import { binary, number, parse, stringify } from './json.js';
-import { bodyOffset, contentTypes, project } from './object.js';
+import { number, parse, stringify } from './json.js';
+import { bodyOffset, contentTypes, encoded, project } from './object.js';
 
 const CONFLICTS_MAX = 256;
 const rows = new WeakMap();
@@ -54,7 +54,6 @@ export function rowOf(key, reading) {
 
 // Converts a view to plain JSON, as `protocol/src/document.rs` does. Adds the paths with several values to `conflicts`.
 function plain(view, path, conflicts) {
-  const encoded = (one, more) => (one instanceof Uint8Array ? { base64: btoa(binary(one)), ...more } : one);
   const field = ([name, view]) => [name, plain(view, [...path, name.replace(/[.,\\]/g, '\\$&')], conflicts)];
   const values = view.flatMap(({ type, value }) => {
     if (type === 'register') return value.map((one) => encoded(one, { content_type: contentTypes.get(one) ?? 'application/octet-stream' }));

@@ -1,9 +1,9 @@
-// The client drops and changes nothing without an error: values, lifetimes, and the writes that wait when it closes.
+// The client drops and changes nothing without an error: values, edits, lifetimes, and the writes that wait when it closes.
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { runInNewContext } from 'node:vm';
-import { addToSet, open } from 'shoal-client';
+import { add, addToSet, open, removeFromSet } from 'shoal-client';
 import { versioned } from 'shoal-client/consistent';
 import { dial } from '../src/link.js';
 import { Cluster } from './cluster.mjs';
@@ -71,6 +71,28 @@ test('an update keeps the lifetime of each field', async () => {
   visits.update('a', { user: 'ben', code: 'b' });
   await visits.update('a', { code: 'c', added: true }).acked;
   assert.deepEqual(await ends('user', 'code', 'added'), before);
+});
+
+test('concurrent edits of a written number and array all count', async (t) => {
+  const other = connect();
+  t.after(() => other.close({ force: true }));
+  for (const path of ['docs/edits', 'app/edits']) {
+    const [here, there] = await Promise.all([db, other].map((one) => one.documents(path).loaded()));
+    const { id, acked } = here.insert({ stock: 10, tags: ['z', 'a', 'b', 'z'] });
+    await acked;
+    await there.until(() => there.live(id).value);
+
+    await Promise.all([
+      here.update(id, { stock: add(-3), tags: removeFromSet('a').and(addToSet('c')) }).acked,
+      there.update(id, { stock: add(-1), tags: removeFromSet('b').and(addToSet('c')) }).acked,
+    ]);
+    await here.until(() => here.live(id).value.stock === 6);
+    for (const fromNodes of [false, true]) {
+      assert.deepEqual((await here.find({ where: { stock: 6 } }, { fromNodes })).rows, [{ id, stock: 6, tags: ['z', 'z', 'c'] }]);
+    }
+    const fields = db.collection(path).map(id);
+    assert.deepEqual([await fields.counter('stock').get(), ...(await fields.set('tags').get())], [6, 'c', 'z']);
+  }
 });
 
 test('a node without an address is not dialled', async () => {

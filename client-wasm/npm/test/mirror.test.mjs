@@ -10,7 +10,7 @@ import { Query } from '../src/query.js';
 import { rowOf } from '../src/views.js';
 
 const HEAD = [1, 0x93, 0x91, 1, 0x91, 1, 0x81];
-const counter = (sum) => Uint8Array.of(...HEAD, 4, 0x93, 0, 0x90, 0x95, 0, sum, 0, 0, 0);
+const counter = (sum) => Uint8Array.of(...HEAD, 4, 0x96, 0, sum, 0, 0, 0, 0);
 function register(value, expiry = 0xc0) {
   const json = Buffer.from(JSON.stringify(value));
   return Uint8Array.of(...HEAD, 1, 0x91, 0x96, 0, 1, 1, 0, expiry, 0xc4, json.length, ...json);

@@ -10,6 +10,9 @@ import { at } from '../src/views.js';
 
 await init({ module_or_path: readFileSync(new URL('../dist/sandbox_bg.wasm', import.meta.url)) });
 
+// As in `traces.rs`.
+const SAMPLE_TIME = 8;
+
 function valueOf([type, numbers]) {
   const bytes = Uint8Array.from(numbers);
   try {
@@ -31,7 +34,7 @@ const setsIn = (view) => view.flatMap(({ type, value }) => (type === 'map' ? Obj
 test('random objects have the views of nodes, whole and field by field', () => {
   for (let seed = 0; seed < 1500; seed++) {
     const [bytes, conflict, json] = sample(seed);
-    const [expected, read] = [viewOf(parse(json)), (fields) => project(bytes, 0, { conflict, time: 2 }, fields).view.map(undated)];
+    const [expected, read] = [viewOf(parse(json)), (fields) => project(bytes, 0, { conflict, time: SAMPLE_TIME }, fields).view.map(undated)];
     assert.deepEqual([seed, read(), setsIn(read())], [seed, expected, setsIn(expected)]);
     for (const names of [[], ['a'], ['b', 'b', 'é']]) {
       const glance = (view) => [seed, view.length > 0, names.map((name) => at(view, [name]))];

@@ -142,7 +142,7 @@ test('a tab that does not lead shows each write of a document at once, as it is 
   });
   assert.deepEqual(refused, ['not_taken', { id: '1', c: 'text' }]);
   for (const [atOnce, stored] of shown) assert.deepEqual(atOnce, stored);
-  assert.deepEqual(shown[3][1], { id: '1', n: 'text', tags: ['a', 'c', 1, 5], a: 1, c: { d: 2 } });
+  assert.deepEqual(shown[3][1], { id: '1', n: 'text', tags: ['c', 5, 'a', 1], a: 1, c: { d: 2 } });
   await context.close();
 });
 
