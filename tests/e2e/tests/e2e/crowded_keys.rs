@@ -37,7 +37,7 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
 }
 
 #[tokio::test]
-async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
+async fn a_map_with_many_counters_is_deleted_in_a_session() {
     let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = KeyspaceSpec { class: ReplicationClass { n: 1, r: 1, w: 1 }, ..USUAL };
@@ -53,7 +53,7 @@ async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
         }
     }
 
-    assert!(keys[0].delete().await.unwrap().at_least_once);
+    assert!(!keys[0].delete().await.unwrap().at_least_once);
     assert_eq!(app.scan().delete().await.unwrap().rows, 1);
     for key in &keys {
         assert!(key.read().await.unwrap().is_absent());

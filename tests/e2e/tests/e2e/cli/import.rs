@@ -60,11 +60,12 @@ fn merged_records(has_siblings: bool) -> Vec<Value> {
     let text = json!({ "type": "register", "values": values[..=usize::from(has_siblings)] });
     let counter = json!({ "type": "counter", "value": 3 });
     let set = json!({ "type": "set", "value": { "json": [1] } });
-    let types = [map(json!({ "in": [counter, text] })), text.clone(), counter, set];
+    let types = [set, counter.clone(), text.clone(), map(json!({ "in": [counter, text] }))];
 
     let mut documents: Vec<Value> = vec![(0..300).map(|n| (n.to_string(), text.clone())).collect()];
-    for first in &types {
-        documents.extend(types.iter().filter(|last| *last != first).map(|last| json!({ "f": [first, last] })));
+    // A set comes before a counter, and both before all values. Only values have the order of their dates.
+    for (first, last) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3), (3, 2)] {
+        documents.push(json!({ "f": [types[first], types[last]] }));
     }
     let lifetime = json!({ "expires_at": 32_503_690_000_000_u64 });
     let mut records = vec![json!({ "collection": "c", "key": "0", "type": "flag", "value": true })];
