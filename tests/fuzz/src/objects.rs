@@ -114,5 +114,11 @@ pub(crate) fn operations() -> Vec<Vec<Operation>> {
         |all: &Vec<Operation>| all[..3].iter().map(in_field).chain([MapRemove { field: "a".into() }]).collect();
     let patches = [whole_write(r#"{"a":{"b":1,"c":[2]},"d":"x"}"#), merge_patch(r#"{"a":{"b":null},"d":{}}"#)];
     let patches = patches.map(|patch| patch.expect("the texts are JSON objects")).to_vec();
-    plain.iter().map(nested).chain(plain.clone()).chain([patches]).collect()
+    let array = Put { value: Value::json(r#"["a",2,"a"]"#) };
+    let number = Put { value: Value { expires_at: Some(NOW), ..Value::json("10") } };
+    let edited = [
+        vec![array, SetRemove { element: text() }, SetAdd { element: text() }],
+        vec![number, CounterAdd { by: -1 }, CounterAdd { by: 5 }],
+    ];
+    plain.iter().chain(&edited).map(nested).chain(plain.clone()).chain([patches]).collect()
 }

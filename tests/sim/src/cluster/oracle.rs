@@ -45,7 +45,7 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
         KeyKind::Register | KeyKind::Flag | KeyKind::Set | KeyKind::Counter | KeyKind::Map | KeyKind::Mixed => {
             let standing: Vec<&Write> = record.writes.iter().filter(|write| stands(write, object)).collect();
             wrong.extend(joined(&standing, conflict, object));
-            wrong.extend(items(&standing, conflict, &view));
+            wrong.extend(items(&record.writes, &standing, conflict, &view));
             wrong.extend(counters(&record.writes, &standing, &view));
         }
     }
@@ -192,11 +192,13 @@ impl Meaning<'_> {
 
 /// Checks that the view shows exactly the items that were added, and not removed by an operation that had seen
 /// them.
-fn items(standing: &[&Write], conflict: Conflict, view: &View) -> Option<String> {
+fn items(writes: &[Write], standing: &[&Write], conflict: Conflict, view: &View) -> Option<String> {
     let removed = |dot: Dot, located: &Located| {
         standing.iter().any(|write| {
             let own = write.bound.as_ref().is_some_and(|(own, _)| *own == dot);
-            !own && write.has_seen(dot) && meaning(&write.operation).removes(located)
+            !own && write.has_seen(dot)
+                && meaning(&write.operation).removes(located)
+                && kept_addition(writes, write) != Some(dot)
         })
     };
 
@@ -224,6 +226,15 @@ fn items(standing: &[&Write], conflict: Conflict, view: &View) -> Option<String>
         shown = others;
     }
     (shown != expected).then(|| format!("shows {shown:?}, expected {expected:?}"))
+}
+
+/// If `write` adds an element to a field, returns the first addition of that element that it has seen, which stays.
+fn kept_addition(writes: &[Write], write: &Write) -> Option<Dot> {
+    let adds = |write: &Write| meaning(&write.operation).adds();
+    let added = adds(write).filter(|(path, item)| !path.is_empty() && matches!(item, Item::Element(_)))?;
+    let same = writes.iter().filter(|other| adds(other).as_ref() == Some(&added));
+    let seen = same.filter_map(|other| other.bound.as_ref()).filter(|(dot, _)| write.has_seen(*dot));
+    seen.map(|(dot, delta)| (delta.hlc_max(), *dot)).min().map(|(_, dot)| dot)
 }
 
 /// Checks the register values of an `lww` keyspace: each register shows the value with the greatest (hlc, dot).

@@ -7,7 +7,7 @@
 //! counter is the sum of all additions that the history contains, directly or in totals, without the replaced
 //! ones.
 //! Invariant: the ledger never reads the context or content of an object. Dots only identify operations, and
-//! hlcs only decide between `lww` values.
+//! hlcs only put them in order.
 
 use std::collections::BTreeSet;
 
@@ -49,6 +49,8 @@ enum Effect {
     Value(Value),
     On,
     Element(Element),
+    /// The removal mark of an element in a map field.
+    Mark(Element),
     Count(i64),
     Nothing,
 }
@@ -84,6 +86,18 @@ impl Fact {
     fn is_element(&self, element: &Element) -> bool {
         matches!(&self.effect, Effect::Element(own) if own == element)
     }
+
+    /// Returns the element that the operation adds or marks.
+    fn edited_element(&self) -> Option<&Element> {
+        if let Effect::Element(element) | Effect::Mark(element) = &self.effect { Some(element) } else { None }
+    }
+
+    /// Returns the date by which the operation ranks its type in a conflict, if it does.
+    fn write_date(&self) -> Option<Hlc> {
+        let is_dated =
+            matches!(self.effect, Effect::Value(_)) || matches!(self.effect, Effect::On) && !self.place.is_empty();
+        is_dated.then_some(self.hlc)
+    }
 }
 
 impl Ledger {
@@ -99,6 +113,7 @@ impl Ledger {
             }
             Operation::Enable => Effect::On,
             Operation::SetAdd { element } => Effect::Element(element.clone()),
+            Operation::SetRemove { element } if !place.is_empty() => Effect::Mark(element.clone()),
             Operation::CounterAdd { by } => Effect::Count(*by),
             Operation::Delete
             | Operation::Disable
@@ -148,15 +163,30 @@ impl Ledger {
                 root.push(field.clone());
                 removes(below(&root))
             }
-            Operation::Replace { .. } => removes(here(known, &|fact| matches!(fact.effect, Effect::Value(_)))),
+            Operation::Replace { .. } => {
+                // A text replaces the edits of its field only together with a value.
+                let has_value = !here(visible, &|fact| matches!(fact.effect, Effect::Value(_))).is_empty();
+                let has_elements = !here(visible, &|fact| fact.edited_element().is_some()).is_empty();
+                removes(here(known | counted, &|fact| match fact.effect {
+                    Effect::Value(_) => true,
+                    Effect::Count(_) => has_value,
+                    Effect::Element(_) | Effect::Mark(_) => has_value && has_elements,
+                    Effect::On | Effect::Nothing => false,
+                }))
+            }
             Operation::Disable => removes(here(known, &|fact| matches!(fact.effect, Effect::On))),
-            Operation::SetClear => removes(here(known, &|fact| matches!(fact.effect, Effect::Element(_)))),
-            Operation::SetRemove { element } => removes(here(known, &|fact| fact.is_element(element))),
+            Operation::SetClear => removes(here(known, &|fact| fact.edited_element().is_some())),
+            Operation::SetRemove { element } => removes(here(known, &|fact| fact.edited_element() == Some(element))),
             Operation::Put { .. } => adds(here(visible, &|other| {
                 matches!(other.effect, Effect::Value(_)) && (other.hlc, other.dot) < (fact.hlc, fact.dot)
             })),
             Operation::Enable => adds(here(visible, &|fact| matches!(fact.effect, Effect::On))),
-            Operation::SetAdd { element } => adds(here(visible, &|fact| fact.is_element(element))),
+            Operation::SetAdd { element } => {
+                // In a field, the first addition stays.
+                let earlier = here(visible, &|fact| fact.is_element(element));
+                let first = earlier.iter().min_by_key(|op| (self.facts[*op].hlc, self.facts[*op].dot));
+                adds(earlier.iter().filter(|op| place.is_empty() || Some(*op) != first).collect())
+            }
             Operation::CounterReset => {
                 let replaces = here(counted, &|fact| matches!(fact.effect, Effect::Count(_)));
                 Reach { replaces, ..Reach::default() }
@@ -241,7 +271,7 @@ impl Ledger {
     }
 }
 
-/// Returns the visible content of one place, ordered by type. All `facts` are at this place or below it.
+/// Returns the visible content of one place. All `facts` are at this place or below it.
 fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
     let here: Vec<&&Fact> = facts.iter().filter(|fact| fact.place.len() == depth).collect();
     let mut views = Vec::new();
@@ -261,16 +291,13 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
                 counted = true;
                 sum += by;
             }
-            Effect::Nothing => {}
+            Effect::Mark(_) | Effect::Nothing => {}
         }
     }
 
-    match conflict {
-        Conflict::Siblings | Conflict::Refuse => written.sort_by_key(|(_, dot, _)| *dot),
-        Conflict::Lww | Conflict::DeleteWins => {
-            written.sort_by_key(|(hlc, dot, _)| (*hlc, *dot));
-            written.drain(..written.len().saturating_sub(1));
-        }
+    written.sort_by_key(|(hlc, dot, _)| ((depth > 0 || conflict.is_lww()).then_some(*hlc), *dot));
+    if conflict.is_lww() {
+        written.drain(..written.len().saturating_sub(1));
     }
     if !written.is_empty() {
         views.push(View::Register { values: written.into_iter().map(|(_, _, value)| value.clone()).collect() });
@@ -294,7 +321,21 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
     if !map.is_empty() {
         views.push(View::Map(map));
     }
+    if depth > 0 || matches!(views.last(), Some(View::Map(_))) {
+        views.sort_by_key(|view| last_write(facts, depth, view));
+    }
     views
+}
+
+/// Returns the date of the latest write that one view of a place shows.
+fn last_write(facts: &[&Fact], depth: usize, view: &View) -> Option<Hlc> {
+    let shown = facts.iter().filter(|fact| {
+        if fact.place.len() > depth {
+            return matches!(view, View::Map(_));
+        }
+        matches!((view, &fact.effect), (View::Register { .. }, Effect::Value(_)) | (View::Flag(_), Effect::On))
+    });
+    shown.filter_map(|fact| fact.write_date()).max()
 }
 
 /// Splits a nested operation into the path of map fields and the innermost operation.

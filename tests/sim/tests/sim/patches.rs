@@ -78,15 +78,14 @@ fn a_late_patch_of_a_deleted_document_is_hidden_and_leaves_every_node_when_its_w
 }
 
 #[test]
-fn a_number_that_would_expire_without_its_counter_takes_no_addition() {
+fn additions_expire_with_their_number() {
     let mut stage = Stage::new(4);
     for (name, conflict) in [("app", Conflict::Siblings), ("cache", Conflict::Lww), ("docs", Conflict::DeleteWins)] {
         let keyspace = stage.create_as(name, KeyspaceSpec { conflict, ttl_s: Some(3_600), ..USUAL });
         stage.operate(0, keyspace, 0, creation()).unwrap();
         stage.pause(1);
-        for writer in 0..4 {
-            let code = stage.operate(writer, keyspace, 0, vote(writer)).err().map(|error| error.code());
-            assert_eq!(code, (conflict != Conflict::DeleteWins).then_some("bad_request"), "{name}");
-        }
+        (0..4).for_each(|voter| stage.operate(voter, keyspace, 0, vote(voter)).unwrap());
+        assert_eq!(shown(&mut stage, keyspace, conflict).unwrap(), r#"{"last":{"id":3},"votes":14}"#, "{name}");
+        assert!(stage.read_through(0, keyspace, 0).unwrap().is_absent(conflict, WallTime(u64::MAX)), "{name}");
     }
 }

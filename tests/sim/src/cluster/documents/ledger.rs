@@ -47,6 +47,8 @@ pub(super) struct Edit {
     pub(super) parts: Vec<(&'static str, FieldEdit)>,
     pub(super) expires_at: Option<WallTime>,
     pub(super) seen: Edits,
+    /// The insertions that its own one replaces: those of the same element that it was shown, except the first.
+    pub(super) reinserts: Edits,
     /// `None` for a write without a session, until its ack arrives.
     pub(super) binding: Option<Binding>,
     pub(super) begun_at: Instant,
@@ -84,6 +86,16 @@ pub(super) struct Window {
 }
 
 impl Document {
+    pub(super) fn push(&mut self, mut edit: Edit) {
+        if let Some((field, part)) = edit.parts.iter().find(|(_, part)| matches!(part, FieldEdit::Insert(_))) {
+            let same = self.each(edit.seen).filter(|(_, write)| write.part(field) == Some(part));
+            let mut shown: Vec<_> = same.filter(|(bit, _)| !self.is_removed(edit.seen, *bit, field, part)).collect();
+            shown.sort_by_key(|(_, write)| write.binding.as_ref().map(|bound| (bound.date, bound.session)));
+            edit.reinserts = shown.iter().skip(1).map(|(bit, _)| *bit).sum();
+        }
+        self.writes.push(edit);
+    }
+
     pub(super) fn select(&self, is_wanted: impl Fn(&Edit) -> bool) -> Edits {
         let wanted = self.writes.iter().enumerate().filter(|(_, write)| !write.is_refused && is_wanted(write));
         wanted.map(|(index, _)| 1 << index).sum()
@@ -181,7 +193,8 @@ impl Document {
             let replaces = match other.part(field) {
                 Some(FieldEdit::Remove) => true,
                 Some(FieldEdit::Put(_)) => self.spec.conflict == Conflict::Siblings,
-                Some(FieldEdit::Insert(element) | FieldEdit::Discard(element)) => *part == FieldEdit::Insert(*element),
+                Some(FieldEdit::Insert(_)) => other.reinserts & bit != 0,
+                Some(FieldEdit::Discard(element)) => *part == FieldEdit::Insert(*element),
                 Some(FieldEdit::Add(_)) | None => false,
             };
             // A reset repeats the resets that it has seen.

@@ -52,7 +52,7 @@ impl Application<'_> {
         edit.binding =
             Some(Binding { date: delta.hlc_max(), session: Some(bound.dot.actor), context: delta.context().clone() });
         let unsettled = Unsettled { document: index, write: document.writes.len(), bound: Some(bound.clone()) };
-        document.writes.push(edit);
+        document.push(edit);
         if world.dice.percent(15) {
             self.on_written(unsettled, None);
         } else {
@@ -68,7 +68,7 @@ impl Application<'_> {
         let operation = edit.operation();
         if matches!(operation, Operation::Patch(_)) && seen == document.select(|_| true) {
             let unsettled = Unsettled { document: index, write: document.writes.len(), bound: None };
-            document.writes.push(Edit { seen, ..edit });
+            document.push(Edit { seen, ..edit });
             let place = document.place.clone();
             let operate = Operate { place, operation, context: None, w: None, quorum: Some(QuorumMode::Strict) };
             self.send(DataRequest::Operate(operate), Awaited::Write(unsettled));

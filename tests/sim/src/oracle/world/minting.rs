@@ -24,11 +24,12 @@ impl World {
     pub(super) fn issue(&mut self, session: usize) {
         let operation = self.profile.draw(&mut self.dice, self.ledger.facts.len(), false);
         let waits = self.sessions[session].outbox.iter().any(|op| self.ledger.facts[*op].operation.binds_counters());
-        if waits && operation.binds_counters() && self.mutant != Some(Mutant::EagerTotal) {
+        let local = self.sessions[session].local(&self.ledger, &self.courses);
+        let binds_counters = operation.binds_counters() || local.object.resets_more_than(&operation, 0);
+        if waits && binds_counters && self.mutant != Some(Mutant::EagerTotal) {
             return;
         }
 
-        let local = self.sessions[session].local(&self.ledger, &self.courses);
         self.check("a session", &local);
 
         let skip = self.dice.below(3) as u64;
