@@ -1,0 +1,165 @@
+//! The specification of documents, as an executable model on causal histories.
+//!
+//! Shape: a [`History`] is a set of events, and which of them were replaced. It stands for a replica, a read or a delta.
+//! [`Writer::bind`] turns a [`Request`] into a delta, [`History::merge`] is the union, and [`History::read`] replays
+//! the edits on the written values. There are no dots, contexts or running totals.
+//! Units: dates and expiries are on one scale, which the caller chooses.
+//! Source: docs/design/fields.md#rules.
+//! Invariant: the model shares no code with what it judges.
+
+mod read;
+mod request;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use read::{Document, Refusal};
+pub use request::{Change, Json, Path, Request, path};
+pub use write::Writer;
+
+/// What a replica, a read or a delta knows of one document.
+#[derive(Clone, Debug)]
+pub struct History {
+    mode: Mode,
+    known: Events,
+    /// A replacement can arrive before its event, so these need not be known.
+    replaced: BTreeSet<EventId>,
+    /// The actors whose additions tombstone GC has summed.
+    ended: BTreeSet<u64>,
+}
+
+/// The setting `conflict` of a keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Lww,
+    DeleteWins,
+    Siblings,
+}
+
+impl Mode {
+    pub const ALL: [Self; 3] = [Self::Lww, Self::DeleteWins, Self::Siblings];
+}
+
+impl History {
+    pub fn new(mode: Mode) -> Self {
+        Self { mode, known: Events::new(), replaced: BTreeSet::new(), ended: BTreeSet::new() }
+    }
+
+    pub fn merge(&mut self, other: &Self) {
+        for (id, event) in &other.known {
+            self.known.entry(*id).or_insert_with(|| event.clone());
+        }
+        self.replaced.extend(&other.replaced);
+        self.ended.extend(&other.ended);
+    }
+
+    /// Returns the date that a writer must exceed after it has read this history.
+    pub fn latest_date(&self) -> u64 {
+        self.live().last().map_or(0, |event| event.id.date)
+    }
+
+    /// Drops the values that lose to a later one, as a replica may (docs/decisions/0001-lww-prune.md).
+    pub fn prune(&mut self) {
+        let loses = |event: &&Event| event.value().is_some() && !self.field(&event.path).values.contains(event);
+        let losers = Vec::from_iter(self.live().filter(loses).map(|event| event.id));
+        self.replaced.extend(losers);
+    }
+
+    /// Drops what tombstone GC drops: the fields that had expired at `time`, and the idle marks of the `ended` actors.
+    /// These include all actors from before `time`.
+    pub fn purge(&mut self, ended: impl IntoIterator<Item = u64>, time: u64) {
+        let has_expired = |event: &&Event| {
+            let field = self.field(&event.path);
+            field.cutoff(time).is_some_and(|cutoff| event.value().is_some() || field.is_older(event, cutoff))
+        };
+        let expired = Vec::from_iter(self.live().filter(has_expired).map(|event| event.id));
+        self.replaced.extend(expired);
+        self.ended.extend(ended);
+
+        let is_idle = |mark: &&Event| {
+            let Change::Remove(element) = &mark.change else { return false };
+            let holds = |event: &&Event| matches!(event.value(), Some(Json::Array(array)) if array.contains(element));
+            self.ended.contains(&mark.id.actor) && !self.field(&mark.path).events.iter().any(holds)
+        };
+        let idle = Vec::from_iter(self.live().filter(is_idle).map(|event| event.id));
+        self.replaced.extend(idle);
+    }
+
+    /// Returns the events that were not replaced, oldest first.
+    fn live(&self) -> impl Iterator<Item = &Event> {
+        self.known.values().map(Arc::as_ref).filter(|event| !self.replaced.contains(&event.id))
+    }
+
+    fn field(&self, path: &[String]) -> Field<'_> {
+        self.field_of(self.live().filter(|event| event.path == path).collect())
+    }
+
+    fn field_of<'a>(&'a self, events: Vec<&'a Event>) -> Field<'a> {
+        let count = if self.mode == Mode::Siblings { usize::MAX } else { 1 };
+        let values = events.iter().rev().copied().filter(|event| event.value().is_some()).take(count).collect();
+        Field { events, values, ended: &self.ended }
+    }
+}
+
+/// The live events at one path.
+struct Field<'a> {
+    /// Oldest first.
+    events: Vec<&'a Event>,
+    /// The written values that show until they expire, latest first.
+    values: Vec<&'a Event>,
+    ended: &'a BTreeSet<u64>,
+}
+
+impl Field<'_> {
+    /// Returns when the last shown value expired, if it has (rule 5).
+    fn cutoff(&self, now: u64) -> Option<u64> {
+        self.values.iter().map(|value| value.expires_at).max().filter(|end| *end <= now)
+    }
+
+    /// Checks that `event` is dated before `date`. The additions of one actor are older only together, and so are
+    /// those of all ended actors.
+    fn is_older(&self, event: &Event, date: u64) -> bool {
+        let total = |event: &Event| Some(event.id.actor).filter(|actor| !self.ended.contains(actor));
+        let holds_back = |other: &&Event| other.id.date >= date && other.is_addition() && total(other) == total(event);
+        event.id.date < date && !(event.is_addition() && self.events.iter().any(holds_back))
+    }
+
+    fn has_expired(&self, edit: &Event, now: u64) -> bool {
+        self.cutoff(now).is_some_and(|cutoff| self.is_older(edit, cutoff))
+    }
+}
+
+type Events = BTreeMap<EventId, Arc<Event>>;
+
+/// What one request did to one field.
+#[derive(Debug, PartialEq)]
+struct Event {
+    id: EventId,
+    path: Path,
+    change: Change,
+    /// Only values expire by themselves.
+    expires_at: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EventId {
+    date: u64,
+    actor: u64,
+    part: usize,
+}
+
+impl Event {
+    fn value(&self) -> Option<&Json> {
+        if let Change::Write(value) = &self.change { Some(value) } else { None }
+    }
+
+    fn is_addition(&self) -> bool {
+        matches!(self.change, Change::Add(_))
+    }
+}
+
+/// The hidden field that each put writes. Under `delete_wins`, a document exists only with it.
+const MARKER: &str = "\0";

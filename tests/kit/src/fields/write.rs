@@ -1,0 +1,151 @@
+//! What a request replaces: rules 1, 3 and 4.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::request::child;
+use super::{Change, Event, EventId, History, Json, MARKER, Mode, Path, Request};
+
+/// The circumstances of one request.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer<'a> {
+    /// The owner of a running total: a session, or a replica. Of two equal dates, that of the greater actor is later.
+    pub actor: u64,
+    /// Later than that of the actor's previous request.
+    pub date: u64,
+    /// When the writer made the request, and looked at `seen`.
+    pub made_at: u64,
+    pub expires_at: Option<u64>,
+    /// What the writer had seen. `None` is a blind writer, or a device that does not hold the key.
+    pub seen: Option<&'a History>,
+    /// For an offline write, the read at its delivery.
+    pub found: Option<&'a History>,
+}
+
+impl Writer<'_> {
+    /// Returns the delta of an accepted request. `earlier` has at least the previous deltas of this actor, because an
+    /// addition delivers the actor's earlier ones, too.
+    pub fn bind(&self, request: &Request, earlier: &History) -> History {
+        let mut delta = History::new(earlier.mode);
+        let mut parts = request.parts();
+        let is_whole = !matches!(request, Request::Patch(_));
+        if matches!(request, Request::Put(_)) {
+            parts.push((vec![MARKER.to_owned()], Change::Write(Json::Null)));
+        }
+
+        let seen = self.seen.into_iter().flat_map(|seen| seen.known.values());
+        for event in seen.chain(self.overtaken(request)) {
+            if is_whole || parts.iter().any(|(path, change)| replaces(path, change, event)) {
+                delta.replaced.insert(event.id);
+                if is_whole || event.is_addition() {
+                    delta.known.insert(event.id, event.clone());
+                }
+            }
+        }
+
+        for (part, (path, change)) in parts.into_iter().enumerate().filter(|(_, (_, change))| *change != Change::Unset)
+        {
+            let id = EventId { date: self.date, actor: self.actor, part };
+            let event = Event { id, path, change, expires_at: self.expires_at.unwrap_or(u64::MAX) };
+            if let Some(read) = self.found.or(self.seen) {
+                delta.replaced.extend(superseded(&event, read));
+            }
+            let total = earlier.known.iter().filter(|(_, other)| is_same_total(&event, other));
+            delta.known.extend(total.map(|(id, other)| (*id, other.clone())));
+            delta.known.insert(id, Arc::new(event));
+        }
+        delta
+    }
+
+    /// Returns the events that an offline write treats as seen, because they are older (rule 3).
+    fn overtaken(&self, request: &Request) -> Vec<&Arc<Event>> {
+        let Some(found) = self.found else { return Vec::new() };
+        let changed = match self.seen {
+            None => vec![Path::new()],
+            Some(_) if found.mode == Mode::Siblings => Vec::new(),
+            Some(seen) => seen.changed(request, self.made_at),
+        };
+        let events = found.known.values().filter(|event| changed.iter().any(|path| overlap(path, &event.path)));
+        let is_older = |event: &Event| found.field(&event.path).is_older(event, self.date);
+        events.filter(|event| found.replaced.contains(&event.id) || is_older(event)).collect()
+    }
+}
+
+impl History {
+    /// Returns the fields that `request` changes for a device with this history (rule 4).
+    fn changed(&self, request: &Request, now: u64) -> Vec<Path> {
+        match request {
+            Request::Delete => vec![Path::new()],
+            Request::Put(fields) => {
+                let mut fields = fields.clone();
+                fields.insert(MARKER.to_owned(), Json::Null);
+                self.changed_inside(&[], &fields, now)
+            }
+            Request::Patch(parts) => {
+                let changed = parts.iter().filter(|(path, change)| match change {
+                    Change::Write(value) => !self.is_unchanged(path, Some(value), now),
+                    Change::Unset => !self.is_unchanged(path, None, now),
+                    Change::Add(_) | Change::Append(_) | Change::Remove(_) => true,
+                });
+                changed.map(|(path, _)| path.clone()).collect()
+            }
+        }
+    }
+
+    fn changed_inside(&self, parent: &[String], written: &BTreeMap<String, Json>, now: u64) -> Vec<Path> {
+        let held = self.live().filter_map(|event| event.path.strip_prefix(parent)?.first());
+        let changed = BTreeSet::from_iter(held.chain(written.keys())).into_iter().flat_map(|name| {
+            let (path, value) = (child(parent, name), written.get(name));
+            match value.and_then(Json::fields) {
+                Some(fields) => self.changed_inside(&path, fields, now),
+                None if self.is_unchanged(&path, value, now) => Vec::new(),
+                None => vec![path],
+            }
+        });
+        changed.collect()
+    }
+
+    fn is_unchanged(&self, path: &[String], written: Option<&Json>, now: u64) -> bool {
+        match &self.show(path, now)[..] {
+            [] => written.is_none_or(|value| [Json::Number(0), Json::Array(Vec::new())].contains(value)),
+            [shown] => written == Some(shown),
+            [..] => false,
+        }
+    }
+}
+
+/// Checks that a part of a patch replaces `event`, if it has seen it (rule 1).
+fn replaces(path: &[String], change: &Change, event: &Event) -> bool {
+    match change {
+        Change::Write(_) | Change::Unset => overlap(path, &event.path),
+        Change::Add(_) | Change::Append(_) => {
+            event.value().is_some_and(Json::is_placeholder) && path.starts_with(&event.path)
+        }
+        Change::Remove(element) => {
+            event.path == path
+                && matches!(&event.change, Change::Append(other) | Change::Remove(other) if other == element)
+        }
+    }
+}
+
+/// Returns the earlier edits that `edit` takes the place of: the expired part of its total, or the repeated additions
+/// of its element. The first of those stays, for the position.
+fn superseded(edit: &Event, read: &History) -> Vec<EventId> {
+    if !matches!(edit.change, Change::Add(_) | Change::Append(_)) {
+        return Vec::new();
+    }
+    let field = read.field(&edit.path);
+    let older = field.events.iter().filter(|other| other.id.date < edit.id.date);
+    let (expired, alive): (Vec<&Event>, Vec<_>) = older.partition(|other| field.has_expired(other, edit.id.date));
+    let is_repeated = |other: &Event| !edit.is_addition() && other.change == edit.change;
+    let expired = expired.into_iter().filter(|other| is_same_total(edit, other) || is_repeated(other));
+    expired.chain(alive.into_iter().filter(|other| is_repeated(other)).skip(1)).map(|other| other.id).collect()
+}
+
+fn is_same_total(one: &Event, other: &Event) -> bool {
+    one.is_addition() && other.is_addition() && one.id.actor == other.id.actor && one.path == other.path
+}
+
+fn overlap(one: &[String], other: &[String]) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
