@@ -2,9 +2,10 @@
 //!
 //! Shape: requests overlap, and each goes to a random node. When the faults have ended, every index must be built, and is
 //! read whole. Then all responses are checked, because only then is the outcome of each write known.
-//! Rules: those of `ledger` for reads, and those of `search` for queries.
+//! Rules: those of `ledger` for reads, those of `search` for queries, and those of `hot` for numbers and arrays with edits.
 
 mod filter;
+mod hot;
 mod ledger;
 mod search;
 mod writing;
@@ -13,8 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_client::session::{Observed, Session};
-use shoal_protocol::address::Place;
+use shoal_client::session::{BoundOperation, Observed, Session};
+use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
     ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, Page, Scan,
     ScanScope, SessionGrant,
@@ -26,6 +27,7 @@ use shoal_protocol::object::{Conflict, Limits, Object};
 use shoal_protocol::time::Instant;
 
 use self::filter::{Filter, PATHS};
+use self::hot::HotDocument;
 use self::ledger::{Document, Form, SKEW_MS_MAX, Window};
 use self::search::{Search, explain};
 use self::writing::Unsettled;
@@ -38,11 +40,12 @@ use super::scenario::Scenario;
 use super::world::{ClientMessage, Outcome};
 
 impl Scenario {
-    /// Keeps one keyspace of each layout, and lets replicas stay different for longer.
+    /// Keeps one keyspace of each layout, adds one for hot documents, and lets replicas stay different for longer.
     pub(super) fn hold_documents(&mut self, dice: &mut Dice) {
         self.limits = Limits::default();
         self.skew_ms = self.skew_ms.min(SKEW_MS_MAX.unsigned_abs());
         self.keyspaces.truncate(2);
+        self.keyspaces.push((KeyspaceName::new("hot").expect("a name"), self.keyspaces[1].1));
         for (_, spec) in &mut self.keyspaces {
             spec.conflict = dice.pick(&[Conflict::Siblings, Conflict::Lww, Conflict::DeleteWins]);
         }
@@ -64,10 +67,13 @@ impl Sim {
     pub(super) fn query_documents(&mut self, has_days: bool) {
         let weeks = Duration::from_millis(self.scenario.tombstone_gc.day_ms as u64 * WORK_DAYS);
         let documents = (0..DOCUMENTS_COUNT).map(|index| self.draw_document(index)).collect();
+        let space = &self.history.spaces[2];
+        let hot = std::array::from_fn(|key| HotDocument::new(space.id, space.spec, key as u64));
         let (sessions, in_flight, outbox, reads, searches) = Default::default();
         let mut application = Application {
             sim: self,
             documents,
+            hot,
             sessions,
             in_flight,
             outbox,
@@ -85,6 +91,11 @@ impl Sim {
         if sim.see_leavers_off() && sim.wait_until_serving() && (!has_days || sim.await_horizon(Actor::BIND_DAYS)) {
             application.work(WORK / 10, STEPS_COUNT / 10);
             application.drain();
+            // The first pass may have to repeat writes.
+            for _ in 0..2 {
+                (0..HOT_COUNT).for_each(|index| application.advance_hot(index, true));
+                application.drain();
+            }
             (0..=usize::from(application.must_read_keyspaces())).for_each(|space| application.read_indexes(space));
         }
 
@@ -116,6 +127,7 @@ impl Sim {
 struct Application<'a> {
     sim: &'a mut Sim,
     documents: Vec<Document>,
+    hot: [HotDocument; HOT_COUNT],
     /// The last two bind new writes.
     sessions: Vec<Session>,
     /// Requests by attempt, each with the time at which it was sent.
@@ -137,6 +149,12 @@ enum Awaited {
     /// A read of this document, which a write follows.
     Read(usize),
     Write(Unsettled),
+    /// A read of a hot document. Writes follow all but the last.
+    HotRead {
+        index: usize,
+        is_last: bool,
+    },
+    HotWrite(usize, BoundOperation),
     /// The next page of this search.
     Page(usize),
     /// A change of indexes, which is counted under this name.
@@ -160,6 +178,10 @@ impl Application<'_> {
     /// Begins one random request.
     fn step(&mut self) {
         let dice = &mut self.sim.world.dice;
+        if !self.sessions.is_empty() && dice.percent(HOT_PERCENT) {
+            let index = dice.index(HOT_COUNT);
+            return self.advance_hot(index, false);
+        }
         if dice.percent(50) {
             self.latest = dice.index(self.documents.len());
         }
@@ -317,6 +339,8 @@ impl Application<'_> {
         let time = sent_at..=world.now;
         match (awaited, response) {
             (Awaited::Write(unsettled), response) => self.on_written(unsettled, response),
+            (Awaited::HotRead { index, is_last }, response) => self.on_hot_read(index, is_last, response),
+            (Awaited::HotWrite(index, bound), response) => self.on_hot_written(index, bound, response),
             (Awaited::Read(index), Some(Ok(ClientResponse::Got(got)))) => {
                 let object = Object::decode(&got.object).expect("nodes send canonical objects");
                 self.reads.push((index, Window { time, horizon: got.horizon }, got.object));
@@ -387,6 +411,9 @@ impl Application<'_> {
 /// Documents are dealt to these collections. The empty name stands for the keyspace with layout `key`.
 const COLLECTIONS: [&str; 8] = ["room", "", "room", "room:a", "room", "", "room", "hall"];
 const DOCUMENTS_COUNT: usize = 24;
+const HOT_COUNT: usize = 2;
+/// The share of the steps that go to hot documents.
+const HOT_PERCENT: u32 = 8;
 /// The application takes so many steps in this time, unless it works for weeks.
 const STEPS_COUNT: u32 = 800;
 const WORK: Duration = Duration::from_secs(20);

@@ -39,6 +39,8 @@ pub enum Mutant {
     WriteUnderAnyView,
     /// A node keeps its links with a process after it has accepted another process of the same node.
     LinksToBoth,
+    /// An offline write replaces only what its device has seen.
+    NothingOvertaken,
     /// The nodes break this rule.
     Breaks(Rule),
 }
@@ -56,7 +58,7 @@ impl Mutant {
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 16] = [
+    const OUTSIDE: [Self; 17] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -73,6 +75,7 @@ impl Mutant {
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,
         Self::LinksToBoth,
+        Self::NothingOvertaken,
     ];
 }
 

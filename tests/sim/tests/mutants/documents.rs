@@ -24,3 +24,8 @@ fn a_missing_row_is_seen() {
 fn a_row_out_of_order_is_seen() {
     is_seen(Mutant::Breaks(Rule::OwnPositionOnly), "out of order");
 }
+
+#[test]
+fn an_offline_write_that_leaves_older_content_is_seen() {
+    is_seen(Mutant::NothingOvertaken, "but the model shows");
+}

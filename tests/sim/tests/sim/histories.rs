@@ -84,7 +84,7 @@ fn documents_and_queries_keep_their_promises_in_a_changing_cluster() {
 #[test]
 fn documents_and_queries_keep_their_promises_with_tombstone_gc_and_several_workers() {
     let options = Options { documents: true, days: true, workers: true, ..MIX };
-    cover(0..20, [1, 1, 4], options, &["indexed pages after a purge"]);
+    cover(0..20, [1, 1, 4], options, &["indexed pages after a purge", "purged reads equal to the model"]);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
@@ -232,6 +232,9 @@ const QUERIES: &[&str] = &[
     "flushes",
     "indexes dropped",
     "reads judged",
+    "reads equal to the model",
+    "final reads equal to the model",
+    "offline writes",
     "rows judged",
     "rows that had to be found",
     "cursors between index and scan",

@@ -348,6 +348,7 @@ impl World {
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
             | Mutant::LinksToBoth
+            | Mutant::NothingOvertaken
             | Mutant::Breaks(_) => None,
         }
     }

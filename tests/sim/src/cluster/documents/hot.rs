@@ -1,0 +1,280 @@
+//! Hot documents: sessions write and edit their numbers and arrays, online and offline, and quorum reads must equal the model.
+//!
+//! Shape: a *round* is one quorum read, and then some concurrent writes. Each is based on that read, an earlier one, or none.
+//! The next round begins when a strict quorum has acknowledged them all, so the model knows exactly what each read has.
+//! Two results depend on the timing at replicas, and are not compared: a value that may be pruned, after its winner was
+//! removed; and a write that is concurrent with a session that tombstone GC may have purged.
+//! Source: docs/design/fields.md.
+
+mod request;
+
+use std::collections::BTreeMap;
+
+use shoal_client::session::{BoundOperation, Intent, Observed, Verdict};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Got, KeyspaceSpec, QuorumMode, Write};
+use shoal_protocol::document::Document;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::object::{Conflict, Object, OfflineWrite, Path};
+use shoal_protocol::time::{Day, Hlc, WallTime};
+use shoal_testkit::fields::{History, Mode, Request, Writer};
+
+use super::{Application, Awaited};
+use crate::cluster::mutant::Mutant;
+use crate::cluster::world::client_clock;
+
+pub(super) struct HotDocument {
+    place: Place,
+    spec: KeyspaceSpec,
+    /// The model of all its writes.
+    model: History,
+    /// The same events, in which only pruning has replaced any.
+    pruned: History,
+    /// The latest reads, oldest first.
+    copies: Vec<Snapshot>,
+    outbox: Vec<BoundOperation>,
+    in_flight_count: usize,
+    /// The session and the date of each write, and its description.
+    log: Vec<(Actor, Hlc, String)>,
+    /// The first write in `log` that is concurrent with one of this round.
+    first_concurrent: usize,
+    /// Whether the model no longer knows the content. A new key then takes its place.
+    is_abandoned: bool,
+}
+
+/// The result of a read.
+struct Snapshot {
+    observed: Observed,
+    horizon: Day,
+    model: History,
+    /// The earliest date of a write that follows it.
+    date: Hlc,
+    writes_count: usize,
+}
+
+/// A write before it is bound.
+#[derive(Debug)]
+struct Plan {
+    request: Request,
+    date: Hlc,
+    /// The index of the copy that its device holds.
+    copy: Option<usize>,
+    is_offline: bool,
+}
+
+impl HotDocument {
+    pub(super) fn new(keyspace: KeyspaceId, spec: KeyspaceSpec, key: u64) -> Self {
+        let model = History::new(match spec.conflict {
+            Conflict::Siblings | Conflict::Refuse => Mode::Siblings,
+            Conflict::Lww => Mode::Lww,
+            Conflict::DeleteWins => Mode::DeleteWins,
+        });
+        Self {
+            place: Place { keyspace, collection: "".into(), key: key.to_string().into() },
+            spec,
+            pruned: model.clone(),
+            model,
+            copies: Vec::new(),
+            outbox: Vec::new(),
+            in_flight_count: 0,
+            log: Vec::new(),
+            first_concurrent: 0,
+            is_abandoned: false,
+        }
+    }
+
+    /// Returns whether the fields are the same, whichever losing values the replicas have pruned (decision 1).
+    fn is_determined(&self) -> bool {
+        let mut pruned = self.model.clone();
+        pruned.merge(&self.pruned);
+        pruned.show(&[], 0) == self.model.show(&[], 0)
+    }
+
+    fn compare(&self, object: &Object) -> Result<(), String> {
+        let shown = Document::of(&object.view(self.spec.conflict, WallTime(0)));
+        let expected = self.model.read(0).map(|document| {
+            let mut conflicts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            for (path, values) in &document.conflicts {
+                conflicts.insert(path.join("."), values.iter().rev().map(ToString::to_string).collect());
+            }
+            Document { json: document.value.to_string(), conflicts }
+        });
+        if shown == expected {
+            return Ok(());
+        }
+        let lines = Vec::from_iter(self.log.iter().map(|(_, _, line)| line.as_str())).join("\n    ");
+        Err(format!("{:?} shows {shown:?}, but the model shows {expected:?}\n    {lines}\n  {object:?}", self.place))
+    }
+
+    /// Adds a write to the model.
+    fn note(&mut self, plan: &Plan, actor: Actor) {
+        let Plan { request, date, is_offline, .. } = plan;
+        let copy = plan.copy.map(|copy| &self.copies[copy]);
+        let found = self.copies.last().filter(|_| *is_offline).map(|found| &found.model);
+        let blind = Writer { actor: actor.0, date: date.0, made_at: 0, expires_at: None, seen: None, found: None };
+        let delta = Writer { seen: copy.map(|copy| &copy.model), found, ..blind }.bind(request, &self.model);
+        self.pruned.merge(&blind.bind(request, &self.model));
+        self.pruned.prune();
+        self.model.merge(&delta);
+
+        let [seen, found] = [copy, self.copies.last().filter(|_| *is_offline)].map(|read| Some(read?.writes_count));
+        let line =
+            format!("{}: {actor:?} at {date:?}, saw {seen:?} and found {found:?}: {request:?}", self.log.len() + 1);
+        self.log.push((actor, *date, line));
+    }
+}
+
+impl Application<'_> {
+    /// Repeats the writes of a hot document that are not settled, or begins its next round.
+    pub(super) fn advance_hot(&mut self, index: usize, is_last: bool) {
+        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
+        if hot.in_flight_count > 0 {
+            return;
+        }
+        if hot.is_abandoned {
+            world.count("hot documents abandoned");
+            *hot = HotDocument::new(hot.place.keyspace, hot.spec, world.dice.number());
+        }
+
+        let outbox = std::mem::take(&mut hot.outbox);
+        hot.in_flight_count = outbox.len().max(1);
+        if outbox.is_empty() {
+            let get = Get { place: hot.place.clone(), r: None, min_ctx: None };
+            self.send(DataRequest::Get(get), Awaited::HotRead { index, is_last });
+        }
+        for bound in outbox {
+            let write = Write { quorum: Some(QuorumMode::Strict), ..bound.request() };
+            self.send_as(bound.grant, DataRequest::Write(write), Awaited::HotWrite(index, bound));
+        }
+    }
+
+    /// Compares a read with the model, and sends the writes of its round.
+    pub(super) fn on_hot_read(&mut self, index: usize, is_last: bool, response: Response) {
+        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
+        hot.in_flight_count = 0;
+        let Some(Ok(ClientResponse::Got(Got { object, context, horizon, .. }))) = response else { return };
+        let object = Object::decode(&object).expect("nodes send canonical objects");
+        let is_determined = hot.is_determined();
+        if !is_determined {
+            world.count("reads that pruning decides");
+        } else if let Err(fault) = hot.compare(&object) {
+            hot.is_abandoned = true;
+            return world.find("fields", fault);
+        } else if !hot.log.is_empty() {
+            world.count("reads equal to the model");
+            let circumstances = [
+                ("final reads equal to the model", is_last),
+                ("purged reads equal to the model", !object.purged_through().is_none()),
+            ];
+            circumstances.into_iter().filter(|(_, holds)| *holds).for_each(|(event, _)| world.count(event));
+        }
+        if is_last {
+            return;
+        }
+
+        let latest = hot.log.iter().map(|(_, date, _)| *date).chain(hot.copies.last().map(|copy| copy.date)).max();
+        let date = latest.unwrap_or_default().next(client_clock(world.now, 0).wall);
+        let observed = Observed { object, contexts: vec![context] };
+        hot.copies.push(Snapshot { observed, horizon, model: hot.model.clone(), date, writes_count: hot.log.len() });
+        hot.first_concurrent = hot.log.len();
+
+        // A put replaces the values that may be pruned, and the hidden fields that may be purged. No device keeps such a read.
+        if !is_determined || hot.spec.conflict == Conflict::DeleteWins && hot.model.read(0).is_none() {
+            let (request, copy) = (request::draw_put(&mut world.dice), Some(hot.copies.len() - 1));
+            self.write_hot(index, &Plan { request, date, copy, is_offline: false });
+            self.hot[index].copies.pop();
+        } else {
+            self.write_round(index, date);
+        }
+    }
+
+    fn write_round(&mut self, index: usize, now: Hlc) {
+        let (purged, hot) = (self.purgeable_day(index), &mut self.hot[index]);
+        hot.copies.drain(..hot.copies.len().saturating_sub(COPIES_MAX));
+        hot.copies.retain(|copy| hot.log[copy.writes_count..].iter().all(|(actor, ..)| !actor.has_ended_by(purged)));
+
+        for _ in 0..self.sim.world.dice.between(1, 3) {
+            let (dice, hot) = (&mut self.sim.world.dice, &mut self.hot[index]);
+            let is_offline = dice.percent(40);
+            let copy = if is_offline || dice.percent(20) { dice.index(hot.copies.len()) } else { hot.copies.len() - 1 };
+            hot.first_concurrent = hot.first_concurrent.min(hot.copies[copy].writes_count);
+            let date =
+                Hlc(if is_offline { dice.between(hot.copies[copy].date.0, now.0) } else { now.0 + dice.below(3) });
+            let request = request::draw(dice, is_offline.then_some(hot.log.len()));
+            let copy = (!is_offline || dice.percent(75)).then_some(copy);
+            self.write_hot(index, &Plan { request, date, copy, is_offline });
+        }
+    }
+
+    /// Binds a write as a browser does, and sends it, if a recent session can take it.
+    fn write_hot(&mut self, index: usize, plan: &Plan) {
+        let purged = self.purgeable_day(index);
+        let (world, hot) = (&mut self.sim.world, &mut self.hot[index]);
+        let (operation, wall) = (&request::operation(&plan.request), client_clock(world.now, 0).wall);
+        let observed = &plan.copy.map(|copy| hot.copies[copy].observed.clone()).unwrap_or_default();
+        let quorum = Some(if world.dice.percent(30) { QuorumMode::Sloppy } else { QuorumMode::Strict });
+        let intent = Intent { place: &hot.place, spec: &hot.spec, operation, observed, w: None, quorum };
+
+        // The dates of one session ascend.
+        let is_free = |session: Actor| {
+            !session.has_ended_by(purged)
+                && hot.log.iter().all(|(actor, date, _)| *actor != session || *date < plan.date)
+        };
+        let recent = self.sessions.iter_mut().rev().take(SESSIONS_MAX);
+        let mut free = world.dice.shuffled(Vec::from_iter(recent.filter(|session| is_free(session.grant().actor))));
+        let bound = free.iter_mut().find_map(|session| session.bind_at(wall, plan.date, &intent).ok());
+        let Some(mut bound) = bound else { return world.count("writes not bound") };
+
+        if plan.is_offline && world.mutant != Some(Mutant::NothingOvertaken) {
+            let changes = match plan.copy {
+                None => vec![Path::new()],
+                Some(_) if hot.spec.conflict.is_lww() => observed.object.changes(operation, wall),
+                Some(_) => Vec::new(),
+            };
+            let found = hot.copies.last().expect("a round begins with a read");
+            let write = OfflineWrite { operation, date: plan.date, changes: &changes, session: bound.dot.actor };
+            let overtaken =
+                write.overtaken(&found.observed.object, found.horizon, wall).expect("fields keep their types");
+            let mut delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
+            delta.merge_into(&overtaken);
+            bound.delta = delta.encode();
+            bound.contexts.extend_from_slice(&found.observed.contexts);
+            bound.has_read = plan.request != Request::Delete;
+            world.count("offline writes");
+        }
+        hot.note(plan, bound.dot.actor);
+        hot.in_flight_count += 1;
+        self.send_as(bound.grant, DataRequest::Write(bound.request()), Awaited::HotWrite(index, bound));
+    }
+
+    pub(super) fn on_hot_written(&mut self, index: usize, bound: BoundOperation, response: Response) {
+        let (purged, hot) = (self.purgeable_day(index), &mut self.hot[index]);
+        hot.in_flight_count -= 1;
+        hot.is_abandoned |= hot.log[hot.first_concurrent..].iter().any(|(actor, ..)| actor.has_ended_by(purged));
+        match response {
+            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 && !written.weak => {
+                if let Some(session) = self.sessions.iter_mut().find(|session| session.grant() == bound.grant) {
+                    session.verdict(bound.dot, Verdict::Applied);
+                }
+            }
+            Some(Err(error)) if !error.is_retryable() => hot.is_abandoned = true,
+            _ => hot.outbox.push(bound),
+        }
+    }
+
+    /// Returns a day that no round of tombstone GC has passed, by the latest session and the latest horizon.
+    fn purgeable_day(&self, index: usize) -> Day {
+        let last_day = self.sessions.iter().map(|session| session.grant().actor.last_day()).max().unwrap_or_default();
+        let horizon = self.hot[index].copies.last().map_or(Day::NONE, |copy| copy.horizon);
+        Day(last_day.0.saturating_sub(Actor::REPEAT_DAYS)).max(horizon.plus(Actor::BIND_DAYS))
+    }
+}
+
+/// `None` if it was lost.
+type Response = Option<Result<ClientResponse, RequestError>>;
+
+/// A device holds one of this many latest reads.
+const COPIES_MAX: usize = 4;
+/// This many latest sessions write. They are few, so that a session often adds to one number again.
+const SESSIONS_MAX: usize = 5;
