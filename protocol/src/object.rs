@@ -195,8 +195,9 @@ impl Object {
     /// Returns the greatest hlc of the content that `operation` replaces or follows. It must have a greater one.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
-        let mut latest = Hlc::default();
-        for (path, part) in operation.parts() {
+        let (mut latest, mut parts) = (Hlc::default(), operation.parts());
+        parts.dedup_by(|a, b| a.0 == b.0);
+        for (path, part) in parts {
             let Some(here) = self.body.at(&path) else { continue };
             // Only in an array does an edit have a position. A plain set may be large.
             let is_edit = matches!(part.type_tag(), Some(TypeTag::Counter | TypeTag::Set));

@@ -232,7 +232,7 @@ class Written:
     fallbacks: int
     #: Whether fewer acks were awaited than the keyspace requires.
     weak: bool
-    #: Whether the key was crowded, or a weak or sloppy write could not read a quorum.
+    #: Whether the key was crowded.
     #: If the client had to send the write several times, it may then have counted each time.
     at_least_once: bool
     #: The new version, in a consistent keyspace. There, `acks` is the size of a majority.

@@ -162,11 +162,13 @@ impl Batch {
             }
         }
 
-        // Another client may have changed a type or a counter since the read.
+        // Another client may have changed a type or a counter since the read. Only an addition may pass later writes of its key.
         for at in unread {
             if let (Item { key, operation: Some(operation), .. }, Some(Err(Error::Request(error)))) =
                 (&self.items[at], &verdicts[at])
                 && is_cured_by_read(operation, error)
+                && (operation.counter_by().is_some()
+                    || !round.iter().any(|later| *later > at && self.items[*later].writes(&key.place)))
             {
                 verdicts[at] = Some(Box::pin(key.operate(operation.clone())).await.map(BatchResponse::Written));
             }
@@ -376,6 +378,10 @@ impl Batch {
 }
 
 impl Item {
+    fn writes(&self, place: &Place) -> bool {
+        self.operation.is_some() && self.key.place == *place
+    }
+
     /// Returns the approximate length of the operation in a request.
     fn bytes_count(&self) -> usize {
         let contexts = self.observed.iter().flat_map(|observed| &observed.contexts).map(|context| context.0.len());

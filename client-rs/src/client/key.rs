@@ -158,13 +158,13 @@ impl Key {
         self.operate_on_current(&read, operation).await
     }
 
-    /// Reads the key for a write. A weak or sloppy write waits a quarter of its deadline for a quorum, and then gets `None`.
+    /// Reads the key for a write. A weak or sloppy write waits half of its deadline for a quorum, and then gets `None`.
     async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
         if !self.is_relaxed() {
             return self.read().await.map(Some);
         }
         let deadline = self.options.deadline.unwrap_or(self.client.engine.settings.deadline);
-        match Box::pin(self.deadline(deadline / 4).read()).await {
+        match Box::pin(self.deadline(deadline / 2).read()).await {
             Err(error) if lacks_quorum(&error) => Ok(None),
             read => read.map(Some),
         }

@@ -13,7 +13,6 @@ const LWW = 1;
 const DELETE_WINS = 3;
 const VERSION_WITH_FLOOR = 3;
 const MARKER = '\0';
-const BASE_BYTES_MAX = 65_536;
 const CONTENT_TYPES = ['application/json', 'application/octet-stream', 'application/msgpack'];
 const NIL = 0xc0;
 // The bytes of the number that follows each MessagePack tag from `NIL` on.
@@ -228,7 +227,7 @@ function edited(view, { entries, sum, added, removed }) {
   entries.forEach((one, index) => {
     const base = register.value[index];
     const type = editedAs(base);
-    if (!type || (type === 'set' ? (added ?? removed) : sum) === undefined || one.end - one.start > BASE_BYTES_MAX) return;
+    if (!type || (type === 'set' ? (added ?? removed) : sum) === undefined) return;
     // `1.0` is not an integer, and nodes look only at the first bytes for the type.
     if (![base].flat().every(fits) || /^\s{64}|[.e]/i.test(jsonOf(one).replace(/"([^"\\]|\\.)*"/g, ''))) return;
     if (type === 'set') {

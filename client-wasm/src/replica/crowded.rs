@@ -58,7 +58,7 @@ impl Replica {
 /// Returns the request for a sessionless entry that is the first of its place.
 pub(super) fn request(entry: &Entry, is_written_online: bool) -> OperateOnCopy {
     let mut seen = Seen::default();
-    let is_offline = entry.reads.is_some() && !is_written_online;
+    let is_offline = !is_written_online && (entry.reads.is_some() || entry.operation.value().is_some());
     // A read of a busy key is outdated at once, so the node reads instead.
     let has_read = entry.reads.is_some_and(|reads| reads.count > 0);
     let removes = !has_read && (observes(&entry.operation) || entry.operation.is_blind_put());

@@ -124,9 +124,14 @@ impl Outbox {
         self.due.pop_first()
     }
 
-    /// Considers every waiting entry again, because a connection begins.
+    /// Considers every waiting entry again, because a connection begins. Those that the last one has not sent are offline writes now.
     pub(super) fn connected(&mut self) {
         self.due = self.waiting.clone();
+        for (_, entry) in self.entries.iter_mut() {
+            if let (Stage::Waiting, Some(reads)) = (&entry.stage, &mut entry.reads) {
+                reads.is_due |= reads.count == 0 && !entry.changes.is_empty();
+            }
+        }
     }
 
     /// Returns the entries that were given up.

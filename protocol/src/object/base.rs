@@ -8,7 +8,7 @@
 
 use crate::object::{ContentType, Element, TypeTag, Value};
 
-/// Most bytes of the bases that one operation may use. Guess: reading them takes half a millisecond.
+/// Most bytes of the arrays whose elements are checked for one operation. Guess: reading them takes half a millisecond.
 pub(super) const BASES_BYTES_MAX: usize = 64 << 10;
 
 impl Value {
@@ -33,28 +33,32 @@ impl Value {
         self.content_type == ContentType::Json && start.next() == Some(&b'{') && start.next() != Some(&b'}')
     }
 
-    /// Returns whether the value can be the base of this type. Its size must fit into `bytes_left`, and is taken from it.
+    /// Returns whether the value can be the base of this type. A long array is judged by its first `bytes_left`, which it uses up.
     pub(super) fn is_base_of(&self, tag: TypeTag, bytes_left: &mut usize) -> bool {
-        let left = bytes_left.checked_sub(self.bytes.len()).filter(|_| self.resembled_type() == Some(tag));
-        *bytes_left = left.unwrap_or(*bytes_left);
-        left.is_some() && (self.integer().is_some() || self.elements().is_some())
+        self.resembled_type() == Some(tag) && (self.integer().is_some() || self.first_elements(bytes_left).is_some())
     }
 
     /// Returns the number, if this is the base of a counter: a JSON integer of 64 bits.
     #[must_use]
     pub fn integer(&self) -> Option<i64> {
-        self.base_text()?.parse().ok()
+        self.base_text(TypeTag::Counter)?.parse().ok()
     }
 
-    /// Returns the elements, if this is the base of a set: a JSON array of texts and integers, of at most 64 KiB.
+    /// Returns the elements, if this is the base of a set: a JSON array of texts and integers.
     #[must_use]
     pub fn elements(&self) -> Option<Vec<Element>> {
-        let mut rest = self.base_text()?.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
+        self.first_elements(&mut { usize::MAX })
+    }
+
+    /// Reads elements until their text has used up `bytes_left`, and at least one.
+    fn first_elements(&self, bytes_left: &mut usize) -> Option<Vec<Element>> {
+        let mut rest = self.base_text(TypeTag::Set)?.strip_prefix('[')?.strip_suffix(']')?.trim_ascii();
         let mut elements = Vec::new();
         while !rest.is_empty() {
             let (element, after) = read_element(rest)?;
             elements.push(element);
-            if after.is_empty() {
+            *bytes_left = bytes_left.saturating_sub(rest.len() - after.len() + 1);
+            if after.is_empty() || *bytes_left == 0 {
                 break;
             }
             rest = Some(after.trim_ascii().strip_prefix(',')?.trim_ascii()).filter(|rest| !rest.is_empty())?;
@@ -62,8 +66,8 @@ impl Value {
         Some(elements)
     }
 
-    fn base_text(&self) -> Option<&str> {
-        self.resembled_type().filter(|_| self.bytes.len() <= BASES_BYTES_MAX)?;
+    fn base_text(&self, tag: TypeTag) -> Option<&str> {
+        self.resembled_type().filter(|found| *found == tag)?;
         std::str::from_utf8(self.bytes.trim_ascii()).ok()
     }
 }

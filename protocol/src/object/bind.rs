@@ -57,7 +57,7 @@ pub enum BindError {
     #[error("the counter's totals do not fit 64 bits")]
     Overflow,
     /// An operation removes an element from an array that cannot be the base of a set.
-    #[error("only an array of texts and integers, of at most 64 KiB, can be changed as a set")]
+    #[error("only an array of texts and integers can be changed as a set")]
     NotASet,
     /// A path of a patch leads into a JSON object that was written as one value. Its other members would be lost.
     #[error(
@@ -256,7 +256,7 @@ impl<'a> Binding<'a> {
     /// Removes an element. If a written array can hold it, that leaves a mark.
     fn remove_element(&mut self, element: &Element) -> Body {
         self.remove(Part::Element(element.detached()));
-        if self.path.is_empty() || matches!(element, Element::Bytes(_)) || element.bytes_count() > BASES_BYTES_MAX {
+        if self.path.is_empty() || matches!(element, Element::Bytes(_)) {
             return Body::default();
         }
         Body { marks: Keyed::one(element.clone(), DotSet::one(self.mint.dot, self.mint.hlc)), ..Body::default() }

@@ -133,12 +133,14 @@ impl Body {
         }
     }
 
+    /// Returns the field below this place that holds `dot`, or else this place.
+    pub(crate) fn holder(&self, dot: Dot) -> &Self {
+        self.map.holder(dot).map_or(self, |below| below.holder(dot))
+    }
+
     /// Returns whether `dot`, here or below, is a removal mark or a value that has expired at `wall`.
     pub(crate) fn is_hidden(&self, dot: Dot, wall: WallTime) -> bool {
-        let mut here = self;
-        while let Some(below) = here.map.holder(dot) {
-            here = below;
-        }
+        let here = self.holder(dot);
         here.marks.contains(dot) || here.register.get(dot).is_some_and(|entry| entry.value.is_expired(wall))
     }
 

@@ -43,6 +43,13 @@ impl Body {
         self.set.iter().filter(move |(_, dots)| is_live(dots)).map(|(element, _)| element)
     }
 
+    /// Returns the edits of this field that are dated before `cutoff`: the dots of elements and marks, and the floors of additions.
+    pub(super) fn edits_before(&self, cutoff: WallTime) -> (impl Iterator<Item = Dot>, Counter) {
+        let entries = self.set.iter().chain(self.marks.iter()).flat_map(|(_, dots)| dots.iter());
+        let dots = entries.filter(move |(_, date)| date.wall() < cutoff).map(|(dot, _)| dot);
+        (dots, self.counter.only(|_, cell| cell.is_live() && cell.date.wall() < cutoff).floors())
+    }
+
     /// Returns a written number with the additions to this field; `None` if it is not their base.
     pub(super) fn edited_number(&self, value: &Value) -> Option<i128> {
         Some(i128::from(value.integer()?) + self.counter.sum_since(WallTime(0)).unwrap_or(0))

@@ -48,7 +48,7 @@ impl Value {
     /// Returns whether reads will hide this value, but `Object::expire` cannot take its bytes. Nodes refuse such values,
     /// because no listing would show them.
     pub(crate) fn outlasts_its_expiry(&self) -> bool {
-        self.expires_at.is_some() && self.content_type.name() >= EMPTIED && !self.is_emptied()
+        self.expires_at.is_some() && self.content_type.name() >= EMPTIED && *self != Self::emptied()
     }
 }
 
@@ -171,8 +171,9 @@ mod tests {
                 assert_eq!(expired(&object, conflict, 99), object);
                 let after = expired(&object, conflict, 100);
                 assert!(has_secret(&object) && !has_secret(&after));
-                assert_eq!(after.is_vacant(), conflict == Conflict::Siblings);
-                assert_eq!(after.is_emptied(), conflict.is_lww());
+                let stays = conflict.is_lww() || field.is_some();
+                assert_eq!((after.is_vacant(), after.is_emptied()), (!stays, stays));
+                assert_eq!(after.outlasts_an_expiry(), field.is_some(), "no client may choose the cutoff of a field");
                 assert!(after.is_absent(conflict, WallTime(1)), "a clock that is behind must show no empty value");
             }
         }

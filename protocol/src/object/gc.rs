@@ -325,9 +325,8 @@ fn first_emptied_end(body: &Body) -> Day {
 /// Returns the cutoff of a field whose values are emptied, if it has edits from before that time.
 fn swept_cutoff(field: &Body) -> Option<WallTime> {
     let cutoff = Some(field.cutoff(Conflict::Siblings, WallTime(0))).filter(|cutoff| cutoff.0 > 0)?;
-    let cells = field.counter.iter().filter(|(_, cell)| cell.is_live()).map(|(_, cell)| cell.date);
-    let elements = field.set.iter().flat_map(|(_, dots)| dots.iter()).map(|(_, date)| *date);
-    cells.chain(elements).any(|date| date.wall() < cutoff).then_some(cutoff)
+    let (mut dots, floors) = field.edits_before(cutoff);
+    (dots.next().is_some() || !floors.is_empty()).then_some(cutoff)
 }
 
 /// Finds the edits below this place that have expired by `horizon`. Appends those of elements to `dots`, and returns the floors of the others.
@@ -336,9 +335,9 @@ fn expired_edits(body: &Body, horizon: Day, dots: &mut Vec<Dot>) -> Body {
     for (name, field) in body.map.iter() {
         let mut floors = expired_edits(field, horizon, dots);
         if let Some(cutoff) = swept_cutoff(field).filter(|cutoff| Day::of(*cutoff) <= horizon) {
-            floors.counter = field.counter.only(|_, cell| cell.date.wall() < cutoff).floors();
-            let elements = field.set.iter().flat_map(|(_, dots)| dots.iter());
-            dots.extend(elements.filter(|(_, date)| date.wall() < cutoff).map(|(dot, _)| dot));
+            let (elements, counter) = field.edits_before(cutoff);
+            dots.extend(elements);
+            floors.counter = counter;
         }
         if !floors.is_empty() {
             all = all.joined(Body::of_field(name.clone(), floors));

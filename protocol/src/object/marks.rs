@@ -30,7 +30,7 @@ impl Object {
     /// Returns the idle marks, in no particular order.
     pub(super) fn idle_marks(&self) -> Vec<IdleMark> {
         let mut found = Vec::new();
-        collect_idle(&self.body, &mut found);
+        collect_idle(&self.body, 0, &mut found);
         found
     }
 
@@ -49,7 +49,8 @@ impl Object {
     }
 }
 
-fn collect_idle(body: &Body, found: &mut Vec<IdleMark>) {
+/// Collects the idle marks at and below a field whose path has `path_bytes`. Each of them may be all that keeps that path.
+fn collect_idle(body: &Body, path_bytes: usize, found: &mut Vec<IdleMark>) {
     if !body.marks.is_empty() {
         let arrays = body.register.iter().filter_map(|(_, entry)| entry.value.elements());
         let mut written: Vec<Element> = arrays.flatten().collect();
@@ -58,12 +59,12 @@ fn collect_idle(body: &Body, found: &mut Vec<IdleMark>) {
             found.extend(dots.iter().map(|(dot, &date)| IdleMark {
                 date,
                 dot,
-                weight: element.weight() + MARK_WEIGHT,
+                weight: path_bytes + element.weight() + MARK_WEIGHT,
             }));
         }
     }
     if body.map.marks_count() > 0 {
-        body.map.iter().for_each(|(_, field)| collect_idle(field, found));
+        body.map.iter().for_each(|(name, field)| collect_idle(field, path_bytes + name.len(), found));
     }
 }
 

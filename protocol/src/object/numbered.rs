@@ -141,6 +141,11 @@ impl Object {
         let first = (dot.n >> FINGERPRINT_BITS << FINGERPRINT_BITS).max(dot.n.saturating_sub(DOTS_MAX - 1));
         let mut written = Context::default();
         written.insert_range(dot.actor, first.saturating_sub(1), dot.n);
+        // Nodes take no value from a client that a sweep has emptied in a field.
+        let is_swept = |live: &Dot| {
+            self.body.holder(*live).register.get(*live).is_some_and(|entry| entry.value.outlasts_its_expiry())
+        };
+        let written = written.minus(&self.body.covered_by(&written).into_iter().filter(is_swept).collect());
 
         let others: Context = self.body.dots().filter(|live| !written.covers(*live)).collect();
         let known = self.context.after(self.context.floor()).minus(&others);

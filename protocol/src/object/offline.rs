@@ -3,7 +3,7 @@
 //! Shape: when the write is made, the device notes which fields it `changes`. At delivery it reads the key, and merges the removal
 //! of what is `overtaken` there into its delta. A removal is an object without a context and without content.
 //! Source: docs/design/fields.md#offline-writes.
-//! Invariant: nothing is removed that is dated at or after the write, unless its date is implausible.
+//! Invariant: nothing is removed that is dated at or after the write, except a value with an implausible date.
 
 use std::collections::BinaryHeap;
 
@@ -38,9 +38,8 @@ impl OfflineWrite<'_> {
     /// # Errors
     /// The operation cannot be applied to the older content; see `BindError`.
     pub fn overtaken(&self, found: &Object, horizon: Day, wall: WallTime) -> Result<Object, BindError> {
-        let is_older = |date: Hlc| date < self.date || date.is_implausible(wall);
         let changes: Vec<&[String]> = self.changes.iter().map(Vec::as_slice).collect();
-        let body = older_part(&found.body, &changes, horizon, &is_older);
+        let body = older_part(&found.body, &changes, horizon, self.date, wall);
         // A floor in the context would turn the resets into sums, which stand for newer additions, too.
         let older = Object::new(runs(&body, &body.dots().collect(), &found.context), body);
 
@@ -156,25 +155,32 @@ fn collect_dropped(
 }
 
 /// Returns the older content on the way to these `paths`, and below them.
-fn older_part(body: &Body, paths: &[&[String]], horizon: Day, is_older: &dyn Fn(Hlc) -> bool) -> Body {
+fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: WallTime) -> Body {
     if paths.is_empty() {
         return Body::default();
     }
     let Body { register, flag, set, marks, counter, map } = body;
-    let older = |dots: &DotSet| dots.filter(&|_, date| is_older(*date));
+    let older = |dots: &DotSet| dots.filter(&|_, edited| *edited < date);
 
     // A cell is older only as a whole, and so are all cells that replicas may have summed.
-    let is_newer = |cell: &Cell| cell.is_live() && !is_older(cell.date);
+    let is_newer = |cell: &Cell| cell.is_live() && cell.date >= date;
     let has_newer_sum = counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
     let counter = counter.only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
 
     let map = map.parts(|name, field| {
         let below = paths.iter().filter(|path| path.first().is_none_or(|first| first == name));
         let below: Vec<&[String]> = below.map(|path| path.get(1..).unwrap_or_default()).collect();
-        older_part(field, &below, horizon, is_older)
+        older_part(field, &below, horizon, date, wall)
     });
     let [set, marks] = [set, marks].map(|elements| elements.parts(|_, dots| older(dots)));
-    Body { register: register.filter(&|_, entry| is_older(entry.hlc)), flag: older(flag), set, marks, counter, map }
+    Body {
+        register: register.filter(&|_, entry| entry.hlc < date || entry.hlc.is_implausible(wall)),
+        flag: older(flag),
+        set,
+        marks,
+        counter,
+        map,
+    }
 }
 
 /// Returns the `chosen` ones of the live dots of `body` in few ranges: with the dots between them that are `known` and not live.

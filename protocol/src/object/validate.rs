@@ -20,6 +20,7 @@ use crate::causality::{Context, Dot};
 use crate::id::Actor;
 use crate::object::base::BASES_BYTES_MAX;
 use crate::object::body::Body;
+use crate::object::counter::CELL_WEIGHT;
 use crate::object::gone::Part;
 use crate::object::join::DotStore;
 use crate::object::value::JSON_DEPTH_MAX;
@@ -225,19 +226,24 @@ fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool
     let joined = current.outline_with(delta);
     let cells =
         current.body.counter.live_count_after(&delta.body.counter) + current.body.live_cells_below_after(&delta.body);
-    // Reset cells stay until tombstone GC, and must not keep a key from being written anew.
-    let starts_anew =
-        || cells + delta.body.live_cells() == 0 && delta.body.has_cells() && delta.context.covers_all(&current.context);
     let removes = joined.weight < current.weight
         || joined.weight == current.weight && cells < current.body.live_cells()
-        || delta.is_vacant() && delta.has_marks()
-        || starts_anew();
+        || delta.is_vacant() && delta.has_marks();
 
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
     let grows = bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight();
-    if grows || (adds && bytes > limit(limits.object_bytes_max, true)) {
+    // Reset cells stay until tombstone GC. A write without additions can use the reserve in their place.
+    let fits_without_resets = || {
+        let mut cells_count = 0_usize;
+        current.body.each_cell(&mut |_, _| cells_count += 1);
+        let freed = cells_count.saturating_sub(cells) * CELL_WEIGHT;
+        bytes <= limits.object_bytes_max.saturating_add(freed).min(limit(limits.object_bytes_max, true))
+    };
+    if grows && (delta.body.live_cells() > 0 || !fits_without_resets())
+        || (adds && bytes > limit(limits.object_bytes_max, true))
+    {
         return Err(ValidationError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
     if removes { Ok(()) } else { validate_history(current, delta, &joined, limits, false) }

@@ -87,6 +87,7 @@ fn writes_of_a_document_that_is_not_held_read_first_across_a_reload_at_any_momen
     for steps in 0..7 {
         let (mut server, mut browser, _) = holding(Conflict::DeleteWins, r#"{"old":1}"#);
         browser.give(Input::Release(collection("notes")));
+        browser.now.wall.0 += 1;
         write(&mut browser, whole_write(r#"{"n":1,"x":1}"#).unwrap());
         write(&mut browser, vote("a"));
         write(&mut browser, merge_patch(r#"{"x":null}"#).unwrap());

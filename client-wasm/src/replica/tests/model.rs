@@ -124,12 +124,16 @@ impl World {
 
     /// Checks that neither the server nor this browser shows a part of a patch.
     fn check_patches(&self, at: usize) {
-        for place in [place("notes", "document"), place("other", "document")] {
+        for (key, (collection, name, _)) in KEYS.into_iter().enumerate().filter(|(_, key)| key.2 == Kind::Document) {
+            let place = place(collection, name);
+            // A removal by date takes an older element, but cannot split the cell of a session that has added again since.
+            let is_dated = self.writes.iter().any(|write| write.key == key && write.item.is_none() && !write.is_held);
             let stored = self.server.object(&place).view(Conflict::Siblings, start().wall);
             for view in [Ok(stored), self.browsers[at].view(&place)] {
                 let Ok(View::Map(fields)) = view else { continue };
-                let of = |name: &str| fields.get(&name.to_owned()).map(|views| items(&views[0]));
-                assert_eq!(of("c"), of("s"), "half a patch");
+                let [added, listed] =
+                    ["c", "s"].map(|name| fields.get(&name.to_owned()).map_or(Items::new(), |views| items(&views[0])));
+                assert!(added == listed || is_dated && listed.is_subset(&added), "half a patch: {added:?}, {listed:?}");
             }
         }
     }

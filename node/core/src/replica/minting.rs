@@ -39,6 +39,12 @@ pub(super) struct Basis<'a> {
 }
 
 impl Basis<'_> {
+    /// Lets an offline put count as one of now if it meets an implausible date, which would hide it until that date.
+    fn at(self, operation: &Operation, visible: &Object, wall: WallTime) -> Self {
+        let is_hidden = || operation.is_blind_put() && visible.hlc_before(operation).is_implausible(wall);
+        Self { offline: self.offline.filter(|_| !is_hidden()), ..self }
+    }
+
     /// Returns the delta of an operation on the object `visible`.
     fn delta(&self, operation: &Operation, visible: &Object, mint: Mint, horizon: Day) -> Result<Object, Refusal> {
         let Some(OfflineTerms { removal, .. }) = self.offline else {
@@ -121,6 +127,7 @@ impl<T: Clone> Replica<T> {
         // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
         // not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
+        let basis = basis.at(operation, visible, cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
 
         let prev = Dot { actor: incarnation, n: visible.context().max(dot.actor) };
@@ -184,6 +191,7 @@ impl<T: Clone> Replica<T> {
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         self.hlc = self.hlc.next_write(cx.now.wall);
+        let basis = basis.at(operation, visible, cx.now.wall);
         let hlc = basis.date(operation, visible, self.hlc)?;
 
         let dot = Dot { n: dot.n + operation.dots_count() - 1, ..dot };

@@ -237,6 +237,7 @@ impl<T: Clone> Replica<T> {
         let cx = RequestContext { now, from: incoming.from.clone(), deadline, partition, tenant, out };
         let key = |place: &Place| RowKey::new(partition, place);
 
+        let is_mint = matches!(incoming.request, ReplicaRequest::Mint { .. });
         match &mut incoming.request {
             ReplicaRequest::Get { place, have, bytes_max, footprint } => self.read(
                 cx,
@@ -253,25 +254,16 @@ impl<T: Clone> Replica<T> {
                 self.free_author(cx, &key(place), delta)
             }
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
-            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
+            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after, is_blind, offline }
+            | ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
                 operation.expire_by_default(*expires_at);
-                let basis = Basis {
-                    observed: observed.as_deref(),
-                    dated_after: *dated_after,
-                    is_blind: *is_blind,
-                    offline: offline.as_deref(),
-                };
-                self.mint(cx, &key(place), operation, basis)
-            }
-            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after, is_blind, offline } => {
-                operation.expire_by_default(*expires_at);
-                let basis = Basis {
-                    observed: observed.as_deref(),
-                    dated_after: *dated_after,
-                    is_blind: *is_blind,
-                    offline: offline.as_deref(),
-                };
-                self.bind(cx, &key(place), operation, basis)
+                let (observed, offline) = (observed.as_deref(), offline.as_deref());
+                let basis = Basis { observed, dated_after: *dated_after, is_blind: *is_blind, offline };
+                if is_mint {
+                    self.mint(cx, &key(place), operation, basis)
+                } else {
+                    self.bind(cx, &key(place), operation, basis)
+                }
             }
             ReplicaRequest::StoreHint { target, place, delta } => {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)

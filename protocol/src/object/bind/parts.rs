@@ -11,7 +11,7 @@ use crate::object::body::Body;
 use crate::object::gone::Part;
 use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
-use crate::object::{Operation, Patch, Path, TypeTag, Value};
+use crate::object::{Conflict, Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
 
 impl Binding<'_> {
@@ -40,6 +40,11 @@ impl Binding<'_> {
             if replaces(TypeTag::Counter) {
                 return Ok(Body { counter: here.counter.floors(), ..Body::default() });
             }
+        } else if matches!(operation, Operation::AddSibling { .. }) && !here.register.is_empty() {
+            // Edits that have expired would apply to the new value.
+            let (dots, counter) = here.edits_before(here.cutoff(Conflict::Siblings, self.mint.hlc.wall()));
+            self.replace(Part::Type(TypeTag::Set), &dots.collect());
+            return Ok(Body { counter, ..Body::default() });
         } else if matches!(operation, Operation::SetRemove { .. }) {
             self.check_array(here)?;
         } else if matches!(operation, Operation::SetClear | Operation::CounterReset)

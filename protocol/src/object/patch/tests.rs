@@ -222,12 +222,16 @@ fn concurrent_additions_start_from_the_written_value_and_survive_a_whole_write()
 
 #[test]
 fn a_number_or_an_array_that_cannot_be_a_base_is_not_lost() {
-    let long = format!("[{}1]", "1,".repeat(20_000));
+    let long = format!("[{}1]", "1,".repeat(40_000));
     let base = state(&[whole(&[("n", put("1.5")), ("s", put("[{}]")), ("x", put(&long)), ("y", put(&long))])]);
-    for refused in [&[("n", add(1))][..], &[("s", insert(1))], &[("x", insert(1)), ("y", insert(1))]] {
+    for refused in
+        [&[("n", add(1))][..], &[("s", insert(1))], &[("x", Operation::SetAdd { element: Element::Bytes("b".into()) })]]
+    {
         assert!(matches!(applied(&base, &delta(2, &patch(refused), &base)), Err(ValidationError::WrongType { .. })));
     }
     assert_eq!(try_bind(2, &patch(&[("s", remove(1))]), &base), Err(BindError::NotASet));
+    let edited = concurrently(&base, &[patch(&[("x", remove(1)), ("y", insert(2)), ("y", remove(1))])]);
+    assert_eq!(shown(&edited, Conflict::Lww), "{n:1.5 s:[{}] x:[] y:[2]}");
 }
 
 #[test]
@@ -306,6 +310,8 @@ fn an_addition_after_an_expiry_resets_its_own_cell_or_is_noticed() {
         [&Object::default(), &expired].map(|seen| bind(&patch(&[("m.n", add(5))]), &mint, seen).unwrap());
     assert!(expired.is_revived_by(&blind) && !expired.is_revived_by(&read));
     assert_eq!(shown(&merge(&expired, &read), Conflict::Siblings), "{m:{n:#5}}");
+    let sibling = update("m", update("n", Operation::AddSibling { value: Value::json("50") }));
+    assert_eq!(shown(&concurrently(&expired, &[sibling]), Conflict::Siblings), "{m:{n:50}}");
     for other_type in [patch(&[("m.n", insert(1))]), update("m", add(1)), add(1)] {
         assert!(applied(&expired, &delta(2, &other_type, &Object::default())).is_ok());
     }
@@ -342,6 +348,7 @@ fn a_document_that_is_full_of_removed_counters_can_be_replaced_and_deleted() {
     for (number, (operation, expected)) in (2..).zip([
         (Delete, "absent"),
         (whole(&[("a", put("1"))]), "{a:1}"),
+        (patch(&[("b", put("2"))]), "{a:1 b:2}"),
         (Operation::Replace { value: Value::json("1") }, "1"),
     ]) {
         let delta = delta(number, &operation, &cart);

@@ -8,7 +8,7 @@ use crate::causality::Dot;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::projection::{is_absent, shown_entries};
-use crate::object::{Conflict, TypeTag};
+use crate::object::{Conflict, Element, TypeTag};
 use crate::time::WallTime;
 
 impl Validation<'_> {
@@ -21,6 +21,7 @@ impl Validation<'_> {
         path: &[&String],
     ) -> Result<(), ValidationError> {
         let is_field = !path.is_empty();
+        let is_json = || delta.set.iter().all(|(element, _)| !matches!(element, Element::Bytes(_)));
         for live in current.live_types().filter(|tag| *tag != wanted) {
             if !self.outlives(live, current, delta, path) || is_field && self.has_base(delta, live) {
                 continue;
@@ -30,7 +31,7 @@ impl Validation<'_> {
                 self.has_read && (is_field || self.delta.marker().is_some())
             } else {
                 is_field
-                    && (self.has_base(current, wanted)
+                    && (is_json() && self.has_base(current, wanted)
                         || wanted == TypeTag::Map && self.outlives(wanted, current, delta, path))
             };
             return if is_accepted { Ok(()) } else { Err(ValidationError::WrongType { live, wanted }) };

@@ -221,20 +221,18 @@ impl AddressedObject {
         // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
         let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
 
-        // A weak or sloppy write keeps half of its time, and goes on without its session if no quorum can be read.
+        // Without a quorum, a weak or sloppy write is bound to one replica. Its number still makes it count once.
         let is_relaxed = quorum == Some(QuorumMode::Sloppy) || w.is_some_and(|w| self.info.spec.class.is_weak_write(w));
         let timeout_ms = writing.timeout_ms.map(|ms| if is_relaxed { ms.div_ceil(2) } else { ms });
-        let got = match self
-            .read_before(caller, &ReadParameters { timeout_ms, ..ReadParameters::default() }, &change, numbered)
-            .await
-        {
-            Err(problem) if is_relaxed && problem.lacks_quorum() => None,
-            got => Some(got?),
+        let reading = |r| ReadParameters { r, timeout_ms, ..ReadParameters::default() };
+        let got = match self.read_before(caller, &reading(None), &change, numbered).await {
+            Err(problem) if is_relaxed && problem.lacks_quorum() => {
+                self.read_before(caller, &reading(Some(1)), &change, numbered).await?
+            }
+            got => got?,
         };
 
-        if let Some(got) = got
-            && let Some(delta) = self.bind(caller, &got, &change, numbered).await?
-        {
+        if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
             let contexts = vec![got.context.clone()];
             // A session that the read has shown stays exact, even if the validating replica does not know it yet.
             let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0);
