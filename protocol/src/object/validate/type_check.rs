@@ -31,8 +31,11 @@ impl Validation<'_> {
                 self.has_read && (is_field || self.delta.marker().is_some())
             } else {
                 is_field
-                    && (is_json() && self.has_base(current, wanted)
-                        || wanted == TypeTag::Map && self.outlives(wanted, current, delta, path))
+                    && if self.has_base(current, wanted) {
+                        is_json()
+                    } else {
+                        self.outlives(wanted, current, &Body::default(), path)
+                    }
             };
             return if is_accepted { Ok(()) } else { Err(ValidationError::WrongType { live, wanted }) };
         }
