@@ -115,8 +115,9 @@ impl Binding<'_> {
 
     /// Removes `null` or `{}` from the current place, if no other sibling was seen and the parts bring content.
     fn remove_placeholder(&mut self, parts: &[(Path, Operation)], here: &Body) {
-        if self.latest_seen(here).is_some()
-            && here.register.iter().all(|(dot, entry)| entry.value.is_placeholder() || !self.seen.covers(dot))
+        let mut seen = here.register.iter().filter(|(dot, entry)| self.seen.covers(*dot) && !entry.value.is_emptied());
+        if seen.next().is_some_and(|(_, entry)| entry.value.is_placeholder())
+            && seen.all(|(_, entry)| entry.value.is_placeholder())
             && parts.iter().any(|(_, part)| part.brings_content())
         {
             self.remove(Part::Type(TypeTag::Register));
