@@ -247,7 +247,7 @@ impl<'a> Binding<'a> {
     /// Adds an element, and replaces its earlier additions. In a field the first one stays, for the position in an array.
     fn add_element(&mut self, element: &Element, date: Hlc, here: &Body) -> Body {
         if let Some(dots) = here.set.get(element) {
-            let first = first_addition(dots).filter(|_| !self.path.is_empty());
+            let first = first_addition(&dots.filter(&|dot, _| !self.path.is_empty() && self.seen.covers(dot)));
             self.replace_all(Part::Element(element.detached()), dots, first.map(|(_, dot)| dot));
         }
         Body { set: Keyed::one(element.detached(), DotSet::one(self.mint.dot, date)), ..Body::default() }

@@ -9,7 +9,6 @@ use super::{BindError, Binding};
 use crate::causality::Context;
 use crate::object::body::Body;
 use crate::object::gone::Part;
-use crate::object::join::DotStore;
 use crate::object::keyed::Keyed;
 use crate::object::{Conflict, Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
@@ -33,7 +32,8 @@ impl Binding<'_> {
     pub(super) fn change_other_layer(&mut self, operation: &Operation, here: &Body) -> Result<Body, BindError> {
         if let Operation::Put { value } | Operation::Replace { value } = operation {
             // A plain counter or set stays, and validation refuses a value of another type.
-            let replaces = |tag| !here.register.is_empty() || value.resembled_type() == Some(tag);
+            let has_value = self.latest_seen(here).is_some();
+            let replaces = |tag| has_value || value.resembled_type() == Some(tag);
             if replaces(TypeTag::Set) {
                 self.remove_element_edits(operation, here);
             }
@@ -138,7 +138,8 @@ impl Binding<'_> {
     /// Removes the edits of elements that a write has seen. An array also removes those that an earlier write has replaced, for
     /// a replica that has missed that write.
     fn remove_element_edits(&mut self, write: &Operation, here: &Body) {
-        if here.has_element_edits() || write.value().and_then(Value::resembled_type) == Some(TypeTag::Set) {
+        let is_array = write.value().and_then(Value::resembled_type) == Some(TypeTag::Set);
+        if is_array || !here.covered_of_type(TypeTag::Set, self.seen).is_empty() {
             self.remove(Part::Type(TypeTag::Set));
         }
     }
