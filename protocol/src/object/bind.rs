@@ -89,7 +89,7 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
 /// # Errors
 /// See `BindError`.
 pub fn bind_seen(operation: &Operation, mint: &Mint, observed: &Object, seen: &Context) -> Result<Object, BindError> {
-    Binding::new(*mint, &[], observed, seen).delta(operation)
+    Binding::new(*mint, &[], observed, seen).delta(operation, observed)
 }
 
 /// Does the same as `bind` for a minter that keeps its running totals itself. `totals` has the new ones for each of
@@ -103,7 +103,12 @@ pub fn bind_with_totals(
     observed: &Object,
     totals: &[Totals],
 ) -> Result<Object, BindError> {
-    Binding::new(*mint, totals, observed, &observed.context).delta(operation)
+    Binding::new(*mint, totals, observed, &observed.context).delta(operation, observed)
+}
+
+/// Does the same as `bind` for a `part` of an object. Only the `whole` can tell whether all values of a field have expired.
+pub(super) fn bind_part(operation: &Operation, mint: Mint, part: &Object, whole: &Object) -> Result<Object, BindError> {
+    Binding::new(mint, &[], part, &part.context).delta(operation, whole)
 }
 
 /// Returns the running totals of `actor` on the counter at `path`, according to `observed`. A replica needs no
@@ -136,7 +141,7 @@ impl<'a> Binding<'a> {
         Self { mint, totals, observed, seen, context, path, gone, base_bytes_left: BASES_BYTES_MAX, is_patch: false }
     }
 
-    fn delta(mut self, operation: &Operation) -> Result<Object, BindError> {
+    fn delta(mut self, operation: &Operation, whole: &Object) -> Result<Object, BindError> {
         let Mint { dot: last, prev, .. } = self.mint;
         self.mint.dot.n = last.n.saturating_sub(operation.dots_count() - 1);
         if prev >= self.mint.dot.n {
@@ -145,7 +150,7 @@ impl<'a> Binding<'a> {
         self.context.insert_range(last.actor, prev, last.n);
 
         let body = self.top_level(operation)?;
-        let revived = self.observed.body.revived_by(&body);
+        let revived = whole.body.revived_by(&body);
         self.gone.settle(&self.context);
         let mut delta = Object { gone: self.gone, ..Object::new(self.context, body.joined(revived)) };
         delta.sum_resets_below_floor();

@@ -9,13 +9,14 @@ use std::collections::BinaryHeap;
 
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
+use crate::object::bind::bind_part;
 use crate::object::body::Body;
 use crate::object::counter::Cell;
 use crate::object::dot_map::DotSet;
 use crate::object::gone::{Part, Spot};
 use crate::object::join::DotStore;
 use crate::object::projection::{has_only_fields, is_absent, shown_entries};
-use crate::object::{BindError, Conflict, Mint, Object, Operation, Path, Value, bind, bind_with_totals, own_total};
+use crate::object::{BindError, Conflict, Mint, Object, Operation, Path, Value, bind_with_totals, own_total};
 use crate::time::{Day, Hlc, WallTime};
 
 /// A write that is delivered later than it was made.
@@ -45,10 +46,9 @@ impl OfflineWrite<'_> {
 
         let prev = found.context.max(self.session);
         let dot = Dot { actor: self.session, n: prev + self.operation.dots_count() };
-        let delta = bind(self.operation, &Mint { dot, prev, hlc: self.date, total: None }, &older)?;
+        let delta = bind_part(self.operation, Mint { dot, prev, hlc: self.date, total: None }, &older, found)?;
 
-        let mut removal =
-            Object::new(Context::default(), delta.body.resets().joined(found.body.revived_by(&delta.body)));
+        let mut removal = Object::new(Context::default(), delta.body.resets());
         removal.declare_gone(&runs(&found.body, &older.removed_by(&delta), &found.context));
         Ok(removal)
     }
