@@ -27,8 +27,10 @@ pub struct History {
     known: Events,
     /// A replacement can arrive before its event, so these need not be known.
     replaced: BTreeSet<EventId>,
-    /// The actors whose additions tombstone GC has summed.
+    /// The actors that have ended. Replicas may have summed their additions.
     ended: BTreeSet<u64>,
+    /// For each actor whose additions were summed, the first actor of that sum.
+    sums: BTreeMap<u64, u64>,
 }
 
 /// The setting `conflict` of a keyspace.
@@ -45,7 +47,7 @@ impl Mode {
 
 impl History {
     pub fn new(mode: Mode) -> Self {
-        Self { mode, known: Events::new(), replaced: BTreeSet::new(), ended: BTreeSet::new() }
+        Self { mode, known: Events::new(), replaced: BTreeSet::new(), ended: BTreeSet::new(), sums: BTreeMap::new() }
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -54,6 +56,7 @@ impl History {
         }
         self.replaced.extend(&other.replaced);
         self.ended.extend(&other.ended);
+        self.sums.extend(&other.sums);
     }
 
     /// Returns the date that a writer must exceed after it has read this history.
@@ -68,20 +71,34 @@ impl History {
         self.replaced.extend(losers);
     }
 
-    /// Drops what tombstone GC drops: the fields that had expired at `time`, and the idle marks of the `ended` actors.
-    /// These include all actors from before `time`.
+    /// Notes that the horizon of tombstone GC has passed these actors.
+    pub fn end(&mut self, actors: impl IntoIterator<Item = u64>) {
+        self.ended.extend(actors);
+    }
+
+    /// Drops what had expired at `time`, as tombstone GC does, and makes one sum of the additions of these `ended` actors.
+    /// All actors from before `time` must have ended.
     pub fn purge(&mut self, ended: impl IntoIterator<Item = u64>, time: u64) {
-        let has_expired = |event: &&Event| {
-            let field = self.field(&event.path);
-            field.cutoff(time).is_some_and(|cutoff| event.value().is_some() || field.is_older(event, cutoff))
+        let ended = Vec::from_iter(ended);
+        self.ended.extend(&ended);
+        let has_expired = |event: &&Event| match event.change {
+            Change::Write(_) => event.expires_at <= time && self.ended.contains(&event.id.actor),
+            Change::Add(_) | Change::Append(_) => self.field(&event.path).has_expired(event, time),
+            Change::Remove(_) | Change::Unset => false,
         };
         let expired = Vec::from_iter(self.live().filter(has_expired).map(|event| event.id));
         self.replaced.extend(expired);
-        self.ended.extend(ended);
+        self.sums.extend(ended.iter().map(|actor| (*actor, ended[0])));
+        self.drop_idle_marks(time);
+    }
 
+    /// Drops the removals by ended actors whose element no written array holds at `now`.
+    pub fn drop_idle_marks(&mut self, now: u64) {
         let is_idle = |mark: &&Event| {
             let Change::Remove(element) = &mark.change else { return false };
-            let holds = |event: &&Event| matches!(event.value(), Some(Json::Array(array)) if array.contains(element));
+            let holds = |event: &&Event| {
+                event.expires_at > now && matches!(event.value(), Some(Json::Array(array)) if array.contains(element))
+            };
             self.ended.contains(&mark.id.actor) && !self.field(&mark.path).events.iter().any(holds)
         };
         let idle = Vec::from_iter(self.live().filter(is_idle).map(|event| event.id));
@@ -100,7 +117,7 @@ impl History {
     fn field_of<'a>(&'a self, events: Vec<&'a Event>) -> Field<'a> {
         let count = if self.mode == Mode::Siblings { usize::MAX } else { 1 };
         let values = events.iter().rev().copied().filter(|event| event.value().is_some()).take(count).collect();
-        Field { events, values, ended: &self.ended }
+        Field { events, values, history: self }
     }
 }
 
@@ -110,7 +127,7 @@ struct Field<'a> {
     events: Vec<&'a Event>,
     /// The written values that show until they expire, latest first.
     values: Vec<&'a Event>,
-    ended: &'a BTreeSet<u64>,
+    history: &'a History,
 }
 
 impl Field<'_> {
@@ -119,16 +136,22 @@ impl Field<'_> {
         self.values.iter().map(|value| value.expires_at).max().filter(|end| *end <= now)
     }
 
-    /// Checks that `event` is dated before `date`. The additions of one actor are older only together, and so are
-    /// those of all ended actors.
+    /// Checks that `event` is older than an offline write, for which all ended actors have one total (rule 3).
     fn is_older(&self, event: &Event, date: u64) -> bool {
-        let total = |event: &Event| Some(event.id.actor).filter(|actor| !self.ended.contains(actor));
-        let holds_back = |other: &&Event| other.id.date >= date && other.is_addition() && total(other) == total(event);
-        event.id.date < date && !(event.is_addition() && self.events.iter().any(holds_back))
+        self.is_before(event, date, |actor| Some(actor).filter(|actor| !self.history.ended.contains(actor)))
     }
 
     fn has_expired(&self, edit: &Event, now: u64) -> bool {
-        self.cutoff(now).is_some_and(|cutoff| self.is_older(edit, cutoff))
+        let total = |actor| self.history.sums.get(&actor).copied().unwrap_or(actor);
+        self.cutoff(now).is_some_and(|cutoff| self.is_before(edit, cutoff, total))
+    }
+
+    /// Checks that `event` is dated before `date`. The additions of one `total` are so only together.
+    fn is_before<T: Eq>(&self, event: &Event, date: u64, total: impl Fn(u64) -> T) -> bool {
+        let holds_back = |other: &&Event| {
+            other.id.date >= date && other.is_addition() && total(other.id.actor) == total(event.id.actor)
+        };
+        event.id.date < date && !(event.is_addition() && self.events.iter().any(holds_back))
     }
 }
 

@@ -47,13 +47,18 @@ impl History {
             let shown = self.show(path, now);
             !shown.iter().any(fits) && !shown.iter().all(Json::is_placeholder)
         };
+        // A write of the same patch makes objects of the fields above it.
+        let writes = parts.iter().filter(|(_, change)| matches!(change, Change::Write(_) | Change::Unset));
+        let is_blocked = |above: &[String]| {
+            !writes.clone().any(|(path, _)| path.starts_with(above)) && lacks(above, |value| value.fields().is_some())
+        };
         let is_wrong = |(path, change): &(Path, Change)| {
             let fits: fn(&Json) -> bool = match change {
-                Change::Write(_) | Change::Unset => return false,
+                Change::Write(_) | Change::Unset | Change::Remove(_) => return false,
                 Change::Add(_) => is_number,
-                Change::Append(_) | Change::Remove(_) => is_array,
+                Change::Append(_) => is_array,
             };
-            lacks(path, fits) || (1..path.len()).any(|depth| lacks(&path[..depth], |value| value.fields().is_some()))
+            lacks(path, fits) || (1..path.len()).any(|depth| is_blocked(&path[..depth]))
         };
         parts.iter().any(is_wrong).then_some(Refusal::WrongType)
     }

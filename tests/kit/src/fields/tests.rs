@@ -175,7 +175,7 @@ fn change_in_place(
 ) -> Option<()> {
     let name = &path[0];
     let mut value = match (fields.remove(name), change) {
-        (old @ (None | Some(Json::Null)), Change::Remove(_)) => old,
+        (old, Change::Remove(_)) if path.len() > 1 && !matches!(old, Some(Json::Object(_))) => old,
         (old, _) if path.len() > 1 => {
             let mut inner = match (old, change) {
                 (Some(Json::Object(inner)), _) => inner,
@@ -204,6 +204,7 @@ fn change_in_place(
             array.retain(|other| other != element);
             (!array.is_empty() || !sets.contains(name)).then_some(Json::Array(array))
         }
+        (old, Change::Remove(_)) => old,
         (_, _) => return None,
     };
     if let Some(Json::Array(array)) = &mut value

@@ -33,12 +33,13 @@ impl Writer<'_> {
             parts.push((vec![MARKER.to_owned()], Change::Write(Json::Null)));
         }
 
-        let seen = self.seen.into_iter().flat_map(|seen| seen.known.values());
-        for event in seen.chain(self.overtaken(request)) {
-            if is_whole || parts.iter().any(|(path, change)| replaces(path, change, event)) {
-                delta.replaced.insert(event.id);
-                if is_whole || event.is_addition() {
-                    delta.known.insert(event.id, event.clone());
+        for seen in self.seen.into_iter().chain(&self.overtaken(request)) {
+            for event in seen.known.values() {
+                if is_whole || parts.iter().any(|(path, change)| seen.replaces(path, change, event)) {
+                    delta.replaced.insert(event.id);
+                    if is_whole || event.is_addition() {
+                        delta.known.insert(event.id, event.clone());
+                    }
                 }
             }
         }
@@ -47,8 +48,11 @@ impl Writer<'_> {
         {
             let id = EventId { date: self.date, actor: self.actor, part };
             let event = Event { id, path, change, expires_at: self.expires_at.unwrap_or(u64::MAX) };
-            if let Some(read) = self.found.or(self.seen) {
-                delta.replaced.extend(superseded(&event, read));
+            // The expired part of a total must not count again under the new date.
+            for read in self.seen.into_iter().chain(self.found).filter(|_| event.is_addition()) {
+                let field = read.field(&event.path);
+                let total = field.events.iter().filter(|other| is_same_total(&event, other));
+                delta.replaced.extend(total.filter(|other| field.has_expired(other, self.date)).map(|other| other.id));
             }
             let total = earlier.known.iter().filter(|(_, other)| is_same_total(&event, other));
             delta.known.extend(total.map(|(id, other)| (*id, other.clone())));
@@ -57,17 +61,20 @@ impl Writer<'_> {
         delta
     }
 
-    /// Returns the events that an offline write treats as seen, because they are older (rule 3).
-    fn overtaken(&self, request: &Request) -> Vec<&Arc<Event>> {
-        let Some(found) = self.found else { return Vec::new() };
+    /// Returns what an offline write treats as seen, because it is older (rule 3).
+    fn overtaken(&self, request: &Request) -> Option<History> {
+        let found = self.found?;
         let changed = match self.seen {
             None => vec![Path::new()],
             Some(_) if found.mode == Mode::Siblings => Vec::new(),
             Some(seen) => seen.changed(request, self.made_at),
         };
-        let events = found.known.values().filter(|event| changed.iter().any(|path| overlap(path, &event.path)));
-        let is_older = |event: &Event| found.field(&event.path).is_older(event, self.date);
-        events.filter(|event| found.replaced.contains(&event.id) || is_older(event)).collect()
+        let mut older = found.clone();
+        older.known.retain(|id, event| {
+            changed.iter().any(|path| overlap(path, &event.path))
+                && (found.replaced.contains(id) || found.field(&event.path).is_older(event, self.date))
+        });
+        Some(older)
     }
 }
 
@@ -85,7 +92,8 @@ impl History {
                 let changed = parts.iter().filter(|(path, change)| match change {
                     Change::Write(value) => !self.is_unchanged(path, Some(value), now),
                     Change::Unset => !self.is_unchanged(path, None, now),
-                    Change::Add(_) | Change::Append(_) | Change::Remove(_) => true,
+                    Change::Remove(_) => true,
+                    Change::Add(_) | Change::Append(_) => false,
                 });
                 changed.map(|(path, _)| path.clone()).collect()
             }
@@ -97,9 +105,11 @@ impl History {
         let changed = BTreeSet::from_iter(held.chain(written.keys())).into_iter().flat_map(|name| {
             let (path, value) = (child(parent, name), written.get(name));
             match value.and_then(Json::fields) {
-                Some(fields) => self.changed_inside(&path, fields, now),
+                Some(fields) if self.show(&path, now).iter().all(|shown| shown.fields().is_some()) => {
+                    self.changed_inside(&path, fields, now)
+                }
                 None if self.is_unchanged(&path, value, now) => Vec::new(),
-                None => vec![path],
+                Some(_) | None => vec![path],
             }
         });
         changed.collect()
@@ -112,34 +122,27 @@ impl History {
             [..] => false,
         }
     }
-}
 
-/// Checks that a part of a patch replaces `event`, if it has seen it (rule 1).
-fn replaces(path: &[String], change: &Change, event: &Event) -> bool {
-    match change {
-        Change::Write(_) | Change::Unset => overlap(path, &event.path),
-        Change::Add(_) | Change::Append(_) => {
-            event.value().is_some_and(Json::is_placeholder) && path.starts_with(&event.path)
-        }
-        Change::Remove(element) => {
-            event.path == path
-                && matches!(&event.change, Change::Append(other) | Change::Remove(other) if other == element)
+    /// Checks that a part of a patch replaces `event`, if its writer has seen this history (rule 1).
+    fn replaces(&self, path: &[String], change: &Change, event: &Event) -> bool {
+        let here = || self.field(&event.path).events.into_iter();
+        match change {
+            Change::Write(_) | Change::Unset => overlap(path, &event.path),
+            // The first addition of an element stays, for its position.
+            Change::Append(_) if event.path == path && event.change == *change => {
+                here().filter(|other| other.change == *change).skip(1).any(|other| other == event)
+            }
+            Change::Add(_) | Change::Append(_) => {
+                event.value().is_some_and(Json::is_placeholder)
+                    && path.starts_with(&event.path)
+                    && here().filter_map(Event::value).all(Json::is_placeholder)
+            }
+            Change::Remove(element) => {
+                event.path == path
+                    && matches!(&event.change, Change::Append(other) | Change::Remove(other) if other == element)
+            }
         }
     }
-}
-
-/// Returns the earlier edits that `edit` takes the place of: the expired part of its total, or the repeated additions
-/// of its element. The first of those stays, for the position.
-fn superseded(edit: &Event, read: &History) -> Vec<EventId> {
-    if !matches!(edit.change, Change::Add(_) | Change::Append(_)) {
-        return Vec::new();
-    }
-    let field = read.field(&edit.path);
-    let older = field.events.iter().filter(|other| other.id.date < edit.id.date);
-    let (expired, alive): (Vec<&Event>, Vec<_>) = older.partition(|other| field.has_expired(other, edit.id.date));
-    let is_repeated = |other: &Event| !edit.is_addition() && other.change == edit.change;
-    let expired = expired.into_iter().filter(|other| is_same_total(edit, other) || is_repeated(other));
-    expired.chain(alive.into_iter().filter(|other| is_repeated(other)).skip(1)).map(|other| other.id).collect()
 }
 
 fn is_same_total(one: &Event, other: &Event) -> bool {
