@@ -8,6 +8,7 @@ mod laws {
     mod codec;
     mod context;
     mod differential;
+    mod fields;
     mod history;
     mod memory;
     mod merging;

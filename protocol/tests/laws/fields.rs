@@ -1,0 +1,95 @@
+//! Documents show what the model in `shoal_testkit::fields` says.
+//!
+//! Shape: objects and model run side by side on three replicas. A history is a list of random numbers, each of which
+//! decides one step. A failure shows the shortest list that was found, as a log.
+//! Source: docs/design/fields.md.
+
+mod cluster;
+mod devices;
+mod requests;
+mod twin;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::TestRunner;
+use shoal_testkit::fields::{Change, Json, Mode, Request, path};
+use shoal_testkit::tier;
+
+use cluster::{Cluster, REPLICAS_COUNT};
+use devices::Device;
+use requests::Dice;
+
+#[test]
+fn documents_agree_with_the_model_under_lww() {
+    compare(Mode::Lww);
+}
+
+#[test]
+fn documents_agree_with_the_model_under_delete_wins() {
+    compare(Mode::DeleteWins);
+}
+
+#[test]
+fn documents_agree_with_the_model_under_siblings() {
+    compare(Mode::Siblings);
+}
+
+#[test]
+fn offline_additions_outlive_an_expired_value_beside_a_newer_sibling() -> Result<(), TestCaseError> {
+    let patch = |change| Request::Patch(vec![(path("n"), change)]);
+    let cluster = &mut Cluster::new(Mode::Siblings);
+    // The clock of the first client is fast, and that of the second slow.
+    let mut devices = [2, 3, 5].map(|client| Device::new(client, None));
+    devices[0].write(cluster, patch(Change::Write(Json::Number(0))), None);
+    devices[1].write(cluster, patch(Change::Write(Json::Number(10))), Some(10));
+    for _ in 0..2 {
+        devices[2].write(cluster, patch(Change::Add(1)), None);
+        cluster.now.0 += 20;
+    }
+    devices.iter_mut().try_for_each(|device| device.reconnect(cluster, 0, false))
+}
+
+fn compare(mode: Mode) {
+    let config = super::history::config();
+    let cases = config.cases.max(tier::count("histories", HISTORIES));
+    let histories = vec(any::<u64>().no_shrink(), 1..STEPS_MAX);
+    let result = TestRunner::new(ProptestConfig { cases, ..config }).run(&histories, |steps| {
+        let mut cluster = Cluster::new(mode);
+        play(&mut cluster, &steps)
+            .map_err(|error| TestCaseError::fail(format!("\n{}\n{error}", cluster.log.join("\n"))))
+    });
+    result.unwrap_or_else(|error| panic!("{error}"));
+}
+
+fn play(cluster: &mut Cluster, steps: &[u64]) -> Result<(), TestCaseError> {
+    cluster.create()?;
+    let first = &cluster.replicas[0];
+    let mut devices = [Device::new(3, Some(first.clone())), Device::new(4, Some(first.clone())), Device::new(5, None)];
+
+    for step in steps {
+        let dice = &mut Dice::new(step ^ cluster.conflict as u64, steps[0]);
+        let (at, device) = (dice.below(REPLICAS_COUNT), &mut devices[dice.below(3)]);
+        cluster.now.0 += 10;
+        match dice.below(100) {
+            0..34 => cluster.write(at, dice)?,
+            34..50 => device.write(cluster, dice.request(), dice.lifetime_ms()),
+            50..62 => {
+                // The model would reset a total that has expired only in the copy. A device does not know that of a store.
+                let is_crowded = dice.below(3) == 0 && (device.copy.is_none() || !dice.has_lifetimes);
+                device.reconnect(cluster, at, is_crowded)?;
+            }
+            62..76 => cluster.deliver(at, dice)?,
+            76..86 => cluster.repair(at, dice.below(REPLICAS_COUNT))?,
+            86..90 => cluster.sweep(at)?,
+            90..97 => cluster.purge(at)?,
+            _ => cluster.end_sessions()?,
+        }
+    }
+    devices.iter_mut().try_for_each(|device| device.reconnect(cluster, 0, false))?;
+    cluster.converge()
+}
+
+/// Histories in each of the three kinds of keyspace, by tier.
+const HISTORIES: [u32; 3] = [256, 2_000, 33_334];
+/// The changes of a history must fit the 128 bits of a `Twin`.
+const STEPS_MAX: usize = 40;
