@@ -238,7 +238,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     #[inline]
     pub fn starting_at(&self, key: &K) -> Iter<'_, K, V> {
         // Most contexts have no gaps, and are asked for them all the time.
-        if self.is_empty() { Iter { run: [].iter(), more: [].iter() } } else { self.search_from(key) }
+        if self.is_empty() { Iter::default() } else { self.search_from(key) }
     }
 
     fn search_from(&self, key: &K) -> Iter<'_, K, V> {
@@ -301,6 +301,12 @@ impl<K: Ord, V> SortedMap<K, V> {
 pub struct Iter<'a, K, V> {
     run: slice::Iter<'a, (K, V)>,
     more: slice::Iter<'a, Vec<(K, V)>>,
+}
+
+impl<K, V> Default for Iter<'_, K, V> {
+    fn default() -> Self {
+        Self { run: [].iter(), more: [].iter() }
+    }
 }
 
 impl<K, V> Clone for Iter<'_, K, V> {

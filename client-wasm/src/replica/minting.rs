@@ -13,7 +13,7 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Operation;
-use shoal_protocol::time::{Day, Hlc, WallTime};
+use shoal_protocol::time::{Hlc, WallTime};
 
 use super::outbox::{Entry, EntryId, delta};
 use super::seen::Seen;
@@ -150,7 +150,8 @@ impl Minter {
         bound.delta = delta.encode();
         // The replica's own state counts as a read.
         bound.has_read = matches!(operation, Operation::Patch(_));
-        if delta.authored_by(bound.grant.actor, &Context::default(), Day::NONE).is_ok() {
+        // A delta that speaks only of its own session needs no proof.
+        if delta.purged_through().is_none() && delta.reach().actors().all(|actor| actor == bound.grant.actor) {
             bound.contexts.clear();
         }
         Ok(bound)

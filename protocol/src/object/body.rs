@@ -71,10 +71,10 @@ impl Body {
         Self {
             register: self.register.only(dots),
             flag: self.flag.only(dots),
-            set: self.set.parts(|_, element| element.only(dots)),
-            marks: self.marks.parts(|_, element| element.only(dots)),
+            set: self.set.parts(&|_, element| element.only(dots)),
+            marks: self.marks.parts(&|_, element| element.only(dots)),
             counter: self.counter.retold(actor),
-            map: self.map.parts(|_, body| body.retold(actor, dots)),
+            map: self.map.parts(&|_, body| body.retold(actor, dots)),
         }
     }
 
@@ -83,7 +83,7 @@ impl Body {
         let no_dots = DotSet::default();
         let nowhere = Self::default();
         let [set, marks] = [(&self.set, &old.set), (&self.marks, &old.marks)]
-            .map(|(new, old)| new.parts(|element, dots| dots.unseen_by(old.get(element).unwrap_or(&no_dots), seen)));
+            .map(|(new, old)| new.parts(&|element, dots| dots.unseen_by(old.get(element).unwrap_or(&no_dots), seen)));
         let fields = |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
         Self {
             register: self.register.unseen_by(&old.register, seen),
@@ -91,7 +91,7 @@ impl Body {
             set,
             marks,
             counter: self.counter.beyond(&old.counter),
-            map: self.map.parts(fields),
+            map: self.map.parts(&fields),
         }
     }
 
@@ -268,13 +268,13 @@ impl DotStore for Body {
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
         let Self { register, flag, set, marks, counter: _, map } = self;
-        register.dots().chain(flag.dots()).chain(set.dots()).chain(marks.dots()).chain(map.dots())
+        stepwise(register.dots().chain(flag.dots()).chain(set.dots()).chain(marks.dots()).chain(map.dots()))
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
         let Self { register, flag, set, marks, counter: _, map } = self;
         let own = register.between(first, last).chain(flag.between(first, last));
-        own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last))
+        stepwise(own.chain(set.between(first, last)).chain(marks.between(first, last)).chain(map.between(first, last)))
     }
 
     fn live_cells(&self) -> usize {
@@ -312,6 +312,16 @@ impl DotStore for Body {
                 + usize::from(!self.marks.is_empty())
                 + usize::from(!self.map.is_empty()))
     }
+}
+
+/// Hides all methods of a chain but `next` from browsers. Each loop over it would otherwise be compiled once for each link.
+fn stepwise(dots: impl Iterator<Item = Dot>) -> impl Iterator<Item = Dot> {
+    #[cfg(target_arch = "wasm32")]
+    let dots = {
+        let mut dots = dots;
+        std::iter::from_fn(move || dots.next())
+    };
+    dots
 }
 
 /// Bytes of a set or a map without its entries: its lists, and the allocations that they begin with.

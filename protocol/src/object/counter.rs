@@ -105,9 +105,16 @@ pub(crate) struct Counter {
 impl Counter {
     /// Creates a counter from cells, without those that are all zero.
     pub(crate) fn from_cells(cells: impl Iterator<Item = (Actor, Cell)>) -> Self {
-        let cells: SortedMap<_, _> = cells.filter(|(_, cell)| !cell.is_zero()).collect();
-        let live_count = cells.values().filter(|cell| cell.is_live()).count();
-        Self { cells, live_count }
+        let mut counter = Self::default();
+        cells.for_each(|(actor, cell)| counter.insert(actor, cell));
+        counter
+    }
+
+    fn insert(&mut self, actor: Actor, cell: Cell) {
+        if !cell.is_zero() {
+            self.live_count += usize::from(cell.is_live());
+            self.live_count -= usize::from(self.cells.insert(actor, cell).is_some_and(|old| old.is_live()));
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

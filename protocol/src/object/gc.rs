@@ -283,7 +283,7 @@ fn with_counters(body: &Body, other: &Body, change: &CounterChange<'_>) -> Body 
         set: set.clone(),
         marks: marks.clone(),
         counter: change(counter, &other.counter),
-        map: map.parts(|field, inner| with_counters(inner, other.map.get(field).unwrap_or(&nowhere), change)),
+        map: map.parts(&|field, inner| with_counters(inner, other.map.get(field).unwrap_or(&nowhere), change)),
     }
 }
 

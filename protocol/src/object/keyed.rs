@@ -51,10 +51,17 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         if stores.is_empty() {
             return Self::default();
         }
-        let index = stores.iter().flat_map(|(key, store)| store.dots().map(|dot| (dot, Arc::clone(key)))).collect();
-        let counting = stores.iter().filter(|(_, store)| store.has_cells()).map(|(key, _)| Arc::clone(key)).collect();
-        let live_cells = stores.values().map(DotStore::live_cells).sum();
-        let marks_count = stores.values().map(DotStore::marks_count).sum();
+        let Parts { mut index, mut counting, mut live_cells, mut marks_count, .. } = Parts::<K, V>::default();
+        for (key, store) in &stores {
+            for dot in store.dots() {
+                index.insert(dot, Arc::clone(key));
+            }
+            if store.has_cells() {
+                counting.insert(Arc::clone(key));
+            }
+            live_cells += store.live_cells();
+            marks_count += store.marks_count();
+        }
         Self(Some(Box::new(Parts { stores, index, counting, live_cells, marks_count })))
     }
 
@@ -84,7 +91,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.0.iter().flat_map(|parts| parts.stores.iter()).map(|(key, store)| (&**key, store))
+        self.0.as_ref().map(|parts| parts.stores.iter()).unwrap_or_default().map(|(key, store)| (&**key, store))
     }
 
     /// Returns the stores with counter cells.
@@ -104,7 +111,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     }
 
     /// Returns what `part` takes from every store.
-    pub(crate) fn parts(&self, part: impl Fn(&K, &V) -> V) -> Self {
+    pub(crate) fn parts(&self, part: &dyn Fn(&K, &V) -> V) -> Self {
         let Some(Parts { stores, .. }) = self.0.as_deref() else { return Self::default() };
         let parts = stores.iter().map(|(key, store)| (key, part(key, store))).filter(|(_, part)| !part.is_empty());
         Self::from_stores(parts.map(|(key, part)| (Arc::clone(key), part)).collect())
@@ -112,7 +119,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
 
     /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more: what is not empty
     /// without them must not look so. `part` gets each store with its change and its covered dots.
-    pub(crate) fn touched(&self, delta: &Self, covered: &[Dot], part: impl Fn(&V, &V, &[Dot]) -> V) -> Self {
+    pub(crate) fn touched(&self, delta: &Self, covered: &[Dot], part: fn(&V, &V, &[Dot]) -> V) -> Self {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return Self::default() };
         let absent = V::default();
         let nothing = Parts::default();
@@ -201,11 +208,11 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
-        self.0.iter().flat_map(|parts| parts.index.keys().copied())
+        self.0.as_ref().map(|parts| parts.index.iter()).unwrap_or_default().map(|(dot, _)| *dot)
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
-        let later = self.0.iter().flat_map(move |parts| parts.index.starting_at(&first));
+        let later = self.0.as_ref().map(|parts| parts.index.starting_at(&first)).unwrap_or_default();
         later.map(|(dot, _)| *dot).take_while(move |dot| *dot <= last)
     }
 

@@ -167,12 +167,12 @@ fn older_part(body: &Body, paths: &[&[String]], horizon: Day, date: Hlc, wall: W
     let has_newer_sum = counter.iter().any(|(actor, cell)| actor.has_ended_by(horizon) && is_newer(cell));
     let counter = counter.only(|actor, cell| !(is_newer(cell) || has_newer_sum && actor.has_ended_by(horizon)));
 
-    let map = map.parts(|name, field| {
+    let map = map.parts(&|name, field| {
         let below = paths.iter().filter(|path| path.first().is_none_or(|first| first == name));
         let below: Vec<&[String]> = below.map(|path| path.get(1..).unwrap_or_default()).collect();
         older_part(field, &below, horizon, date, wall)
     });
-    let [set, marks] = [set, marks].map(|elements| elements.parts(|_, dots| older(dots)));
+    let [set, marks] = [set, marks].map(|elements| elements.parts(&|_, dots| older(dots)));
     Body {
         register: register.filter(&|_, entry| entry.hlc < date || entry.hlc.is_implausible(wall)),
         flag: older(flag),

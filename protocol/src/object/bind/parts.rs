@@ -40,7 +40,7 @@ impl Binding<'_> {
             if replaces(TypeTag::Counter) {
                 return Ok(Body { counter: here.counter.floors(), ..Body::default() });
             }
-        } else if matches!(operation, Operation::AddSibling { .. }) && !here.register.is_empty() {
+        } else if matches!(operation, Operation::AddSibling { .. }) {
             // Edits that have expired would apply to the new value.
             let (dots, counter) = here.edits_before(here.cutoff(Conflict::Siblings, self.mint.hlc.wall()));
             self.replace(Part::Type(TypeTag::Set), &dots.collect());
