@@ -10,7 +10,7 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::Written;
 use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{LeaseTerms, Operation, Path, TypeTag, Value, View};
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::time::WallTime;
 
 use super::Key;
 use super::operate::{Read, version_in};
@@ -58,12 +58,6 @@ impl Snapshot {
     #[must_use]
     pub const fn view(&self) -> &View {
         &self.view
-    }
-
-    /// Returns the date of the latest write among the content.
-    #[must_use]
-    pub fn hlc_max(&self) -> Hlc {
-        self.observed.object.hlc_max()
     }
 
     /// Returns when the content expires; `None` if nothing in it does.

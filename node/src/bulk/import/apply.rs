@@ -8,7 +8,7 @@
 mod counting;
 
 use std::cell::{RefCell, RefMut};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Not;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::conditional::{Condition, Unmet};
 use shoal_protocol::object::{Conflict, Operation, View};
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::sleep;
@@ -261,8 +261,7 @@ impl<'a> Applier<'a> {
         }
 
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
-        let to_read = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
-        let snapshots = self.read(&self.client, lines, to_read, &mut tried).await?;
+        let snapshots = self.read(lines, &mut tried).await?;
         let there = |at: usize| snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
 
         let mut stages = BTreeMap::<u32, Vec<(usize, ImportStep<'_>)>>::new();
@@ -277,22 +276,13 @@ impl<'a> Applier<'a> {
             }
         }
 
-        for (stage, mut steps) in stages {
-            // Counters have a session of their own. A read lets both sessions date their steps after the earlier stages.
-            let to_read = steps.iter().map(|(at, _)| *at).filter(|at| stage > 0 && tried[*at].is_none()).collect();
-            let latest = self.read(client, lines, to_read, &mut tried).await?;
-            let dates: Vec<Hlc> = (0..lines.len())
-                .map(|at| latest[at].as_ref().or(snapshots[at].as_ref()).map(Snapshot::hlc_max).unwrap_or_default())
-                .collect();
-
+        for mut steps in stages.into_values() {
             steps.retain(|(at, _)| tried[*at].is_none());
             let (mut batched, mut counts) = (Vec::new(), Vec::new());
             for (at, step) in steps {
                 match step.count_index {
                     None => batched.push((at, step)),
-                    Some(index) => {
-                        counts.push(CountStep { at, id: lines[at].line.count_id(index), step, after: dates[at] })
-                    }
+                    Some(index) => counts.push(CountStep { at, id: lines[at].line.count_id(index), step }),
                 }
             }
 
@@ -321,16 +311,11 @@ impl<'a> Applier<'a> {
         Ok(results.collect())
     }
 
-    /// Reads the keys of the lines at some positions.
-    async fn read(
-        &self,
-        client: &Client,
-        lines: &[PendingLine],
-        to_read: BTreeSet<usize>,
-        tried: &mut [Option<Tried>],
-    ) -> Result<Vec<Option<Snapshot>>, Failure> {
+    /// Reads the keys of the lines that are not blind.
+    async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
-        let mut batch = client.batch();
+        let to_read: Vec<usize> = (0..lines.len()).filter(|at| !lines[*at].is_blind).collect();
+        let mut batch = self.client.batch();
         to_read.iter().for_each(|at| batch.read(&lines[*at].key));
         for (at, response) in to_read.into_iter().zip(send(batch).await?) {
             match response {

@@ -10,7 +10,7 @@ use shoal_protocol::object::View;
 use shoal_server::json::record::JsonRecord;
 
 use super::ledger::{CountId, ImportProgress};
-use super::merged::types_of;
+use super::merged::{is_map, types_of};
 use super::plan::Counters;
 
 /// Lines that are applied together.
@@ -53,7 +53,10 @@ impl ValidLine {
         self.numbers = *self.numbers.start()..=number;
         let mut views = types_of(&self.record.view).to_vec();
         views.push(view);
-        views.sort_by_key(tag);
+        // Beside a map, the order says which type is shown.
+        if !views.iter().any(is_map) {
+            views.sort_by_key(tag);
+        }
         self.record.view = View::Conflict(views);
     }
 

@@ -5,12 +5,12 @@
 use shoal_protocol::object::{ContentType, DEPTH_MAX, Value, View};
 
 use super::formats::columns::ObjectMembers;
-use super::merged::types_of;
+use super::merged::{is_map, types_of};
 
 /// Returns the content of a record as a document, or the reason why it is none.
 pub(super) fn of(record: &View) -> Result<View, String> {
     let document = split(record, 0);
-    if !matches!(types_of(&document).last(), Some(View::Map(_))) {
+    if !types_of(&document).iter().any(is_map) {
         return Err("a document is one JSON object; import other values without --documents".into());
     }
     Ok(document)

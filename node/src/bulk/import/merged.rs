@@ -9,6 +9,10 @@ pub(super) fn types_of(view: &View) -> &[View] {
     if let View::Conflict(views) = view { views } else { std::slice::from_ref(view) }
 }
 
+pub(super) const fn is_map(view: &View) -> bool {
+    matches!(view, View::Map(_))
+}
+
 /// Returns whether the key, or a field at any depth, has several types.
 pub(super) fn has_several_types(view: &View) -> bool {
     let View::Map(fields) = view else { return types_of(view).len() > 1 };

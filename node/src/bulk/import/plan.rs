@@ -3,20 +3,18 @@
 //! An import adds and replaces, but never removes what the record does not mention: existing elements and
 //! fields stay, as do concurrent values of other clients. A register that already has the record's values is
 //! not written. Only `--documents` replaces whole documents.
-//! Invariant: the types and siblings of a field are written in the record's order, because reads show the latest one.
+//! Invariant: the types and siblings of a key or field are written in the record's order, because reads show the latest one.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use shoal_client::nested;
-use shoal_protocol::object::{
-    Conflict, ContentType, Element, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View,
-};
+use shoal_protocol::object::{Conflict, Operation, PATCH_PARTS_MAX, Patch, PatchError, Path, Value, View};
 use shoal_protocol::time::WallTime;
 use shoal_server::json::record::JsonRecord;
 
 use super::documents::plain_fields_count;
-use super::merged::{has_several_types, has_siblings, types_of};
+use super::merged::{has_several_types, has_siblings, is_map, types_of};
 
 /// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,10 +96,11 @@ impl ValuesAs {
             steps = as_one_patch(&record.view, &steps, true).map_err(|error| error.to_string())?;
             steps.extend(rest);
         }
-        if let Some(ImportStep { innermost: Operation::Patch(patch), .. }) = steps.first_mut()
+        if let Some(ImportStep { innermost: Operation::Patch(patch), is_hidden, .. }) = steps.first_mut()
             && (is_new || patch.is_whole())
         {
             patch.make_whole(lifetime);
+            *is_hidden = !types_of(&record.view).last().is_some_and(is_map);
         }
         Ok(steps)
     }
@@ -177,9 +176,9 @@ pub(super) fn steps<'a>(
     let records = types_of(record);
 
     // Such a map shows only with a marker. The whole write that sets it also removes the hidden fields of a deleted document.
-    if let Some(map @ View::Map(fields)) = records.last()
+    if let Some(map @ View::Map(fields)) = records.iter().find(|view| is_map(view))
         && (fields.is_empty() || conflict == Conflict::DeleteWins)
-        && !matches!(there.last(), Some(View::Map(_)))
+        && !there.iter().any(is_map)
     {
         check_types(records, &there)?;
         let mut creation = Operation::Patch(Patch::whole(Vec::new()).map_err(|error| error.to_string())?);
@@ -207,65 +206,52 @@ struct Planner<'a> {
 struct TypeTurn {
     stage: u32,
     is_hidden: bool,
-    /// Whether even equal content is written, to give it a later date.
+    /// Whether even equal values and flags are written, to give them a later date. The dates of edits decide no order.
     is_rewritten: bool,
 }
 
 impl<'a> Planner<'a> {
-    /// Plans all types of a key or field. Those of a key begin with the register.
-    fn place(&mut self, records: &'a [View], path: &Rc<[&'a str]>, mut there: &[View]) -> Result<(), String> {
+    /// Plans all types of a key or field.
+    fn place(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
         check_types(records, there)?;
+
+        // Replacing a value also removes the edits of its field. Outside of maps, `Replace` removes all other types.
+        let is_replaced = values_in(there).zip(values_in(records)).is_some_and(|(old, new)| !are_equal(old, new, path));
+        let keeps_types = !path.is_empty() || self.conflict != Conflict::Siblings;
+        let stays = |one: &View| match one {
+            View::Register { .. } => true,
+            View::Set(_) | View::Counter(_) => keeps_types && path.is_empty(),
+            View::Absent | View::Flag(_) | View::Map(_) | View::Conflict(_) => keeps_types,
+        };
+
         let outer = self.turn;
         for (at, record) in records.iter().enumerate() {
             let (start, is_last) = (self.steps.len(), at + 1 == records.len());
             self.turn.is_hidden = outer.is_hidden || !is_last;
-            self.turn.is_rewritten |=
-                is_last && !path.is_empty() && there.last().and_then(nested::tag) != nested::tag(record);
-            self.plan(record, path, there.iter().find(|one| nested::tag(one) == nested::tag(record)))?;
-            if !path.is_empty()
-                && let Some(stage) = self.steps[start..].iter().map(|step| step.stage).max()
-            {
-                (self.turn.stage, self.turn.is_rewritten) = (stage + 1, true);
-            }
-
-            // Outside of maps, `Replace` removes the other types, too.
-            if self
-                .steps
-                .first()
-                .is_some_and(|step| step.path.is_empty() && matches!(step.innermost, Operation::Replace { .. }))
-            {
-                there = &[];
+            self.turn.is_rewritten |= is_last && there.last().and_then(nested::tag) != nested::tag(record);
+            let one = there.iter().find(|one| nested::tag(one) == nested::tag(record));
+            self.plan(record, path, one.filter(|one| !is_replaced || stays(one)))?;
+            for ImportStep { innermost, stage, .. } in &self.steps[start..] {
+                if innermost.value().is_some() || matches!(innermost, Operation::Enable) {
+                    (self.turn.stage, self.turn.is_rewritten) = (self.turn.stage.max(stage + 1), true);
+                }
             }
         }
         self.turn = outer;
         Ok(())
     }
 
-    /// Plans a map field. Patches turn its number or array into a counter or a set, and whole writes turn it back.
+    /// Plans a map field. A counter or a set edits the number or array that is there.
     fn field(&mut self, records: &'a [View], path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
-        if let ([record], [one]) = (records, there) {
-            // A counter that is set must not change when its base expires.
-            let must_last = self.counters == Counters::Set && matches!(record, View::Counter(_));
-            if let Some((value, base)) = as_base_of(one, record)
-                && !(must_last && value.expires_at.is_some())
-            {
-                return self.plan(record, path, Some(&base));
-            }
-            if let Some((value, _)) =
-                as_base_of(record, one).filter(|_| self.counters == Counters::Set && !self.is_mixed)
-            {
-                let path: Path = path.iter().map(|field| (*field).to_owned()).collect();
-                let patch = Patch::new(vec![(path, Operation::Put { value: value.clone() })]);
-                self.operate(&Rc::default(), Operation::Patch(patch.map_err(|error| error.to_string())?));
-                return Ok(());
-            }
+        if let ([record], [View::Register { values }]) = (records, there)
+            && let [value] = &values[..]
+            && let Some(base) = as_base_of(value, record)
+            // A counter that is set must not end when its base expires.
+            && !(self.counters == Counters::Set && matches!(record, View::Counter(_)) && value.expires_at.is_some())
+        {
+            return self.plan(record, path, Some(&base));
         }
-
-        // A counter that has its value already can get a later date only by starting again.
-        let is_counter = |view: &View| matches!(view, View::Counter(_));
-        let is_outdated = records.last().is_some_and(is_counter)
-            && there.iter().position(is_counter).is_some_and(|at| at + 1 < records.len());
-        if self.counters == Counters::Set && (is_outdated || check_types(records, there).is_err()) {
+        if self.counters == Counters::Set && check_types(records, there).is_err() {
             return self.retype(records, path);
         }
         self.place(records, path, there)
@@ -300,12 +286,13 @@ impl<'a> Planner<'a> {
     fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, one: Option<&View>) -> Result<(), String> {
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
-            (View::Flag(true), Some(View::Flag(true))) | (View::Flag(false), None) => {}
+            (View::Flag(true), Some(View::Flag(true))) if !self.turn.is_rewritten => {}
+            (View::Flag(false), None) => {}
             (View::Flag(true), _) => self.operate(path, Operation::Enable),
             (View::Flag(false), _) => self.operate(path, Operation::Disable),
             (View::Set(elements), one) => {
                 let known = if let Some(View::Set(known)) = one { &known[..] } else { &[] };
-                let known: BTreeSet<_> = known.iter().filter(|_| !self.turn.is_rewritten).collect();
+                let known: BTreeSet<_> = known.iter().collect();
                 for element in elements.iter().filter(|element| !known.contains(element)) {
                     self.operate(path, Operation::SetAdd { element: element.clone() });
                 }
@@ -325,8 +312,7 @@ impl<'a> Planner<'a> {
 
     fn register(&mut self, values: &[Value], path: &Rc<[&'a str]>, there: Option<&View>) -> Result<(), String> {
         let shown = if let Some(View::Register { values }) = there { &values[..] } else { &[] };
-        let is_equal =
-            values == shown || (path.is_empty() && BTreeSet::from_iter(values) == BTreeSet::from_iter(shown));
+        let is_equal = are_equal(values, shown, path);
         if is_equal && !self.turn.is_rewritten {
             return Ok(());
         }
@@ -334,10 +320,13 @@ impl<'a> Planner<'a> {
             return Err(format!("the record has {} values, but the keyspace keeps one", values.len()));
         }
 
+        // A new date needs no replacement, unless the values may include edits, which would apply once more.
+        let is_base = |value: &Value| value.integer().is_some() || value.elements().is_some();
+        let is_repeated = is_equal && (path.is_empty() || !values.iter().any(is_base));
         for (at, value) in values.iter().cloned().enumerate() {
             let operation = match self.conflict {
                 // This removes none of the types that an earlier attempt has written.
-                _ if at > 0 || (self.is_mixed && shown.is_empty()) => Operation::AddSibling { value },
+                _ if at > 0 || is_repeated || (self.is_mixed && shown.is_empty()) => Operation::AddSibling { value },
                 Conflict::Siblings => Operation::Replace { value },
                 Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse => Operation::Put { value },
             };
@@ -376,19 +365,22 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns the only value of `register`, and how it shows as the base of a counter or a set like `other`.
-fn as_base_of<'v>(register: &'v View, other: &View) -> Option<(&'v Value, View)> {
-    let (View::Register { values }, View::Counter(_) | View::Set(_)) = (register, other) else { return None };
-    let value = values.first().filter(|value| values.len() == 1 && value.content_type == ContentType::Json)?;
-    if matches!(other, View::Counter(_)) {
-        return Some((value, View::Counter(serde_json::from_slice(&value.bytes).ok()?)));
+/// Returns how a value shows as the base of a counter or a set like `edits`.
+fn as_base_of(value: &Value, edits: &View) -> Option<View> {
+    match edits {
+        View::Counter(_) => value.integer().map(View::Counter),
+        View::Set(_) => value.elements().map(View::Set),
+        View::Absent | View::Register { .. } | View::Flag(_) | View::Map(_) | View::Conflict(_) => None,
     }
+}
 
-    let element = |json: &serde_json::Value| {
-        json.as_i64().map(Element::Int).or_else(|| json.as_str().map(|text| Element::Text(text.to_owned())))
-    };
-    let array: Vec<serde_json::Value> = serde_json::from_slice(&value.bytes).ok()?;
-    Some((value, View::Set(array.iter().map(element).collect::<Option<Vec<_>>>()?)))
+fn values_in(types: &[View]) -> Option<&[Value]> {
+    types.iter().find_map(|view| if let View::Register { values } = view { Some(&values[..]) } else { None })
+}
+
+/// Compares siblings. Only those of a field have an order.
+fn are_equal(some: &[Value], others: &[Value], path: &[&str]) -> bool {
+    some == others || (path.is_empty() && BTreeSet::from_iter(some) == BTreeSet::from_iter(others))
 }
 
 /// Checks that the current content has no type that the record lacks.
@@ -424,7 +416,7 @@ const NEVER: WallTime = WallTime(u64::MAX);
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::object::DocumentLifetime;
+    use shoal_protocol::object::{DocumentLifetime, Element};
     use shoal_protocol::sorted::SortedMap;
 
     use super::*;
@@ -526,7 +518,7 @@ mod tests {
         let addition = nested::wrap(&path, Operation::CounterAdd { by: -2 });
         assert_eq!(restored(View::Counter(8), register(&["10"])), [(Some(0), addition)]);
         assert_eq!(restored(View::Set(vec![Element::Int(1)]), register(&["[2,1]"])), []);
-        let put = Patch::new(vec![(path, Operation::Put { value: Value::json("10") })]).unwrap();
+        let put = Patch::new(vec![(path, Operation::Replace { value: Value::json("10") })]).unwrap();
         assert_eq!(restored(register(&["10"]), View::Counter(8)), [(None, Operation::Patch(put))]);
     }
 
@@ -573,13 +565,28 @@ mod tests {
         let (value, counter) = (|| register(&["true"]), || View::Counter(3));
 
         let nested = map(vec![map(vec![counter(), value()]), value()]);
-        assert_eq!(stages(&nested, &View::Absent), [(0, true), (1, true), (2, false)]);
+        assert_eq!(stages(&nested, &View::Absent), [(0, true), (0, true), (1, false)]);
         assert_eq!(stages(&nested, &nested), []);
 
-        let (value_last, counter_last) = (map(vec![counter(), value()]), map(vec![value(), counter()]));
+        let (value_last, flag_last) = (map(vec![View::Flag(true), value()]), map(vec![value(), View::Flag(true)]));
         assert_eq!(stages(&value_last, &map(vec![value()])), [(0, true), (1, false)]);
-        assert_eq!(stages(&value_last, &counter_last), [(0, false)]);
-        assert_eq!(stages(&counter_last, &value_last), [(0, false), (1, true), (2, false)], "after a removal");
+        assert_eq!(stages(&value_last, &flag_last), [(0, false)]);
+        assert_eq!(stages(&flag_last, &value_last), [(0, false)]);
+
+        let key = View::Conflict(vec![map(vec![value()]), value()]);
+        assert_eq!(stages(&key, &View::Absent), [(0, true), (1, false)]);
+        assert_eq!(stages(&key, &key), []);
+    }
+
+    #[test]
+    fn writing_a_value_does_not_lose_the_counter_beside_it() {
+        let map = |sum, json| View::Map([("f".to_owned(), vec![View::Counter(sum), register(&[json])])].into());
+        let additions = |there: View, counters| -> Vec<Option<i64>> {
+            planned(&map(3, "true"), &there, counters).iter().map(|(_, operation)| operation.counter_by()).collect()
+        };
+        assert_eq!(additions(map(3, "true"), Counters::Add), [Some(3)]);
+        assert_eq!(additions(map(2, "true"), Counters::Set), [Some(1)]);
+        assert_eq!(additions(map(2, "false"), Counters::Set), [Some(3), None]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
-use shoal_protocol::time::{Hlc, Instant, Now};
+use shoal_protocol::time::{Instant, Now};
 use tokio::time::sleep;
 
 use super::{Applier, PAUSE_FIRST, PendingLine};
@@ -19,12 +19,11 @@ use crate::bulk::import::plan::ImportStep;
 use crate::bulk::import::refusal::{Tried, coded, is_the_lines, note_error};
 use crate::terminal::failure::{CONFIG, Failure};
 
-/// A counter operation of the line at position `at`, which gets a date later than `after`.
+/// A counter operation of the line at position `at`.
 pub(super) struct CountStep<'a> {
     pub(super) at: usize,
     pub(super) id: CountId,
     pub(super) step: ImportStep<'a>,
-    pub(super) after: Hlc,
 }
 
 impl Applier<'_> {
@@ -40,12 +39,12 @@ impl Applier<'_> {
             let of_round = round.into_iter().filter(|count| tried[count.at].is_none());
             let mut sending = Vec::new();
             let mut fresh = Vec::new();
-            for CountStep { at, id, step, after } in of_round.collect::<Vec<_>>() {
+            for CountStep { at, id, step } in of_round.collect::<Vec<_>>() {
                 let known = self.ledger().counted(id).cloned();
                 match known {
                     Some(Counted::Done) => {}
                     Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
-                    None => match self.bind(&lines[*at].place, &step.operation(), *after).await? {
+                    None => match self.bind(&lines[*at].place, &step.operation()).await? {
                         Ok(bound) => {
                             fresh.push((*id, bound.clone()));
                             sending.push((*at, *id, bound));
@@ -85,19 +84,13 @@ impl Applier<'_> {
     }
 
     /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
-    async fn bind(
-        &self,
-        place: &Place,
-        operation: &Operation,
-        after: Hlc,
-    ) -> Result<Result<BoundOperation, String>, Failure> {
+    async fn bind(&self, place: &Place, operation: &Operation) -> Result<Result<BoundOperation, String>, Failure> {
         let now = Now { instant: Instant::default(), wall: self.client.time() };
         let spec = &self.keyspace.info().spec;
         let observed = &Observed::default();
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {
-                session.date_after(now, place, after);
                 let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
                 match session.bind(now, &intent) {
                     Ok(bound) => {

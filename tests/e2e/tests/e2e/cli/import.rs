@@ -73,6 +73,9 @@ fn merged_records(has_siblings: bool) -> Vec<Value> {
         let key = key.to_string();
         records.push(json!({ "collection": "c", "key": key, "type": "map", "value": fields, "document": lifetime }));
     }
+    // The first key shows its document, and the last one a value that was written after its document.
+    let last = (documents.len() - 1).to_string();
+    records.push(json!({ "collection": "c", "key": last, "type": "register", "values": [{ "json": 1 }] }));
     records
 }
 
@@ -92,6 +95,10 @@ fn type_conflicts_siblings_and_wide_documents_are_imported_in_their_order() {
                 assert_eq!(exported.lines().count(), records.len(), "{name}");
                 for line in exported.lines() {
                     assert!(records.contains(&serde_json::from_str::<Value>(line).unwrap()), "{name}: {line}");
+                }
+                let exported: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+                for types in [&records[..2], &records[records.len() - 2..]] {
+                    assert!(exported.windows(2).any(|pair| pair == types), "{name}: {}", types[0]["key"]);
                 }
             }
         }
