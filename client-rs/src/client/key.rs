@@ -159,7 +159,10 @@ impl Key {
     }
 
     /// Reads the key for a write. A weak or sloppy write waits half of its deadline for a quorum, and then gets `None`.
-    async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
+    ///
+    /// # Errors
+    /// As for `read`.
+    pub async fn read_before_write(&self) -> Result<Option<Snapshot>, Error> {
         if !self.is_relaxed() {
             return self.read().await.map(Some);
         }

@@ -10,7 +10,7 @@ use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
 
 use super::conditional::{self, ConditionArgs};
-use super::target::{AckArgs, Target, print_written};
+use super::target::{AckArgs, Target, print_written, read_lifetimes};
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
 use crate::terminal::output::{Output, excerpt, note};
@@ -103,28 +103,28 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
     if args.document {
         let document = json_object(&value.bytes)?;
         if args.value.keep_expiry {
-            return Ok(key.read().await?.put_document(&document).await?);
+            return Ok(read_lifetimes(&key).await?.put_document(&document).await?);
         }
         return Ok(key.document().put(&document).await?);
     }
 
-    let operation = match (target.conflict(client).await?, args.blind) {
-        (Conflict::Lww | Conflict::DeleteWins, true) | (Conflict::Refuse, _) => Operation::Put { value },
-        // A write that has observed another one replaces it, whatever the clocks show.
-        (Conflict::Lww | Conflict::DeleteWins, false) => {
-            let snapshot = key.read().await?;
-            return Ok(snapshot.operate(target.wrap(Operation::Put { value })).await?);
-        }
-        (Conflict::Siblings, true) => Operation::AddSibling { value },
-        (Conflict::Siblings, false) => {
-            let snapshot = key.read().await?;
-            let there = nested::only(target.views(&snapshot)?, TypeTag::Register)?;
-            let written = snapshot.operate(target.wrap(Operation::Replace { value })).await?;
-            there.iter().for_each(|view| note_removed_content("replaces", view));
-            return Ok(written);
-        }
-    };
-    Ok(key.operate(target.wrap(operation)).await?)
+    let conflict = target.conflict(client).await?;
+    let operation = target.wrap(match conflict {
+        Conflict::Lww | Conflict::DeleteWins | Conflict::Refuse => Operation::Put { value },
+        Conflict::Siblings if args.blind => Operation::AddSibling { value },
+        Conflict::Siblings => Operation::Replace { value },
+    });
+    if args.blind || conflict == Conflict::Refuse {
+        return Ok(key.operate(operation).await?);
+    }
+
+    // A write that has observed another one replaces it, whatever the clocks show.
+    let read = if args.value.keep_expiry { Some(read_lifetimes(&key).await?) } else { key.read_before_write().await? };
+    let Some(snapshot) = read else { return Ok(key.r(1).operate(operation).await?) };
+    let there = if conflict.is_lww() { None } else { nested::only(target.views(&snapshot)?, TypeTag::Register)? };
+    let written = snapshot.operate(operation).await?;
+    there.iter().for_each(|view| note_removed_content("replaces", view));
+    Ok(written)
 }
 
 pub(crate) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -152,7 +152,7 @@ async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Fail
     if args.blind {
         return Ok(Some(key.delete().await?));
     }
-    let snapshot = key.read().await?;
+    let Some(snapshot) = key.read_before_write().await? else { return Ok(Some(key.r(1).delete().await?)) };
     if snapshot.is_absent() {
         note(format_args!("note: {} is absent", args.address));
         return Ok(None);

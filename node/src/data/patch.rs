@@ -10,7 +10,7 @@ use shoal_protocol::object::TypeTag;
 
 use super::conditional::{ConditionArgs, print_version};
 use super::filter::FilterArgs;
-use super::target::{AckArgs, print_written};
+use super::target::{AckArgs, print_written, read_lifetimes};
 use super::typed::amount;
 use crate::connection::{Connect, address};
 use crate::terminal::failure::{Failure, to_write};
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             let key = args.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds)));
             let written = if args.keep_expiry {
                 let operation = args.patch(&merge).into_operation()?;
-                key.read().await?.operate(operation).await
+                read_lifetimes(&key).await?.operate(operation).await
             } else {
                 key.document().patch(args.patch(&merge)).await
             };

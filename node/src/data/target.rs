@@ -155,6 +155,14 @@ impl Target {
     }
 }
 
+/// Reads the lifetimes that a write keeps. Without a quorum, a weak or sloppy write takes those of one replica.
+pub(crate) async fn read_lifetimes(key: &Key) -> Result<Snapshot, Failure> {
+    match key.read_before_write().await? {
+        Some(snapshot) => Ok(snapshot),
+        None => Ok(key.r(1).read().await?),
+    }
+}
+
 /// Prints plain content: one line, or one per sibling.
 pub(crate) fn print_view(view: &View, out: &mut Output) -> Result<(), Failure> {
     if let View::Register { values } = view {

@@ -13,3 +13,4 @@ mod debian;
 mod replay;
 mod server;
 mod storage;
+mod weak_writes;

@@ -115,3 +115,18 @@ fn pending_handoffs_and_moving_data_are_visible_in_the_command_line() {
     let status = servers.until_says(via, &["cluster", "status"], |_| true);
     assert_eq!(status["transfer"]["left"], 0, "{status}");
 }
+
+#[test]
+fn weak_and_sloppy_commands_need_no_quorum_for_their_read() {
+    let mut servers = Servers::start_first(3);
+    servers.until_held_by(&[0, 1, 2]);
+    servers.run(0, &["keyspace", "create", "app", "--conflict", "siblings", "--r", "3", "--w", "2"]).ok();
+    servers.run(0, &["put", KEY, "1", "--w", "3"]).ok();
+    servers.stop(2);
+
+    servers.run(0, &["put", KEY, "2", "--sloppy"]).ok();
+    servers.run(0, &["put", KEY, "3", "--sloppy", "--keep-expiry"]).ok();
+    assert_eq!(servers.run(0, &["get", KEY, "--r", "2"]).ok(), "3\n");
+    servers.run(0, &["del", KEY, "--w", "1"]).ok();
+    assert!(servers.run(0, &["get", KEY, "--r", "2"]).err.contains("not_found"));
+}

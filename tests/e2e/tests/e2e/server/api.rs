@@ -296,6 +296,26 @@ async fn a_listing_of_a_whole_keyspace_has_small_pages_if_its_client_has_little_
     }
 }
 
+#[tokio::test]
+async fn weak_and_sloppy_writes_need_no_quorum_for_their_read_with_or_without_a_number() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let address = cluster.address(0);
+    let settings = r#"{"conflict": "lww", "layout": "key", "r": 3, "w": 2}"#;
+    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], settings).await.status, 201);
+    let granted = document(&send_to(address, "POST /v1/sessions", &[], "").await);
+    let session = format!("{}:1", granted["session"].as_str().unwrap());
+    cluster.kill(2).await;
+    cluster.settled().await.unwrap();
+
+    let all = [("content-type", "application/merge-patch+json"), ("shoal-session", session.as_str())];
+    let cases = [("w=1", &all[..1]), ("w=1", &all[..]), ("quorum=sloppy", &all[..1]), ("quorum=sloppy", &all[..])];
+    for (key, (option, headers)) in cases.into_iter().enumerate() {
+        let written = send_to(address, &format!("PATCH /v1/data/app/{key}?{option}"), headers, r#"{"n": 5}"#).await;
+        assert_eq!(written.status, 200, "{key}: {}", document(&written));
+        assert_eq!(send_to(address, &format!("GET /v1/data/app/{key}?r=2"), &[], "").await.status, 200);
+    }
+}
+
 /// The next number of a session would be refused until the fallback has delivered the write.
 #[tokio::test]
 async fn a_fallback_does_not_acknowledge_a_numbered_write() {
