@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Any, Literal, TypeVar
 
 from ._binding import method
-from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, error_of, hold
+from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Request, Sleep, error_of, hold, is_retryable
 from ._data import Address, CollectionSize, Entry, Json, Keyspace, Operation, Written, each, encode_json
 from ._documents import Document, encode_patch
 from ._errors import PendingWrite, ShoalError
@@ -118,7 +118,7 @@ class Methods(Queries):
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
         if conflict != "refuse":
-            seen = after or ((yield from self._read(address, deadline)) if conflict == "siblings" else seen)
+            seen = after or ((yield from self._read_before_write(address, deadline, w)) if conflict == "siblings" else seen)
         if after and expires_in is None and expires_at is None:
             expires_at = after.expires_at
         request = _put(address, value, seen, content_type, {**_expiry(expires_in, expires_at), "w": w})
@@ -312,6 +312,18 @@ class Methods(Queries):
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
         return self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline, Entry.of_response)
+
+    def _read_before_write(self, address: Address | str, deadline: float, w: int | None) -> Call[Entry]:
+        """A weak write waits half of its time for a quorum, and then goes on with what one replica has."""
+        settings = yield from self._cluster.settings_of(Address.path_of(address), deadline)
+        if w is None or w >= (settings["n"] // 2 + 1 if settings["w"] == "majority" else settings["w"]):
+            return (yield from self._read(address, deadline))
+        try:
+            return (yield from self._read(address, (time.monotonic() + deadline) / 2))
+        except ShoalError as error:
+            if not is_retryable(error):
+                raise
+        return (yield from self._read(address, deadline, 1))
 
     def _batch(
         self, items: list[Json], repeat: Literal["reads", "counts_again"], read: Callable[[Json], T]
