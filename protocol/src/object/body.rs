@@ -282,6 +282,10 @@ impl DotStore for Body {
         counter.live_count() + map.live_cells()
     }
 
+    fn reset_cells(&self) -> usize {
+        self.counter.len() - self.counter.live_count() + self.map.reset_cells()
+    }
+
     fn marks_count(&self) -> usize {
         self.marks.dots_count() + self.map.marks_count()
     }

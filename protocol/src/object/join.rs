@@ -56,6 +56,10 @@ pub(crate) trait DotStore: Default {
     fn live_cells(&self) -> usize {
         0
     }
+    /// Returns the number of counter cells that are reset.
+    fn reset_cells(&self) -> usize {
+        0
+    }
     /// Returns how many of the live dots are removal marks.
     fn marks_count(&self) -> usize {
         0

@@ -35,6 +35,8 @@ struct Parts<K, V> {
     counting: SortedSet<Arc<K>>,
     /// Live counter cells in all stores.
     live_cells: usize,
+    /// Reset counter cells in all stores.
+    reset_cells: usize,
     /// Removal marks in all stores.
     marks_count: usize,
 }
@@ -51,7 +53,8 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         if stores.is_empty() {
             return Self::default();
         }
-        let Parts { mut index, mut counting, mut live_cells, mut marks_count, .. } = Parts::<K, V>::default();
+        let Parts { mut index, mut counting, mut live_cells, mut reset_cells, mut marks_count, .. } =
+            Parts::<K, V>::default();
         for (key, store) in &stores {
             for dot in store.dots() {
                 index.insert(dot, Arc::clone(key));
@@ -60,9 +63,10 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
                 counting.insert(Arc::clone(key));
             }
             live_cells += store.live_cells();
+            reset_cells += store.reset_cells();
             marks_count += store.marks_count();
         }
-        Self(Some(Box::new(Parts { stores, index, counting, live_cells, marks_count })))
+        Self(Some(Box::new(Parts { stores, index, counting, live_cells, reset_cells, marks_count })))
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
@@ -183,6 +187,7 @@ impl<K, V> Default for Parts<K, V> {
             index: SortedMap::new(),
             counting: SortedSet::default(),
             live_cells: 0,
+            reset_cells: 0,
             marks_count: 0,
         }
     }
@@ -191,7 +196,7 @@ impl<K, V> Default for Parts<K, V> {
 /// Leaves out the keys in the index. They follow from the stores, and each would be compared once for each of its dots.
 impl<K: PartialEq, V: PartialEq> PartialEq for Parts<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        let Self { stores, index, counting, live_cells, marks_count } = self;
+        let Self { stores, index, counting, live_cells, reset_cells: _, marks_count } = self;
         (stores, counting, live_cells, marks_count)
             == (&other.stores, &other.counting, &other.live_cells, &other.marks_count)
             && index.keys().eq(other.index.keys())
@@ -218,6 +223,10 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
 
     fn live_cells(&self) -> usize {
         self.0.as_ref().map_or(0, |parts| parts.live_cells)
+    }
+
+    fn reset_cells(&self) -> usize {
+        self.0.as_ref().map_or(0, |parts| parts.reset_cells)
     }
 
     fn marks_count(&self) -> usize {
@@ -260,11 +269,13 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             let (own_key, mine) = self.stores.slot(key);
             let covered = covered.of(own_key);
             let was_empty = mine.is_empty();
-            let (cells_before, marks_before) = (mine.live_cells(), mine.marks_count());
+            let (cells_before, reset_before, marks_before) =
+                (mine.live_cells(), mine.reset_cells(), mine.marks_count());
             let nested_before = mine.nested_weight();
             mine.merge(theirs, join, covered);
             join.change(nested_before, mine.nested_weight());
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
+            self.reset_cells = self.reset_cells + mine.reset_cells() - reset_before;
             self.marks_count = self.marks_count + mine.marks_count() - marks_before;
             if theirs.has_cells() && mine.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));

@@ -236,9 +236,7 @@ fn validate_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool
     let grows = bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight();
     // Reset cells stay until tombstone GC. A write without additions can use the reserve in their place.
     let fits_without_resets = || {
-        let mut cells_count = 0_usize;
-        current.body.each_cell(&mut |_, _| cells_count += 1);
-        let freed = cells_count.saturating_sub(cells) * CELL_WEIGHT;
+        let freed = (current.body.reset_cells() + current.body.live_cells()).saturating_sub(cells) * CELL_WEIGHT;
         bytes <= limits.object_bytes_max.saturating_add(freed).min(limit(limits.object_bytes_max, true))
     };
     if grows && (delta.body.live_cells() > 0 || !fits_without_resets())

@@ -455,7 +455,7 @@ mod tests {
             reverse: false,
             entries_max: 2,
         };
-        assert_eq!(Sender::new().send(HOG, 20 * 256, &ReplicaRequest::Lookup(Box::new(lookup))), 20 * 256);
+        assert_eq!(Sender::new().send(HOG, 15 * 256, &ReplicaRequest::Lookup(Box::new(lookup))), 15 * 256);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::object::gone::Part;
 use crate::object::keyed::Keyed;
 use crate::object::{Conflict, Operation, Patch, Path, TypeTag, Value};
 use crate::sorted::SortedMap;
+use crate::time::WallTime;
 
 impl Binding<'_> {
     pub(super) fn patch(&mut self, patch: &Patch) -> Result<Body, BindError> {
@@ -40,9 +41,12 @@ impl Binding<'_> {
             if replaces(TypeTag::Counter) {
                 return Ok(Body { counter: here.counter.floors(), ..Body::default() });
             }
-        } else if matches!(operation, Operation::AddSibling { .. }) {
+        } else if matches!(operation, Operation::AddSibling { .. })
+            && (here.has_element_edits() || here.counter.is_live())
+            && let cutoff @ WallTime(1..) = here.cutoff(Conflict::Siblings, self.mint.hlc.wall())
+        {
             // Edits that have expired would apply to the new value.
-            let (dots, counter) = here.edits_before(here.cutoff(Conflict::Siblings, self.mint.hlc.wall()));
+            let (dots, counter) = here.edits_before(cutoff);
             self.replace(Part::Type(TypeTag::Set), &dots.collect());
             return Ok(Body { counter, ..Body::default() });
         } else if matches!(operation, Operation::SetRemove { .. }) {

@@ -75,7 +75,7 @@ fn the_exports_of_earlier_programs_are_imported() {
 
 #[test]
 fn the_data_directories_of_earlier_releases_are_opened() {
-    for version in VERSIONS.into_iter().filter(|version| *version != REFUSED) {
+    for version in VERSIONS.into_iter().filter(|version| !version.starts_with("format-")) {
         let (place, archive) = (Place::new(), format!("{FIXTURES}/{version}/shoal-dev.tar.gz"));
         assert!(place.command_of("tar".into()).args(["-xzf", &archive]).status().unwrap().success());
         let dev = Dev::start_with(&["--auth", "on"], place, Ports::reserve());
@@ -195,4 +195,4 @@ fn snapshot(path: &Path) -> BTreeMap<PathBuf, (Vec<u8>, fs::Permissions, SystemT
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
 /// A development build without documents, whose data directory is not read.
 const REFUSED: &str = "format-2";
-const VERSIONS: [&str; 2] = [REFUSED, "0.3.0"];
+const VERSIONS: [&str; 3] = [REFUSED, "format-6", "0.3.0"];

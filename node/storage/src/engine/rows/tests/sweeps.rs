@@ -219,7 +219,7 @@ fn a_large_map_is_not_written_again_for_each_field_that_expires() {
         map.expire(Conflict::Siblings, at);
         writes_count += 1;
     }
-    assert!(map.is_vacant() && writes_count < 200, "{writes_count} writes");
+    assert!(map.is_emptied() && writes_count < 200, "{writes_count} writes");
 }
 
 /// More sweeps than the rows of any history need.
