@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
-use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, Written, check_contexts};
+use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, QuorumMode, Written, check_contexts};
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
@@ -49,6 +49,7 @@ pub(crate) struct Write {
     /// The delta's context and hlc, known once it is bound.
     bound: Option<(Context, Hlc)>,
     weak: bool,
+    mode: QuorumMode,
     /// Whether the response contains the delta.
     returns_delta: bool,
     /// Whether even the first replica applies the delta without a check.
@@ -150,6 +151,7 @@ impl Write {
             payload,
             bound: None,
             weak,
+            mode,
             returns_delta: false,
             is_restore: false,
             whole_key: None,

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
 use shoal_protocol::client::{
-    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, check_contexts, decode_seen,
+    ClientResponse, Get, KeyspaceInfo, OfflineTerms, Operate, OperateOnCopy, QuorumMode, check_contexts, decode_seen,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
@@ -131,7 +131,7 @@ impl Write {
             Err(error @ RequestError::Overloaded { .. }) if needs_context && operation.removes_seen(conflict) => {
                 return Err(error);
             }
-            Err(error) if needs_read && !self.weak && self.fallbacks.left() == 0 => return Err(error),
+            Err(error) if needs_read && !self.weak && self.mode == QuorumMode::Strict => return Err(error),
             Ok(_) | Err(_) => return Ok(()),
         };
 
