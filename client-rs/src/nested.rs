@@ -23,22 +23,7 @@ pub fn wrap(path: &[String], operation: Operation) -> Operation {
 /// first.
 #[must_use]
 pub fn observes(operation: &Operation) -> bool {
-    match operation {
-        Operation::Replace { .. }
-        | Operation::Delete
-        | Operation::Disable
-        | Operation::SetRemove { .. }
-        | Operation::SetClear
-        | Operation::CounterReset
-        | Operation::MapRemove { .. }
-        | Operation::Patch(_) => true,
-        Operation::Put { .. }
-        | Operation::AddSibling { .. }
-        | Operation::Enable
-        | Operation::SetAdd { .. }
-        | Operation::CounterAdd { .. } => false,
-        Operation::MapUpdate { operation: inner, .. } => observes(inner) || operation.writes_base(),
-    }
+    operation.observes()
 }
 
 /// Returns the content at the end of `path`: several views if concurrent writes used different types.

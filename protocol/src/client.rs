@@ -7,6 +7,7 @@
 //! To add an option to a request, add a field at the end of its type (docs/formats/evolution.md#messages). Requests
 //! have no `Default`, so the compiler then names every place that makes one.
 
+mod fallback;
 mod lifetimes;
 mod request;
 mod scan;
@@ -29,6 +30,7 @@ use crate::object::{Conflict, Operation};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
+pub use fallback::Fallback;
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub use scan::{Cursor, Find, Page, Scan, ScanScope};

@@ -258,6 +258,27 @@ impl Operation {
         self.parts().iter().any(|(path, part)| !path.is_empty() && is_edit(part))
     }
 
+    /// Returns whether the effect of the operation depends on what its writer has seen of the key.
+    #[must_use]
+    pub fn observes(&self) -> bool {
+        match self {
+            Self::Replace { .. }
+            | Self::Delete
+            | Self::Disable
+            | Self::SetRemove { .. }
+            | Self::SetClear
+            | Self::CounterReset
+            | Self::MapRemove { .. }
+            | Self::Patch(_) => true,
+            Self::Put { .. }
+            | Self::AddSibling { .. }
+            | Self::Enable
+            | Self::SetAdd { .. }
+            | Self::CounterAdd { .. } => false,
+            Self::MapUpdate { operation: inner, .. } => inner.observes() || self.writes_base(),
+        }
+    }
+
     /// Returns whether the operation, without a context, removes all that a read would show of its places.
     #[must_use]
     pub fn removes_seen(&self, conflict: Conflict) -> bool {
